@@ -9,9 +9,9 @@ use basalt_watch::history::Store;
 use basalt_watch::table::InstanceTable;
 use prometheus::Registry;
 
-use crate::body_buffer::Bodies;
+use crate::body_buffer::BodyBuffers;
 use crate::metrics::ApiMetrics;
-use crate::metrics::protection::KnownCopies;
+use crate::metrics::protection::StandbyCopyCache;
 use crate::relay::Relay;
 use crate::stream::console::Consoles;
 use crate::stream::exec::Recordings;
@@ -22,16 +22,16 @@ pub struct Api {
     pub(crate) audit: Arc<basalt_audit::Log>,
     pub(crate) authenticator: basalt_auth::Authenticator,
     pub(crate) oidc: basalt_auth::oidc::Oidc,
-    pub(crate) relay: Relay,
+    pub(crate) event_relay: Relay,
     pub(crate) consoles: Consoles,
     pub(crate) recordings: Recordings,
-    pub(crate) instances: InstanceTable,
+    pub(crate) instance_table: InstanceTable,
     history: Arc<Store>,
     pub(crate) registry: Registry,
     pub(crate) metrics: ApiMetrics,
-    pub(crate) known_copies: KnownCopies,
-    pub(crate) bodies: Bodies,
-    pub(crate) started: Instant,
+    pub(crate) standby_copy_cache: StandbyCopyCache,
+    pub(crate) body_buffers: BodyBuffers,
+    pub(crate) started_at: Instant,
 }
 
 impl Api {
@@ -44,16 +44,16 @@ impl Api {
             service: Service::new(tasks, ports),
             authenticator: basalt_auth::Authenticator::default(),
             oidc: basalt_auth::oidc::Oidc::default(),
-            relay,
+            event_relay: relay,
             consoles: Consoles::default(),
             recordings: Recordings::default(),
-            instances: InstanceTable::default(),
+            instance_table: InstanceTable::default(),
             history,
             metrics: ApiMetrics::register(&registry),
             registry,
-            known_copies: KnownCopies::default(),
-            bodies: Bodies::default(),
-            started: Instant::now(),
+            standby_copy_cache: StandbyCopyCache::default(),
+            body_buffers: BodyBuffers::default(),
+            started_at: Instant::now(),
         })
     }
 
@@ -68,8 +68,8 @@ impl Api {
     }
 
     /// Waits until operations and streams have ended. Call after shutdown.
-    pub async fn drained(&self) {
-        self.tasks.spawner.drained().await;
+    pub async fn wait_until_drained(&self) {
+        self.tasks.spawner.wait_for_tasks().await;
         self.audit.close().await;
     }
 }

@@ -14,48 +14,48 @@ use basalt_model::{Cluster, Version};
 use http::{HeaderMap, HeaderValue};
 
 /// Header with which a member asks for the version that another has applied, and receives it.
-pub(crate) const APPLIED: &str = "x-basalt-applied";
+pub(crate) const APPLIED_VERSION_HEADER: &str = "x-basalt-applied";
 /// Header of a forwarded request, with the version that its sender has applied.
-pub(crate) const SEEN: &str = "x-basalt-seen";
-/// Time that a forwarded request waits for the version in `SEEN`. It is short, because guests must stay accessible on a
+pub(crate) const SENDER_VERSION_HEADER: &str = "x-basalt-seen";
+/// Time that a forwarded request waits for the version in `SENDER_VERSION_HEADER`. It is short, because guests must stay accessible on a
 /// member that cannot write its log.
-const SEEN_TIMEOUT: Duration = Duration::from_secs(2);
+const SENDER_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that this member may take to apply a version. The change is made in any case, so the client is answered even if
 /// this member takes longer.
-pub(crate) const LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the version in the headers of a response, and removes it.
-pub(crate) fn take(headers: &mut HeaderMap) -> Option<Version> {
-    parse(&headers.remove(APPLIED)?)
+pub(crate) fn take_version(headers: &mut HeaderMap) -> Option<Version> {
+    parse_version(&headers.remove(APPLIED_VERSION_HEADER)?)
 }
 
-fn parse(value: &HeaderValue) -> Option<Version> {
+fn parse_version(value: &HeaderValue) -> Option<Version> {
     value.to_str().ok()?.parse().ok().map(Version)
 }
 
-/// Waits until this member has applied the version in the `SEEN` header. Does not wait without a quorum.
+/// Waits until this member has applied the version in the `SENDER_VERSION_HEADER` header. Does not wait without a quorum.
 pub(crate) async fn catch_up_with_sender(cluster: &dyn Cluster, headers: &HeaderMap) {
-    if let Some(version) = headers.get(SEEN).and_then(parse)
-        && !cluster.standing().stale
+    if let Some(version) = headers.get(SENDER_VERSION_HEADER).and_then(parse_version)
+        && !cluster.raft_status().stale
     {
-        reached(cluster, version, SEEN_TIMEOUT).await;
+        wait_for_version(cluster, version, SENDER_VERSION_TIMEOUT).await;
     }
 }
 
-/// Waits until this member has applied `version`. Returns false if that takes longer than `limit`.
-pub(crate) async fn reached(cluster: &dyn Cluster, version: Version, limit: Duration) -> bool {
+/// Waits until this member has applied `version`. Returns false if that takes longer than `time_limit`.
+pub(crate) async fn wait_for_version(cluster: &dyn Cluster, version: Version, time_limit: Duration) -> bool {
     let caught_up = async {
         let mut view = cluster.view();
         while view.version < version {
             view = cluster.changed_since(view.version).await;
         }
     };
-    tokio::time::timeout(limit, caught_up).await.is_ok()
+    tokio::time::timeout(time_limit, caught_up).await.is_ok()
 }
 
 /// Waits until this member has applied `version`, which another member reported with its response.
 pub(crate) async fn catch_up(cluster: &dyn Cluster, version: Version) {
-    if !reached(cluster, version, LIMIT).await {
+    if !wait_for_version(cluster, version, APPLY_TIMEOUT).await {
         tracing::warn!("a change made through another member is not visible here yet");
     }
 }

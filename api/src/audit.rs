@@ -18,7 +18,7 @@ use std::sync::Arc;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use basalt_audit::request::rate::{Admission, PER_SECOND};
+use basalt_audit::request::rate::{Admission, REQUESTS_PER_SECOND};
 use basalt_model::StateView;
 use basalt_service::identity::Identity;
 use http::header::RETRY_AFTER;
@@ -27,13 +27,13 @@ use http::{HeaderValue, Method, StatusCode};
 use crate::api::Api;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Need, Parameter, Route, Verb, is_file};
-use attempt::Attempt;
+use crate::route::{Need, Parameter, Route, Verb, has_file_body};
+use attempt::AuditedRequest;
 use describe::Outcome;
 
 /// The identity and result of a login attempt.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Login {
+pub(crate) struct LoginOutcome {
     /// `METHOD/ID`; empty if unknown.
     pub(crate) identity: String,
     pub(crate) method: &'static str,
@@ -42,8 +42,8 @@ pub(crate) struct Login {
 }
 
 /// Marks a response, successful or not, as the result of a login attempt.
-pub(crate) fn login(reply: Reply, login: Login) -> Reply {
-    let mut response = reply::or_error(reply);
+pub(crate) fn mark_as_login(reply: Reply, login: LoginOutcome) -> Reply {
+    let mut response = reply::into_response(reply);
     response.extensions_mut().insert(login);
     Ok(response)
 }
@@ -53,11 +53,11 @@ pub(crate) fn login(reply: Reply, login: Login) -> Reply {
 struct RouteFacts {
     /// Whether successful requests are recorded. Refused requests always are.
     is_recorded: bool,
-    in_project: bool,
+    takes_project: bool,
     takes_json: bool,
     takes_files: bool,
     /// Whether it adds an object to the collection at its path.
-    creates: bool,
+    creates_object: bool,
 }
 
 /// State of the layer.
@@ -76,20 +76,20 @@ impl Recorder {
             let verb = route.description.verb;
             let need = route.rules.need;
             // A POST that only computes a plan needs only read access, and is not a change.
-            let changes = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
+            let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
             let facts = RouteFacts {
-                is_recorded: changes || matches!(need, Need::Console | Need::Guest | Need::Cluster),
-                in_project: route.description.parameters.contains(&Parameter::Project),
+                is_recorded: is_change || matches!(need, Need::Console | Need::Guest | Need::Cluster),
+                takes_project: route.description.parameters.contains(&Parameter::Project),
                 takes_json: route.description.bodies.iter().any(|(_, shape)| shape.is_some()),
                 takes_files: route.takes_files(),
-                creates: verb == Verb::Post && collections.contains(&route.path.as_str()),
+                creates_object: verb == Verb::Post && collections.contains(&route.path.as_str()),
             };
             routes.entry(route.path.clone()).or_default().insert(verb, facts);
         }
         Arc::new(Recorder { api: api.clone(), routes })
     }
 
-    fn facts(&self, request: &Request) -> Option<RouteFacts> {
+    fn route_facts(&self, request: &Request) -> Option<RouteFacts> {
         let verb = match *request.method() {
             Method::GET | Method::HEAD => Verb::Get,
             Method::PUT => Verb::Put,
@@ -103,77 +103,81 @@ impl Recorder {
 }
 
 /// A request that has no response yet. If the client disconnects, this is dropped together with the handler.
-struct Pending<'a> {
+struct PendingRequest<'a> {
     api: &'a Api,
-    attempt: Arc<Attempt>,
+    attempt: Arc<AuditedRequest>,
     /// The state before the request; `None` once nothing is left to record.
-    before: Option<StateView>,
+    state_before: Option<StateView>,
 }
 
-impl Pending<'_> {
+impl PendingRequest<'_> {
     fn write(&mut self, outcome: &Outcome) {
-        let Some(before) = self.before.take() else { return };
-        let record = describe::record(self.api, &self.attempt, before, outcome);
+        let Some(before) = self.state_before.take() else { return };
+        let record = describe::build_record(self.api, &self.attempt, before, outcome);
         if !self.attempt.is_forwarded {
-            self.api.audit.request(record.clone(), self.attempt.who.get().is_some_and(Identity::trusted));
+            self.api.audit.record_request(record.clone(), self.attempt.caller.get().is_some_and(Identity::is_trusted));
         }
-        self.api.audit.started(&record);
+        self.api.audit.track_operation(&record);
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.attempt.facts.is_recorded {
+        if self.attempt.route_facts.is_recorded {
             self.write(&Outcome::default());
         }
     }
 }
 
 /// Middleware that runs a request and records it in the audit log.
-pub(crate) async fn record(State(recorder): State<Arc<Recorder>>, mut request: Request, next: Next) -> Response {
-    let facts = recorder.facts(&request).unwrap_or_default();
-    let attempt = Arc::new(Attempt::of(&request, facts));
+pub(crate) async fn record_request(
+    State(recorder): State<Arc<Recorder>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let facts = recorder.route_facts(&request).unwrap_or_default();
+    let attempt = Arc::new(AuditedRequest::from_request(&request, facts));
     request.extensions_mut().insert(attempt.clone());
-    if facts.is_recorded && facts.takes_json && !(facts.takes_files && is_file(request.headers())) {
-        request = request.map(|original| body::copied(original, attempt.clone()));
+    if facts.is_recorded && facts.takes_json && !(facts.takes_files && has_file_body(request.headers())) {
+        request = request.map(|original| body::copy_while_reading(original, attempt.clone()));
     }
-    let before = Some(recorder.api.latest());
-    let mut pending = Pending { api: &recorder.api, attempt, before };
+    let before = Some(recorder.api.latest_view());
+    let mut pending = PendingRequest { api: &recorder.api, attempt, state_before: before };
     let mut response = next.run(request).await;
-    let login = response.extensions_mut().remove::<Login>();
+    let login = response.extensions_mut().remove::<LoginOutcome>();
     let status = response.status();
     let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS);
-    let is_ours = !pending.attempt.is_forwarded || status == StatusCode::ACCEPTED;
-    if !(is_ours && (facts.is_recorded || is_refused || login.is_some())) {
-        pending.before = None;
+    let is_recorded_here = !pending.attempt.is_forwarded || status == StatusCode::ACCEPTED;
+    if !(is_recorded_here && (facts.is_recorded || is_refused || login.is_some())) {
+        pending.state_before = None;
         return response;
     }
-    let (response, envelope) = body::envelope(response).await;
-    pending.write(&Outcome::of(&response, envelope, login));
+    let (response, envelope) = body::peek_envelope(response).await;
+    pending.write(&Outcome::from_response(&response, envelope, login));
     response
 }
 
 /// Notes the caller of a request, before it can be refused.
-pub(crate) fn identified(request: &Request, who: &Identity) {
-    if let Some(attempt) = request.extensions().get::<Arc<Attempt>>() {
-        attempt.who.get_or_init(|| who.clone());
+pub(crate) fn set_caller(request: &Request, who: &Identity) {
+    if let Some(attempt) = request.extensions().get::<Arc<AuditedRequest>>() {
+        attempt.caller.get_or_init(|| who.clone());
     }
 }
 
 /// Delays the request of a tenant that adds records too quickly. Returns the response if it is refused.
 pub(crate) fn throttle(api: &Api, request: &Request) -> impl Future<Output = Option<Response>> + use<> {
-    let tenant = request.extensions().get::<Arc<Attempt>>().and_then(|attempt| attempt.tenant());
+    let tenant = request.extensions().get::<Arc<AuditedRequest>>().and_then(|attempt| attempt.rate_limit_key());
     let admission = tenant.map(|tenant| api.audit.admit(&tenant));
     async move {
         match admission? {
-            Admission::After(delay) => {
+            Admission::RunAfter(delay) => {
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }
                 None
             }
             Admission::Refused(seconds) => {
-                let why = format!("more than {PER_SECOND} changes per second: try again in {seconds} seconds");
+                let why = format!("more than {REQUESTS_PER_SECOND} changes per second: try again in {seconds} seconds");
                 let mut response = reply::error(Error::TooManyRequests(why));
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
                 Some(response)

@@ -6,7 +6,7 @@
 //! Callers on the unix socket are root. Over TLS, only one credential is used: a bearer token, else a login, else the
 //! client certificate. A browser sends the last two automatically, so they are ignored in cross-origin requests.
 //!
-//! A request forwarded by another member includes the identity that this member established, in `FORWARDED`. The header
+//! A request forwarded by another member includes the identity that this member established, in `FORWARDED_IDENTITY_HEADER`. The header
 //! is honoured only on the cluster listener, which accepts only members.
 
 pub(crate) mod browser;
@@ -17,8 +17,10 @@ use std::sync::Arc;
 use basalt_auth::{login, token as api_token};
 use basalt_model::StateView;
 use basalt_runtime::block_in_place;
-use basalt_service::identity::{Identity, PeerCertificate, Protocol, Trust, check_certificate, granted, seen};
-use basalt_service::members::FORWARDED;
+use basalt_service::identity::{
+    Identity, PeerCertificate, Protocol, Trust, certificate_trust, check_certificate, new_forwarded_identity,
+};
+use basalt_service::members::FORWARDED_IDENTITY_HEADER;
 use basalt_service::token;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -47,43 +49,49 @@ impl Origin {
     }
 }
 
-fn tls(certificate: Option<&Arc<PeerCertificate>>, remote: SocketAddr, view: &StateView) -> Identity {
-    let known = certificate.and_then(|c| view.certificates.get(&c.fingerprint));
+fn identify_by_certificate(
+    certificate: Option<&Arc<PeerCertificate>>,
+    remote: SocketAddr,
+    view: &StateView,
+) -> Identity {
+    let stored_certificate = certificate.and_then(|c| view.certificates.get(&c.fingerprint));
     // Checked with every request: a certificate may expire while the cluster still trusts it.
-    let valid = certificate.is_some_and(|c| check_certificate(&c.der).is_ok());
-    let access = granted(if valid { known } else { None });
+    let is_valid = certificate.is_some_and(|c| check_certificate(&c.der).is_ok());
+    let access = certificate_trust(if is_valid { stored_certificate } else { None });
     let username = certificate.map(|c| c.fingerprint.to_string()).unwrap_or_default();
     Identity {
         certificate: certificate.cloned(),
-        ..Identity::new(seen(access, Protocol::Tls, username, remote.to_string()))
+        ..Identity::new(new_forwarded_identity(access, Protocol::Tls, username, remote.to_string()))
     }
 }
 
 /// Identifies the caller of a route with this `access`.
 ///
 /// # Errors
-/// A token or a login is not valid, or cannot be checked; or see [`of_connection`].
+/// A token or a login is not valid, or cannot be checked; or see [`identify_by_connection`].
 pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Result<Identity, Error> {
     let origin = request.extensions.get::<Origin>();
     let headers = &request.headers;
     if let Some(Origin::Tls { remote, .. }) = origin {
         if let Some(token) = bearer_token(headers) {
-            return Box::pin(bearer(api, token, *remote)).await;
+            return Box::pin(identify_by_token(api, token, *remote)).await;
         }
-        let untrusted = || tls(None, *remote, &api.latest());
-        if browser::is_foreign(headers, &api.latest()) {
+        let untrusted = || identify_by_certificate(None, *remote, &api.latest_view());
+        if browser::is_cross_origin(headers, &api.latest_view()) {
             return Ok(untrusted());
         }
-        if let Some(presented) = browser::presented(request) {
-            let found = Box::pin(async {
+        if let Some(presented) = browser::presented_login(request) {
+            let login_identity = Box::pin(async {
                 let who = login::identify(api, &api.authenticator, &presented?, *remote).await?;
-                if_enabled(api, who, login::ended)
+                require_enabled(api, who, login::login_ended_error)
             });
             // A page whose login has ended must be able to start another.
-            return found.await.or_else(|error| if access == Access::Public { Ok(untrusted()) } else { Err(error) });
+            return login_identity
+                .await
+                .or_else(|error| if access == Access::Public { Ok(untrusted()) } else { Err(error) });
         }
     }
-    of_connection(origin, headers, &api.latest())
+    identify_by_connection(origin, headers, &api.latest_view())
 }
 
 /// Returns the bearer token. LXD and Incus clients send an empty one before they log in. Other schemes are ignored.
@@ -93,43 +101,52 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-async fn bearer(api: &Api, token: &str, remote: SocketAddr) -> Result<Identity, Error> {
-    if let Some(id) = api_token::subject(token) {
-        return if_enabled(api, api_token::identify(api, &id, token, remote).await?, api_token::invalid);
+async fn identify_by_token(api: &Api, token: &str, remote: SocketAddr) -> Result<Identity, Error> {
+    if let Some(id) = api_token::unverified_subject(token) {
+        return require_enabled(
+            api,
+            api_token::identify(api, &id, token, remote).await?,
+            api_token::invalid_token_error,
+        );
     }
     let who = Identity::authenticated(&api.oidc.identify(api, token).await?, None, remote.to_string());
     // Not a 401: the client would log in at the provider again.
-    if_enabled(api, who, || Error::Forbidden("this identity is disabled: ask an administrator".into()))
+    require_enabled(api, who, || Error::Forbidden("this identity is disabled: ask an administrator".into()))
 }
 
 /// Returns the caller unless its identity is disabled or has expired.
-fn if_enabled(api: &Api, who: Identity, refusal: fn() -> Error) -> Result<Identity, Error> {
-    if who.clone().admitted(Need::Nothing, &api.latest()).trusted() { Ok(who) } else { Err(refusal()) }
+fn require_enabled(api: &Api, who: Identity, refusal: fn() -> Error) -> Result<Identity, Error> {
+    if who.clone().with_rights_for(Need::Nothing, &api.latest_view()).is_trusted() { Ok(who) } else { Err(refusal()) }
 }
 
 /// Identifies the caller by its connection.
 ///
 /// # Errors
 /// The peer on the cluster port is not (or no longer) a member, or the forwarded identity cannot be parsed.
-fn of_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &StateView) -> Result<Identity, Error> {
+fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &StateView) -> Result<Identity, Error> {
     match origin {
         None => Err(Error::NotTrusted),
         Some(Origin::Unix { user }) => {
-            Ok(Identity::new(seen(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
+            Ok(Identity::new(new_forwarded_identity(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
         }
-        Some(Origin::Tls { certificate, remote }) => Ok(tls(certificate.as_ref(), *remote, view)),
+        Some(Origin::Tls { certificate, remote }) => Ok(identify_by_certificate(certificate.as_ref(), *remote, view)),
         Some(Origin::Cluster { certificate, remote }) => {
             if view.member_with_certificate(certificate.fingerprint.as_str()).is_none() {
                 return Err(Error::NotTrusted);
             }
-            let seen = match headers.get(FORWARDED) {
-                None => seen(Trust::Full, Protocol::Cluster, certificate.fingerprint.to_string(), remote.to_string()),
+            let seen = match headers.get(FORWARDED_IDENTITY_HEADER) {
+                None => new_forwarded_identity(
+                    Trust::Full,
+                    Protocol::Cluster,
+                    certificate.fingerprint.to_string(),
+                    remote.to_string(),
+                ),
                 Some(value) => {
                     let text = value.to_str().map_err(|_| Error::NotTrusted)?;
                     token::decode(text).ok_or(Error::NotTrusted)?
                 }
             };
-            Ok(Identity { from_member: true, ..Identity::new(seen) })
+            Ok(Identity { is_from_member: true, ..Identity::new(seen) })
         }
     }
 }
@@ -140,15 +157,15 @@ mod tests {
 
     #[test]
     fn a_forwarded_identity_is_believed_from_members_only() {
-        let forged = Identity::with(Trust::Full).encode();
+        let forged = Identity::with_trust(Trust::Full).to_header_value();
         let mut headers = HeaderMap::new();
-        headers.insert(FORWARDED, forged.parse().unwrap());
+        headers.insert(FORWARDED_IDENTITY_HEADER, forged.parse().unwrap());
         let view = StateView::default();
         let remote = "127.0.0.1:1".parse().unwrap();
         let outside = Origin::Tls { certificate: None, remote };
-        assert!(!of_connection(Some(&outside), &headers, &view).unwrap().trusted());
+        assert!(!identify_by_connection(Some(&outside), &headers, &view).unwrap().is_trusted());
         let untrusted = Origin::Cluster { certificate: Arc::new(PeerCertificate::new(b"x")), remote };
-        assert!(of_connection(Some(&untrusted), &headers, &view).is_err());
-        assert!(of_connection(None, &headers, &view).is_err());
+        assert!(identify_by_connection(Some(&untrusted), &headers, &view).is_err());
+        assert!(identify_by_connection(None, &headers, &view).is_err());
     }
 }

@@ -15,15 +15,15 @@ use crate::error::Error;
 use crate::lenient_json;
 
 /// Largest JSON body, in bytes.
-pub(crate) const MAX_JSON: usize = 1 << 20;
+pub(crate) const MAX_JSON_BYTES: usize = 1 << 20;
 /// Most bytes of an oversized body that are read and discarded before the request is refused.
-const MAX_DISCARDED: usize = 256 << 20;
+const MAX_DISCARDED_BYTES: usize = 256 << 20;
 /// Time that a JSON body may take to arrive.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Reads a JSON body. The content type is ignored; an empty body and `null` count as `{}`.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Error> {
-    parse_json(&read_bytes(body, MAX_JSON).await?)
+    parse_json(&read_bytes(body, MAX_JSON_BYTES).await?)
 }
 
 /// Reads a body of at most `limit` bytes.
@@ -32,38 +32,38 @@ pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Erro
 /// The body is larger, too slow, or ends early.
 pub(crate) async fn read_bytes(body: Body, limit: usize) -> Result<Vec<u8>, Error> {
     let mut chunks = body.into_data_stream();
-    let whole = async {
+    let read_all = async {
         let mut bytes = Vec::new();
-        let mut read = 0usize;
+        let mut total_bytes = 0usize;
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|_| Error::invalid("body", "ended early"))?;
-            read = read.saturating_add(chunk.len());
-            match read {
-                _ if read <= limit => bytes.extend_from_slice(&chunk),
+            total_bytes = total_bytes.saturating_add(chunk.len());
+            match total_bytes {
+                _ if total_bytes <= limit => bytes.extend_from_slice(&chunk),
                 // Read and discard the rest: closing on a client that is still sending would lose our response.
-                _ if read <= MAX_DISCARDED => bytes = Vec::new(),
+                _ if total_bytes <= MAX_DISCARDED_BYTES => bytes = Vec::new(),
                 _ => break,
             }
         }
-        if read > limit { Err(Error::TooLarge(limit)) } else { Ok(bytes) }
+        if total_bytes > limit { Err(Error::TooLarge(limit)) } else { Ok(bytes) }
     };
-    tokio::time::timeout(BODY_DEADLINE, whole).await.unwrap_or(Err(Error::Timeout))
+    tokio::time::timeout(BODY_DEADLINE, read_all).await.unwrap_or(Err(Error::Timeout))
 }
 
 /// Reads and discards the rest of a body, if that is not too long: closing on a client that is still sending would lose our
 /// response.
 pub(crate) async fn discard(body: &mut BodyDataStream) {
-    let all = async {
-        let mut read = 0usize;
+    let read_to_end = async {
+        let mut total_bytes = 0usize;
         while let Some(Ok(chunk)) = body.next().await {
-            read = read.saturating_add(chunk.len());
-            if read > MAX_DISCARDED {
+            total_bytes = total_bytes.saturating_add(chunk.len());
+            if total_bytes > MAX_DISCARDED_BYTES {
                 return;
             }
         }
     };
     // After a timeout the response is sent anyway, although the client may not receive it.
-    let _ = tokio::time::timeout(BODY_DEADLINE, all).await;
+    let _ = tokio::time::timeout(BODY_DEADLINE, read_to_end).await;
 }
 
 /// Parses JSON as it was sent. Clients pass on files unchanged, so it may have a byte order mark, or be UTF-16.
@@ -91,14 +91,14 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> 
     fields.retain(|_, v| !v.is_null());
     lenient_json::read(Value::Object(fields)).map_err(|(path, error)| {
         let field = if path.is_empty() { "body".to_owned() } else { path };
-        Error::invalid(field, in_plain_words(&error.to_string()))
+        Error::invalid(field, reword_serde_error(&error.to_string()))
     })
 }
 
 /// Rewrites a serde error such as "invalid type: integer `1`, expected a string" as "must be text, in quotes".
-fn in_plain_words(error: &str) -> String {
+fn reword_serde_error(error: &str) -> String {
     let Some((_, expected)) = error.rsplit_once("expected ") else { return error.to_owned() };
-    let wanted = match expected {
+    let expected_text = match expected {
         "a string" => "text, in quotes",
         "a boolean" => "true or false",
         "a sequence" => "a list",
@@ -112,16 +112,16 @@ fn in_plain_words(error: &str) -> String {
         // Such as "one of `start`, `stop`".
         other => other,
     };
-    format!("must be {wanted}")
+    format!("must be {expected_text}")
 }
 
 /// A request that stays available for forwarding until a handler takes it.
 #[derive(Debug, Clone)]
-pub(crate) struct HeldRequest(Arc<Mutex<Option<Request>>>);
+pub(crate) struct ForwardableRequest(Arc<Mutex<Option<Request>>>);
 
-impl HeldRequest {
+impl ForwardableRequest {
     pub(crate) fn new(request: Request) -> Self {
-        HeldRequest(Arc::new(Mutex::new(Some(request))))
+        ForwardableRequest(Arc::new(Mutex::new(Some(request))))
     }
 
     pub(crate) fn take(&self) -> Result<Request, Error> {
@@ -129,15 +129,15 @@ impl HeldRequest {
         request.ok_or_else(|| Error::Internal("the request was already consumed".into()))
     }
 
-    pub(crate) fn put(&self, request: Request) {
+    pub(crate) fn put_back(&self, request: Request) {
         *self.0.lock() = Some(request);
     }
 
-    /// Returns a body of at most [`MAX_JSON`] bytes, and leaves a copy in the request.
-    pub(crate) async fn body(&self) -> Result<Bytes, Error> {
+    /// Returns a body of at most [`MAX_JSON_BYTES`] bytes, and leaves a copy in the request.
+    pub(crate) async fn copy_body(&self) -> Result<Bytes, Error> {
         let (parts, body) = self.take()?.into_parts();
-        let bytes = Bytes::from(read_bytes(body, MAX_JSON).await?);
-        self.put(Request::from_parts(parts, Body::from(bytes.clone())));
+        let bytes = Bytes::from(read_bytes(body, MAX_JSON_BYTES).await?);
+        self.put_back(Request::from_parts(parts, Body::from(bytes.clone())));
         Ok(bytes)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  small body -------------> read before anything is decided -----------------------------> handler
-//!  large body -> caller and access are known -> limit of the caller -> room in [`Bodies`] -> handler
+//!  large body -> caller and access are known -> limit of the caller -> room in [`BodyBuffers`] -> handler
 //! ```
 //! A response sent while the request body is still in flight costs the connection: the rest of the body could not be
 //! distinguished from the next request. Python's `http.client` sends the body in a separate packet. Ansible sends a
@@ -17,48 +17,48 @@ use axum::extract::Request;
 use basalt_service::identity::Identity;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::body::{BODY_DEADLINE, MAX_JSON, read_bytes};
+use crate::body::{BODY_DEADLINE, MAX_JSON_BYTES, read_bytes};
 use crate::error::Error;
 
 /// Largest body that is read up front, in bytes. Callers that are not trusted may send no more: a certificate and a
 /// token fit.
-pub(crate) const MAX_SMALL_BODY: usize = 16 * 1024;
+pub(crate) const MAX_SMALL_BODY_BYTES: usize = 16 * 1024;
 /// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
-const CAPACITY: usize = 64 << 20;
+const CAPACITY_BYTES: usize = 64 << 20;
 
 /// Returns the request, with its body in memory if the announced size is small.
 ///
 /// # Errors
 /// The body does not arrive in time, or ends early.
-pub(crate) async fn whole(request: Request) -> Result<Request, Error> {
-    if announced(&request).is_none_or(|size| size == 0 || size > MAX_SMALL_BODY) {
+pub(crate) async fn buffer_small_body(request: Request) -> Result<Request, Error> {
+    if announced_size(&request).is_none_or(|size| size == 0 || size > MAX_SMALL_BODY_BYTES) {
         return Ok(request);
     }
     let (head, body) = request.into_parts();
-    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, MAX_SMALL_BODY)).await;
+    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, MAX_SMALL_BODY_BYTES)).await;
     let bytes = bytes.map_err(|_| Error::Timeout)?.map_err(|_| Error::invalid("body", "ended early"))?;
     Ok(Request::from_parts(head, Body::from(bytes)))
 }
 
-fn announced(request: &Request) -> Option<usize> {
+fn announced_size(request: &Request) -> Option<usize> {
     request.body().size_hint().exact().map(|size| usize::try_from(size).unwrap_or(usize::MAX))
 }
 
 /// Memory that the large bodies of all requests share.
 #[derive(Debug)]
-pub(crate) struct Bodies {
-    space: Arc<Semaphore>,
+pub(crate) struct BodyBuffers {
+    free_bytes: Arc<Semaphore>,
     /// How long a request waits for buffer space.
     time_limit: Duration,
 }
 
-impl Default for Bodies {
+impl Default for BodyBuffers {
     fn default() -> Self {
-        Bodies { space: Arc::new(Semaphore::new(CAPACITY)), time_limit: BODY_DEADLINE }
+        BodyBuffers { free_bytes: Arc::new(Semaphore::new(CAPACITY_BYTES)), time_limit: BODY_DEADLINE }
     }
 }
 
-impl Bodies {
+impl BodyBuffers {
     /// Returns the request with its body in memory, and the buffer space that the body occupies until the response is
     /// ready.
     ///
@@ -69,25 +69,25 @@ impl Bodies {
         who: &Identity,
         request: Request,
     ) -> Result<(Request, Option<OwnedSemaphorePermit>), Error> {
-        let announced = announced(&request);
-        if announced.is_some_and(|size| size <= MAX_SMALL_BODY) {
+        let announced = announced_size(&request);
+        if announced.is_some_and(|size| size <= MAX_SMALL_BODY_BYTES) {
             return Ok((request, None));
         }
-        let (limit, space) = if who.trusted() {
-            (MAX_JSON, Some(self.space(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?))
+        let (limit, space) = if who.is_trusted() {
+            (MAX_JSON_BYTES, Some(self.reserve(announced.unwrap_or(MAX_JSON_BYTES).min(MAX_JSON_BYTES)).await?))
         } else {
-            (MAX_SMALL_BODY, None)
+            (MAX_SMALL_BODY_BYTES, None)
         };
         let (head, body) = request.into_parts();
         let bytes = read_bytes(body, limit).await?;
         Ok((Request::from_parts(head, Body::from(bytes)), space))
     }
 
-    async fn space(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
+    async fn reserve(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
         let size = u32::try_from(size).unwrap_or(u32::MAX);
-        let waiting = tokio::time::timeout(self.time_limit, self.space.clone().acquire_many_owned(size)).await;
-        let full = || Error::Unavailable("too many concurrent large requests: try again".into());
-        waiting.ok().and_then(Result::ok).ok_or_else(full)
+        let waiting = tokio::time::timeout(self.time_limit, self.free_bytes.clone().acquire_many_owned(size)).await;
+        let full_error = || Error::Unavailable("too many concurrent large requests: try again".into());
+        waiting.ok().and_then(Result::ok).ok_or_else(full_error)
     }
 }
 
@@ -103,28 +103,29 @@ mod tests {
 
     #[tokio::test]
     async fn strangers_send_little() {
-        let bodies = Bodies::default();
-        let stranger = Identity::with(Trust::Untrusted);
-        assert!(bodies.read(&stranger, request(MAX_SMALL_BODY)).await.is_ok());
+        let bodies = BodyBuffers::default();
+        let stranger = Identity::with_trust(Trust::Untrusted);
+        assert!(bodies.read(&stranger, request(MAX_SMALL_BODY_BYTES)).await.is_ok());
         assert_eq!(
-            bodies.read(&stranger, request(MAX_SMALL_BODY + 1)).await.unwrap_err(),
-            Error::TooLarge(MAX_SMALL_BODY)
+            bodies.read(&stranger, request(MAX_SMALL_BODY_BYTES + 1)).await.unwrap_err(),
+            Error::TooLarge(MAX_SMALL_BODY_BYTES)
         );
         let unannounced =
-            Body::from_stream(futures_util::stream::iter([Ok::<_, Error>(vec![b' '; MAX_SMALL_BODY + 1])]));
+            Body::from_stream(futures_util::stream::iter([Ok::<_, Error>(vec![b' '; MAX_SMALL_BODY_BYTES + 1])]));
         let refused = bodies.read(&stranger, Request::new(unannounced)).await;
-        assert_eq!(refused.unwrap_err(), Error::TooLarge(MAX_SMALL_BODY));
-        assert!(bodies.read(&Identity::with(Trust::Full), request(MAX_JSON)).await.is_ok());
+        assert_eq!(refused.unwrap_err(), Error::TooLarge(MAX_SMALL_BODY_BYTES));
+        assert!(bodies.read(&Identity::with_trust(Trust::Full), request(MAX_JSON_BYTES)).await.is_ok());
     }
 
     #[tokio::test]
     async fn large_bodies_share_their_space() {
-        let bodies = Bodies { space: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
-        let client = Identity::with(Trust::Full);
-        let first = bodies.read(&client, request(MAX_JSON - 1)).await.unwrap();
-        assert!(matches!(bodies.read(&client, request(MAX_SMALL_BODY + 1)).await, Err(Error::Unavailable(_))));
-        assert!(bodies.read(&client, request(MAX_SMALL_BODY)).await.is_ok(), "small bodies need no room");
+        let bodies =
+            BodyBuffers { free_bytes: Arc::new(Semaphore::new(MAX_JSON_BYTES)), time_limit: Duration::from_millis(20) };
+        let client = Identity::with_trust(Trust::Full);
+        let first = bodies.read(&client, request(MAX_JSON_BYTES - 1)).await.unwrap();
+        assert!(matches!(bodies.read(&client, request(MAX_SMALL_BODY_BYTES + 1)).await, Err(Error::Unavailable(_))));
+        assert!(bodies.read(&client, request(MAX_SMALL_BODY_BYTES)).await.is_ok(), "small bodies need no room");
         drop(first);
-        assert!(bodies.read(&client, request(MAX_SMALL_BODY + 1)).await.is_ok());
+        assert!(bodies.read(&client, request(MAX_SMALL_BODY_BYTES + 1)).await.is_ok());
     }
 }

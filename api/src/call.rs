@@ -19,11 +19,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
-use crate::body::{HeldRequest, parse_json};
+use crate::body::{ForwardableRequest, parse_json};
 use crate::dialect::{self, Dialect};
 use crate::error::Error;
 use crate::reply::Reply;
-use crate::rules::{Access, Consistency, Feature, Need, Rules};
+use crate::rules::{Access, Consistency, Need, ProjectFeature, Rules};
 
 /// Time that a non-voting member waits for the leader's confirmation, before it answers from its local state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
@@ -43,7 +43,7 @@ pub(crate) struct HttpCall {
     pub(crate) headers: HeaderMap,
     pub(crate) method: Method,
     pub(crate) path: String,
-    pub(crate) request: HeldRequest,
+    pub(crate) request: ForwardableRequest,
     query: BTreeMap<String, String>,
 }
 
@@ -67,7 +67,7 @@ impl From<HttpCall> for Call {
     }
 }
 
-fn parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Parameters {
+fn parse_parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Parameters {
     let text = |name: &str| query.get(name).filter(|value| !value.is_empty()).cloned();
     let flag = |name: &str| query.get(name).is_some_and(|value| is_true(value));
     Parameters {
@@ -81,45 +81,50 @@ fn parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Parameters {
             Some("virtual-machines") => Some(Kind::VirtualMachine),
             Some(_) | None => None,
         },
-        writes: !matches!(parts.method, Method::GET | Method::HEAD) || parts.headers.contains_key(UPGRADE),
-        tag: if_match(&parts.headers),
-        conditional: parts.method == Method::PATCH || parts.headers.contains_key(IF_MATCH),
+        can_write: !matches!(parts.method, Method::GET | Method::HEAD) || parts.headers.contains_key(UPGRADE),
+        if_match: if_match_etag(&parts.headers),
+        is_conditional: parts.method == Method::PATCH || parts.headers.contains_key(IF_MATCH),
     }
 }
 
 /// Returns the ETag in the `If-Match` header.
-fn if_match(headers: &HeaderMap) -> Option<String> {
+fn if_match_etag(headers: &HeaderMap) -> Option<String> {
     Some(headers.get(IF_MATCH)?.to_str().ok()?.trim().trim_start_matches("W/").trim_matches('"').to_owned())
 }
 
 /// Request extension that forces the use of the confirmed state, after an attempt with the local state has failed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Confirmed;
+pub(crate) struct UseConfirmedState;
 
 /// Returns the state to answer from. The caller was authorized with the local state, and is checked again in a newer
 /// one.
-async fn view_for(api: &Api, parts: &Parts, who: &mut Identity, consistency: Consistency) -> Result<StateView, Error> {
-    let local = api.latest();
-    let enough = match consistency {
+async fn select_view(
+    api: &Api,
+    parts: &Parts,
+    who: &mut Identity,
+    consistency: Consistency,
+) -> Result<StateView, Error> {
+    let local = api.latest_view();
+    let is_local_enough = match consistency {
         Consistency::Local => true,
         // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
-        Consistency::Optimistic => parts.extensions.get::<Confirmed>().is_none() && !who.is_revocable(),
+        Consistency::Optimistic => parts.extensions.get::<UseConfirmedState>().is_none() && !who.is_revocable(),
         Consistency::Confirmed | Consistency::Merged | Consistency::Serialized(_) => false,
     };
-    let newer = match local.initialised() {
-        false => return Ok(bootstrap::state(&local)),
-        true if enough => caught_up(api, who, &parts.method).await,
-        true => Some(api.confirmed().await?),
+    let newer = match local.is_initialised() {
+        false => return Ok(bootstrap::placeholder_state(&local)),
+        true if is_local_enough => try_confirmed_view(api, who, &parts.method).await,
+        true => Some(api.confirmed_view().await?),
     };
     let Some(newer) = newer else { return Ok(local) };
-    who.check_again(&newer)?;
+    who.revalidate(&newer)?;
     Ok(newer)
 }
 
 /// Returns the confirmed state for a request that could use the local state, if this member may be behind and the
 /// confirmation arrives in time.
-async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateView> {
-    let standing = api.tasks.cluster.standing();
+async fn try_confirmed_view(api: &Api, who: &Identity, method: &Method) -> Option<StateView> {
+    let standing = api.tasks.cluster.raft_status();
     let limit = match standing.stale {
         true if who.is_revocable() && !method.is_safe() => TRUST_CHECK_TIMEOUT,
         // Non-voters receive changes in delayed batches, and the client may just have made one through another member.
@@ -131,7 +136,7 @@ async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateVi
 
 impl HttpCall {
     /// Reads the caller and the parameters, and checks the access rules that depend on the project.
-    pub(crate) async fn of(api: &Arc<Api>, request: Request) -> Result<Self, Error> {
+    pub(crate) async fn from_request(api: &Arc<Api>, request: Request) -> Result<Self, Error> {
         let (parts, body) = request.into_parts();
         // Set by `router::admit`, which handles every request first.
         let mut who = parts.extensions.get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
@@ -141,49 +146,55 @@ impl HttpCall {
         if who.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
             isolation::check(&*api.tasks.cluster).await?;
         }
-        let view = view_for(api, &parts, &mut who, rules.consistency).await?;
-        let query = pairs.0.into_iter().filter(|(name, value)| !dialect::means_no_member(&view, name, value)).collect();
+        let view = select_view(api, &parts, &mut who, rules.consistency).await?;
+        let query =
+            pairs.0.into_iter().filter(|(name, value)| !dialect::is_standalone_target(&view, name, value)).collect();
         let mut call = HttpCall {
-            call: Call { service: api.service.clone(), who, view, parameters: parameters(&parts, &query) },
+            call: Call {
+                service: api.service.clone(),
+                caller: who,
+                view,
+                parameters: parse_parameters(&parts, &query),
+            },
             api: api.clone(),
-            dialect: Dialect::of(&parts.headers),
+            dialect: Dialect::from_user_agent(&parts.headers),
             headers: parts.headers.clone(),
             method: parts.method.clone(),
             path: parts.uri.path().to_owned(),
             query,
-            request: HeldRequest::new(Request::from_parts(parts, body)),
+            request: ForwardableRequest::new(Request::from_parts(parts, body)),
         };
         call.wait_for_project().await;
         if let Access::Owner(feature) = rules.access {
-            call.check_owns(feature)?;
+            call.check_may_modify(feature)?;
         }
         Ok(call)
     }
 
     /// Reads the body as JSON.
-    pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        parse_json(&self.request.body().await?)
+    pub(crate) async fn read_json_body<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        parse_json(&self.request.copy_body().await?)
     }
 
     /// Reads the body of a route that also takes files into memory, as the router does for other routes.
-    pub(crate) async fn buffer(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
-        let (mut request, space) = self.api.bodies.read(&self.who, self.request.take()?).await?;
+    pub(crate) async fn buffer_body(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
+        let (mut request, space) = self.api.body_buffers.read(&self.caller, self.request.take()?).await?;
         let space = Arc::new(space);
         // The body also occupies its space while the request is forwarded.
         request.extensions_mut().insert(space.clone());
-        self.request.put(request);
+        self.request.put_back(request);
         Ok(space)
     }
 
     /// Forwards the request to `node` with the caller's identity.
     pub(crate) async fn forward(&self, node: NodeId) -> Reply {
-        self.api.forward(&self.who, node, self.request.take()?).await
+        self.api.forward(&self.caller, node, self.request.take()?).await
     }
 
     /// Forwards a request that reads an operation. The response may say that the operation has ended, so its result must
     /// be visible here.
     pub(crate) async fn forward_to_operation(&self, node: NodeId) -> Reply {
-        self.api.forward_and_catch_up(&self.who, node, self.request.take()?).await
+        self.api.forward_and_catch_up(&self.caller, node, self.request.take()?).await
     }
 
     /// Returns a query parameter; an empty one counts as absent.
@@ -207,10 +218,10 @@ impl HttpCall {
     ///
     /// # Errors
     /// One of the fields does not exist.
-    pub(crate) fn fields(&self) -> Result<Option<Vec<&str>>, Error> {
-        let given = self.query("recursion").and_then(|v| v.split_once(';')?.1.strip_prefix("fields="));
-        let Some(given) = given else { return Ok(None) };
-        let names: Vec<&str> = given.split(',').filter(|f| !f.is_empty()).collect();
+    pub(crate) fn requested_state_fields(&self) -> Result<Option<Vec<&str>>, Error> {
+        let field_list = self.query("recursion").and_then(|v| v.split_once(';')?.1.strip_prefix("fields="));
+        let Some(field_list) = field_list else { return Ok(None) };
+        let names: Vec<&str> = field_list.split(',').filter(|f| !f.is_empty()).collect();
         match names.iter().find(|f| !STATE_FIELDS.contains(f)) {
             None => Ok(Some(names)),
             Some(other) => {
@@ -223,34 +234,40 @@ impl HttpCall {
     /// name their project in every request, also before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
         // Restricted callers must not be able to discover which projects exist.
-        let discovers = self.who.has_full_access() || self.who.rights.anywhere(Need::Tenancy);
-        if self.query("project").is_some() && discovers && self.project().is_err() {
+        let may_discover = self.caller.has_full_access() || self.caller.rights.has_anywhere(Need::Tenancy);
+        if self.query("project").is_some() && may_discover && self.project().is_err() {
             // Without a quorum, this member's state decides.
-            let _ = self.confirm().await;
+            let _ = self.refresh_with_quorum().await;
         }
     }
 
     /// Checks that the caller may change objects of this kind in the request's project. Restricted clients may not if
     /// the project shares the objects of the default project, which belong to all projects.
-    fn check_owns(&self, feature: Feature) -> Result<(), Error> {
-        if self.who.has_full_access() {
+    fn check_may_modify(&self, feature: ProjectFeature) -> Result<(), Error> {
+        if self.caller.has_full_access() {
             return Ok(());
         }
-        if let Err(lacking @ Error::Forbidden(_)) = self.project() {
-            return Err(lacking);
+        if let Err(forbidden @ Error::Forbidden(_)) = self.project() {
+            return Err(forbidden);
         }
-        let (what, project) = match feature {
-            Feature::Images => ("images", self.image_project()),
-            Feature::Networks => ("networks", self.network_project()),
+        let (object_kind, project) = match feature {
+            ProjectFeature::Images => ("images", self.image_project()),
+            ProjectFeature::Networks => ("networks", self.network_project()),
             // A client whose projects include the default one may change its profiles and storage volumes.
-            Feature::Profiles => ("profiles", Ok(self.profile_project()?)),
-            Feature::Volumes => ("storage volumes", Ok(self.volume_project()?)),
+            ProjectFeature::Profiles => ("profiles", Ok(self.profile_project()?)),
+            ProjectFeature::Volumes => ("storage volumes", Ok(self.volume_project()?)),
         };
-        let own = match feature {
-            Feature::Images | Feature::Networks => project.is_ok_and(|project| !project.is_default()),
-            Feature::Profiles | Feature::Volumes => project.is_ok_and(|project| self.who.sees(&project)),
+        let is_allowed = match feature {
+            ProjectFeature::Images | ProjectFeature::Networks => project.is_ok_and(|project| !project.is_default()),
+            ProjectFeature::Profiles | ProjectFeature::Volumes => {
+                project.is_ok_and(|project| self.caller.is_allowed_in(&project))
+            }
         };
-        if own { Ok(()) } else { Err(Error::Forbidden(format!("not allowed to modify {what} of this project"))) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Error::Forbidden(format!("not allowed to modify {object_kind} of this project")))
+        }
     }
 }
 
@@ -261,7 +278,7 @@ mod tests {
     #[test]
     fn if_match_may_have_quotes() {
         for value in ["a", "\"a\"", "W/\"a\""] {
-            assert_eq!(if_match(&HeaderMap::from_iter([(IF_MATCH, value.parse().unwrap())])).unwrap(), "a");
+            assert_eq!(if_match_etag(&HeaderMap::from_iter([(IF_MATCH, value.parse().unwrap())])).unwrap(), "a");
         }
     }
 }

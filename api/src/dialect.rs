@@ -5,7 +5,7 @@ use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderValue};
 
 use crate::error::Error;
-use crate::metrics::Names;
+use crate::metrics::NamingScheme;
 
 /// Type of client, and therefore of the server that Basalt claims to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,13 +18,13 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     /// Detects the dialect from the caller's `User-Agent`.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_user_agent(headers: &HeaderMap) -> Self {
         let agent = headers.get(USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
         if agent.to_ascii_lowercase().contains("incus") { Dialect::Incus } else { Dialect::Lxd }
     }
 
     /// Returns `environment.server`.
-    pub(crate) fn server(self) -> &'static str {
+    pub(crate) fn server_name(self) -> &'static str {
         match self {
             Dialect::Lxd => "lxd",
             Dialect::Incus => "incus",
@@ -32,7 +32,7 @@ impl Dialect {
     }
 
     /// Returns `environment.server_version`: the version whose formats Basalt implements.
-    pub(crate) fn version(self) -> &'static str {
+    pub(crate) fn server_version(self) -> &'static str {
         match self {
             Dialect::Lxd => "5.0.2",
             Dialect::Incus => "6.0.4",
@@ -40,24 +40,24 @@ impl Dialect {
     }
 
     /// Returns the metric names to use when the request does not choose any.
-    pub(crate) fn metrics(self) -> Names {
+    pub(crate) fn metric_naming(self) -> NamingScheme {
         match self {
-            Dialect::Lxd => Names::Lxd,
-            Dialect::Incus => Names::Incus,
+            Dialect::Lxd => NamingScheme::Lxd,
+            Dialect::Incus => NamingScheme::Incus,
         }
     }
 }
 
 /// Returns a request header that LXD clients prefix with `X-LXD-` and Incus clients with `X-Incus-`.
-pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn prefixed_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     ["x-incus-", "x-lxd-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}"))?.to_str().ok())
 }
 
-/// Like [`header`], for the name of an object, which may be in any script. Empty if there is none.
+/// Like [`prefixed_header`], for the name of an object, which may be in any script. Empty if there is none.
 ///
 /// # Errors
 /// The name is not in UTF-8.
-pub(crate) fn name_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Error> {
+pub(crate) fn prefixed_utf8_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, Error> {
     let found = ["x-incus-", "x-lxd-"].iter().find_map(|prefix| headers.get(format!("{prefix}{name}")));
     let bytes = found.map_or(&[][..], HeaderValue::as_bytes);
     std::str::from_utf8(bytes).map_err(|_| Error::invalid(name, "is not in UTF-8"))
@@ -65,7 +65,7 @@ pub(crate) fn name_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a 
 
 /// Whether a query parameter is `target=none` on a standalone server. Such a server reports `none` as the location of
 /// its objects, and clients send that back. In a cluster of several members, `none` is an ordinary name.
-pub(crate) fn means_no_member(view: &StateView, parameter: &str, value: &str) -> bool {
+pub(crate) fn is_standalone_target(view: &StateView, parameter: &str, value: &str) -> bool {
     (parameter, value) == ("target", "none") && view.members.len() < 2
 }
 
@@ -300,21 +300,21 @@ mod tests {
         let of = |agent: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(USER_AGENT, agent.parse().unwrap());
-            Dialect::of(&headers)
+            Dialect::from_user_agent(&headers)
         };
         assert_eq!(of("Incus 6.0.4 (Linux; x86_64; 6.1.0)"), Dialect::Incus);
         assert_eq!(of("LXD 5.0.2 (Linux; x86_64; 6.1.0)"), Dialect::Lxd);
         assert_eq!(of("python-requests/2.28"), Dialect::Lxd);
-        assert_eq!(Dialect::of(&HeaderMap::new()), Dialect::Lxd);
+        assert_eq!(Dialect::from_user_agent(&HeaderMap::new()), Dialect::Lxd);
     }
 
     #[test]
     fn names_may_be_in_any_script() {
         let mut headers = HeaderMap::new();
-        assert_eq!(name_header(&headers, "name"), Ok(""));
+        assert_eq!(prefixed_utf8_header(&headers, "name"), Ok(""));
         for (bytes, name) in [("Bücher".as_bytes(), Some("Bücher")), (b"B\xfccher", None)] {
             headers.insert("x-lxd-name", HeaderValue::from_bytes(bytes).unwrap());
-            assert_eq!(name_header(&headers, "name").ok(), name);
+            assert_eq!(prefixed_utf8_header(&headers, "name").ok(), name);
         }
     }
 

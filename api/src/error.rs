@@ -5,11 +5,11 @@ use http::StatusCode;
 pub(crate) use basalt_service::Error;
 
 pub(crate) trait HttpError {
-    fn code(&self) -> StatusCode;
+    fn status_code(&self) -> StatusCode;
 }
 
 impl HttpError for Error {
-    fn code(&self) -> StatusCode {
+    fn status_code(&self) -> StatusCode {
         match self {
             Error::Invalid { .. } | Error::Refused(_) => StatusCode::BAD_REQUEST,
             Error::NotTrusted | Error::Forbidden(_) => StatusCode::FORBIDDEN,
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn no_quorum_is_503() {
         for error in [ProposeError::NoLeader("x".into()), ProposeError::Unknown("x".into())] {
-            assert_eq!(Error::from(error).code(), StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(Error::from(error).status_code(), StatusCode::SERVICE_UNAVAILABLE);
         }
     }
 }

@@ -12,7 +12,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
 use crate::api::Api;
-use crate::applied::{self, APPLIED, SEEN};
+use crate::applied::{self, APPLIED_VERSION_HEADER, SENDER_VERSION_HEADER};
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::rules::{Consistency, Rules};
@@ -23,16 +23,16 @@ impl Api {
     /// # Errors
     /// The member cannot be reached, or the request was already forwarded.
     pub(crate) async fn forward(&self, who: &Identity, node: NodeId, mut request: Request) -> Reply {
-        if changes_state(&request) {
+        if may_change_state(&request) {
             return self.forward_and_catch_up(who, node, request).await;
         }
-        request.headers_mut().remove(APPLIED);
-        self.exchange(who, node, request).await.map(|(response, _)| response)
+        request.headers_mut().remove(APPLIED_VERSION_HEADER);
+        self.proxy_to_member(who, node, request).await.map(|(response, _)| response)
     }
 
     pub(crate) async fn forward_and_catch_up(&self, who: &Identity, node: NodeId, mut request: Request) -> Reply {
-        request.headers_mut().insert(APPLIED, HeaderValue::from_static("?"));
-        let (response, version) = self.exchange(who, node, request).await?;
+        request.headers_mut().insert(APPLIED_VERSION_HEADER, HeaderValue::from_static("?"));
+        let (response, version) = self.proxy_to_member(who, node, request).await?;
         if let Some(version) = version
             && response.status().is_success()
         {
@@ -42,7 +42,7 @@ impl Api {
     }
 
     /// Returns the response, and the version that `node` had applied if the request asks for it.
-    async fn exchange(
+    async fn proxy_to_member(
         &self,
         who: &Identity,
         node: NodeId,
@@ -51,10 +51,10 @@ impl Api {
         let client = request.extensions_mut().remove::<OnUpgrade>();
         // Requests that this member makes itself have no rules, and short deadlines.
         if request.extensions().get::<Rules>().is_some() {
-            request.headers_mut().insert(SEEN, HeaderValue::from(self.tasks.view().version.0));
+            request.headers_mut().insert(SENDER_VERSION_HEADER, HeaderValue::from(self.tasks.view().version.0));
         }
         let mut response = self.send_to_member(who, node, request).await?;
-        let version = applied::take(response.headers_mut());
+        let version = applied::take_version(response.headers_mut());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client) = client
         {
@@ -68,7 +68,7 @@ impl Api {
                         // The stream ends when either side disconnects; no client is left to notify.
                         tokio::select! {
                             _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, 65536, 65536) => {}
-                            () = local_login::ended(login) => {}
+                            () = local_login::wait_until_ended(login) => {}
                         }
                     }
                     Err(error) => tracing::debug!(%error, "cannot start a proxied stream"),
@@ -80,10 +80,10 @@ impl Api {
 }
 
 /// Whether a request may change the cluster's state. Requests without rules were made by this member.
-fn changes_state(request: &Request) -> bool {
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    let local = request.extensions().get::<Rules>().is_some_and(|rules| rules.consistency == Consistency::Local);
-    !reads && !local
+fn may_change_state(request: &Request) -> bool {
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let is_local = request.extensions().get::<Rules>().is_some_and(|rules| rules.consistency == Consistency::Local);
+    !is_read && !is_local
 }
 
 #[cfg(test)]
@@ -91,14 +91,14 @@ mod tests {
     use axum::body::Body;
 
     use super::*;
-    use crate::rules::{Access, Need, WithoutCluster};
+    use crate::rules::{Access, Need, ServedWithoutCluster};
 
     #[test]
     fn only_changes_of_the_state_wait_for_it() {
         let request = |method: Method, consistency: Option<Consistency>| {
             let mut request = Request::builder().method(method).body(Body::empty()).unwrap();
             if let Some(consistency) = consistency {
-                let without_cluster = WithoutCluster::Refused;
+                let without_cluster = ServedWithoutCluster::Nobody;
                 request.extensions_mut().insert(Rules {
                     access: Access::Admin,
                     need: Need::Cluster,
@@ -119,7 +119,7 @@ mod tests {
             // Programs and files in guests must work without a quorum.
             (Method::POST, Some(Consistency::Local), false),
         ] {
-            assert_eq!(changes_state(&request(method.clone(), consistency)), waits, "{method} {consistency:?}");
+            assert_eq!(may_change_state(&request(method.clone(), consistency)), waits, "{method} {consistency:?}");
         }
     }
 }

@@ -23,7 +23,7 @@ use basalt_model::instance::{Config, Instance, Kind};
 use basalt_model::keys::instance as keys;
 use basalt_model::{Fingerprint, InstanceId, StateView, cloud_init};
 use basalt_service::guest::is_marked_ready;
-use basalt_types::unescaped;
+use basalt_types::percent_decode;
 use http::StatusCode;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -40,14 +40,14 @@ use crate::error::{Error, HttpError};
 use crate::reply;
 use crate::routes::image::export;
 
-pub use events::Seen;
+pub use events::VisibleState;
 
 /// Time limit for receiving the head of a request, and for an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest head of a request, in bytes.
-const MAX_HEAD: usize = 16 * 1024;
+const MAX_HEAD_BYTES: usize = 16 * 1024;
 /// Largest body of a request, in bytes.
-const MAX_BODY: usize = 4 * 1024;
+const MAX_BODY_BYTES: usize = 4 * 1024;
 
 /// Serves a connection from a guest until it ends. `permit` counts it against the guest's connection limit.
 pub async fn serve<S>(api: Arc<Api>, id: InstanceId, permit: OwnedSemaphorePermit, stream: S)
@@ -58,28 +58,33 @@ where
     let service = service_fn(move |request: http::Request<Incoming>| {
         let api = Arc::clone(&api);
         let permit = Arc::clone(&permit);
-        async move { Ok::<_, Infallible>(answer(&api, id, &permit, request.map(Body::new)).await) }
+        async move { Ok::<_, Infallible>(handle_request(&api, id, &permit, request.map(Body::new)).await) }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     if let Err(error) = http.serve_connection(TokioIo::new(stream), service).with_upgrades().await {
         tracing::debug!(instance = %id, %error, "the connection of a guest ended early");
     }
 }
 
-async fn answer(api: &Arc<Api>, id: InstanceId, permit: &Arc<OwnedSemaphorePermit>, request: Request) -> Response {
-    let view = api.latest();
+async fn handle_request(
+    api: &Arc<Api>,
+    id: InstanceId,
+    permit: &Arc<OwnedSemaphorePermit>,
+    request: Request,
+) -> Response {
+    let view = api.latest_view();
     let Some(instance) = view.instances.get(&id) else {
         // After a start, this member may not have the current state yet.
         return reply::error(Error::Unavailable("the host does not know this instance".into()));
     };
     let config = view.expanded_config(&instance.project, &instance.spec);
     let guest = Guest { api, view: &view, instance, config, permit };
-    guest.format(guest.answer(request).await)
+    guest.format_response(guest.dispatch(request).await)
 }
 
 #[derive(Debug)]
-enum Answer {
+enum GuestResponse {
     Json(Value),
     Text(String),
     /// A streamed response, which is the same for containers and virtual machines.
@@ -103,29 +108,31 @@ struct Guest<'a> {
 }
 
 impl Guest<'_> {
-    async fn answer(&self, request: Request) -> Result<Answer, Error> {
+    async fn dispatch(&self, request: Request) -> Result<GuestResponse, Error> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
         let path: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match (method.as_str(), path.as_slice()) {
-            ("GET", []) => Ok(Answer::Json(json!(["/1.0"]))),
-            ("GET", ["1.0"]) => Ok(Answer::Json(self.about())),
+            ("GET", []) => Ok(GuestResponse::Json(json!(["/1.0"]))),
+            ("GET", ["1.0"]) => Ok(GuestResponse::Json(self.instance_info())),
             _ if !keys::has_guest_api(&self.config) => Err(Error::NotTrusted),
             ("PATCH", ["1.0"]) => self.set_status(request.into_body()).await,
             ("GET", ["1.0", "config"]) => {
                 let keys = cloud_init::for_guest(&self.config).into_keys();
-                Ok(Answer::Json(keys.map(|key| format!("/1.0/config/{key}")).collect()))
+                Ok(GuestResponse::Json(keys.map(|key| format!("/1.0/config/{key}")).collect()))
             }
-            ("GET", ["1.0", "config", key]) => self.value(&unescaped(key)),
-            ("GET", ["1.0", "devices"]) => Ok(Answer::Json(json!(events::devices(self.view, self.instance)))),
-            ("GET", ["1.0", "events"]) => events::listen(self, request).await.map(Answer::Stream),
-            ("GET", ["1.0", "images", fingerprint, "export"]) => self.image(fingerprint).await,
-            ("GET", ["1.0", "meta-data"]) => Ok(Answer::Text(self.metadata())),
+            ("GET", ["1.0", "config", key]) => self.config_value(&percent_decode(key)),
+            ("GET", ["1.0", "devices"]) => {
+                Ok(GuestResponse::Json(json!(events::visible_devices(self.view, self.instance))))
+            }
+            ("GET", ["1.0", "events"]) => events::listen(self, request).await.map(GuestResponse::Stream),
+            ("GET", ["1.0", "images", fingerprint, "export"]) => self.export_image(fingerprint).await,
+            ("GET", ["1.0", "meta-data"]) => Ok(GuestResponse::Text(self.cloud_init_metadata())),
             _ => Err(Error::NotFound("Path".into())),
         }
     }
 
-    fn about(&self) -> Value {
+    fn instance_info(&self) -> Value {
         json!({
             "api_version": "1.0",
             "instance_type": self.instance.spec.kind.as_str(),
@@ -134,44 +141,44 @@ impl Guest<'_> {
         })
     }
 
-    fn metadata(&self) -> String {
+    fn cloud_init_metadata(&self) -> String {
         let id = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.of(&self.instance.spec.config).unwrap_or(self.instance.id.0);
         cloud_init::metadata(&self.config, &id.to_string(), self.instance.name.as_str())
     }
 
-    fn value(&self, key: &str) -> Result<Answer, Error> {
+    fn config_value(&self, key: &str) -> Result<GuestResponse, Error> {
         if !cloud_init::is_for_guest(key) {
             return Err(Error::NotTrusted);
         }
         let value = cloud_init::for_guest(&self.config).remove(key);
-        value.map(Answer::Text).ok_or_else(|| Error::NotFound("Key".into()))
+        value.map(GuestResponse::Text).ok_or_else(|| Error::NotFound("Key".into()))
     }
 
-    async fn set_status(&self, body: Body) -> Result<Answer, Error> {
-        let Status { state } = parse_json(&read_bytes(body, MAX_BODY).await?)?;
+    async fn set_status(&self, body: Body) -> Result<GuestResponse, Error> {
+        let Status { state } = parse_json(&read_bytes(body, MAX_BODY_BYTES).await?)?;
         let is_ready = match state.as_str() {
             "Ready" => true,
             "Started" => false,
             _ => return Err(Error::invalid("state", "must be Ready or Started")),
         };
         basalt_service::guest::set_ready(self.api, self.instance, is_ready).await?;
-        Ok(Answer::Text(String::new()))
+        Ok(GuestResponse::Text(String::new()))
     }
 
     /// Returns an image that is public, or that was cached when an instance was created.
-    async fn image(&self, fingerprint: &str) -> Result<Answer, Error> {
+    async fn export_image(&self, fingerprint: &str) -> Result<GuestResponse, Error> {
         if !keys::has_guest_images(&self.config) || self.instance.spec.kind != Kind::Container {
             return Err(Error::NotTrusted);
         }
         let key = Fingerprint::new(fingerprint).ok().map(|own| self.view.image_key(&self.instance.project, &own));
         let image = key.and_then(|key| self.view.images.get(&key)).filter(|image| image.public || image.cached);
         let image = image.ok_or_else(|| Error::NotFound("Image".into()))?;
-        export::download(self.api, image).await.map(Answer::Stream)
+        export::download(self.api, image).await.map(GuestResponse::Stream)
     }
 
     /// Formats an answer as the programs or the agent in the guest expect it.
-    fn format(&self, answer: Result<Answer, Error>) -> Response {
-        let answer = answer.map_err(|error| match error.code().is_server_error() {
+    fn format_response(&self, answer: Result<GuestResponse, Error>) -> Response {
+        let answer = answer.map_err(|error| match error.status_code().is_server_error() {
             // The reason may reveal things that do not belong to the guest.
             true => {
                 tracing::warn!(instance = %self.instance.name, %error, "a guest request failed");
@@ -180,12 +187,12 @@ impl Guest<'_> {
             false => error,
         });
         match (answer, self.instance.spec.kind) {
-            (Ok(Answer::Stream(response)), _) => response,
-            (Ok(Answer::Json(value)), Kind::Container) => reply::json(StatusCode::OK, &value),
-            (Ok(Answer::Text(text)), Kind::Container) => reply::raw("application/octet-stream", text),
-            (Ok(Answer::Json(value)), Kind::VirtualMachine) => reply::or_error(reply::sync(value)),
-            (Ok(Answer::Text(text)), Kind::VirtualMachine) => reply::or_error(reply::sync(text)),
-            (Err(error), Kind::Container) => (error.code(), error.to_string()).into_response(),
+            (Ok(GuestResponse::Stream(response)), _) => response,
+            (Ok(GuestResponse::Json(value)), Kind::Container) => reply::json(StatusCode::OK, &value),
+            (Ok(GuestResponse::Text(text)), Kind::Container) => reply::raw("application/octet-stream", text),
+            (Ok(GuestResponse::Json(value)), Kind::VirtualMachine) => reply::into_response(reply::sync(value)),
+            (Ok(GuestResponse::Text(text)), Kind::VirtualMachine) => reply::into_response(reply::sync(text)),
+            (Err(error), Kind::Container) => (error.status_code(), error.to_string()).into_response(),
             (Err(error), Kind::VirtualMachine) => reply::error(error),
         }
     }

@@ -21,25 +21,25 @@ const MIN_COMPRESSED_BYTES: u64 = 1400;
 const BLOCKING_THRESHOLD: usize = 128 * 1024;
 
 /// Whether to compress responses to this caller.
-pub(crate) fn wanted(origin: Option<&Origin>, headers: &HeaderMap) -> bool {
-    !matches!(origin, None | Some(Origin::Unix { .. })) && accepts(headers)
+pub(crate) fn should_compress(origin: Option<&Origin>, headers: &HeaderMap) -> bool {
+    !matches!(origin, None | Some(Origin::Unix { .. })) && is_accepted(headers)
 }
 
 /// Whether the caller accepts gzip.
-pub(crate) fn accepts(headers: &HeaderMap) -> bool {
-    let given = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
-    let mut any = None;
-    for coding in given {
+pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
+    let codings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
+    let mut wildcard_accepts = None;
+    for coding in codings {
         let mut parts = coding.split(';').map(str::trim);
         let name = parts.next().unwrap_or_default();
         let weight = parts.find_map(|p| p.strip_prefix("q=")).map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0));
         match name {
             _ if name.eq_ignore_ascii_case("gzip") => return weight > 0.0,
-            "*" => any = Some(weight > 0.0),
+            "*" => wildcard_accepts = Some(weight > 0.0),
             _ => {}
         }
     }
-    any.unwrap_or(false)
+    wildcard_accepts.unwrap_or(false)
 }
 
 fn is_text(headers: &HeaderMap) -> bool {
@@ -48,9 +48,9 @@ fn is_text(headers: &HeaderMap) -> bool {
 }
 
 /// Compresses the response if it is of a suitable type and size.
-pub(crate) async fn encoded(response: Response) -> Response {
-    let fits = response.body().size_hint().exact().is_some_and(|size| size >= MIN_COMPRESSED_BYTES);
-    if !fits || !is_text(response.headers()) || response.headers().contains_key(CONTENT_ENCODING) {
+pub(crate) async fn compress_response(response: Response) -> Response {
+    let is_large_enough = response.body().size_hint().exact().is_some_and(|size| size >= MIN_COMPRESSED_BYTES);
+    if !is_large_enough || !is_text(response.headers()) || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
     }
     let (mut head, body) = response.into_parts();
@@ -59,16 +59,16 @@ pub(crate) async fn encoded(response: Response) -> Response {
         return Response::from_parts(head, Body::empty());
     };
     head.headers.append(VARY, HeaderValue::from_static("accept-encoding"));
-    let packed = if plain.len() > BLOCKING_THRESHOLD {
+    let compressed = if plain.len() > BLOCKING_THRESHOLD {
         let plain = plain.clone();
         tokio::task::spawn_blocking(move || compress(&plain)).await.unwrap_or(None)
     } else {
         compress(&plain)
     };
-    let Some(packed) = packed else { return Response::from_parts(head, Body::from(plain)) };
+    let Some(compressed) = compressed else { return Response::from_parts(head, Body::from(plain)) };
     head.headers.remove(CONTENT_LENGTH);
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    Response::from_parts(head, Body::from(packed))
+    Response::from_parts(head, Body::from(compressed))
 }
 
 /// Compresses at the fastest level. Lists of objects shrink to a tenth; better levels take several times as long.
@@ -94,14 +94,14 @@ mod tests {
     #[test]
     fn asks_are_read_as_the_standard_says() {
         for yes in ["gzip", "deflate, gzip", "gzip;q=0.5", "*", "GZIP", "br;q=1, gzip; q=0.1"] {
-            assert!(accepts(&headers(yes)), "{yes}");
+            assert!(is_accepted(&headers(yes)), "{yes}");
         }
         for no in ["", "identity", "gzip;q=0", "gzip;q=0, *", "*;q=0", "br", "gzip;q=x"] {
-            assert!(!accepts(&headers(no)), "{no}");
+            assert!(!is_accepted(&headers(no)), "{no}");
         }
         let remote: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        assert!(wanted(Some(&Origin::Tls { certificate: None, remote }), &headers("gzip")));
-        assert!(!wanted(Some(&Origin::Unix { user: "root".into() }), &headers("gzip")));
+        assert!(should_compress(Some(&Origin::Tls { certificate: None, remote }), &headers("gzip")));
+        assert!(!should_compress(Some(&Origin::Unix { user: "root".into() }), &headers("gzip")));
     }
 
     fn answer(kind: &'static str, body: Body) -> Response {
@@ -114,7 +114,7 @@ mod tests {
     async fn long_texts_shrink_and_come_back_the_same() {
         for size in [5000, 500_000] {
             let text = "[\"instances\",1]".repeat(size / 15);
-            let response = encoded(answer("application/json", Body::from(text.clone()))).await;
+            let response = compress_response(answer("application/json", Body::from(text.clone()))).await;
             assert_eq!(response.headers()[CONTENT_ENCODING], "gzip");
             let packed = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
             assert!(packed.len() < text.len() / 10);
@@ -133,7 +133,7 @@ mod tests {
             answer("application/json", Body::from_stream(stream)),
         ];
         for response in others {
-            assert!(!encoded(response).await.headers().contains_key(CONTENT_ENCODING));
+            assert!(!compress_response(response).await.headers().contains_key(CONTENT_ENCODING));
         }
     }
 }

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::response::Response;
 use basalt_service::filter::Filter;
-use basalt_service::outcome::Done;
-use basalt_service::volume::Place;
+use basalt_service::outcome::AcceptedChange;
+use basalt_service::volume::VolumeParams;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -31,7 +31,7 @@ use crate::volume_path::VolumePath;
 pub(crate) struct Input {
     call: HttpCall,
     /// Names and values of the path parameters that are left.
-    path: VecDeque<(String, String)>,
+    path_parameters: VecDeque<(String, String)>,
     body: Bytes,
 }
 
@@ -44,24 +44,24 @@ pub(crate) trait Argument: Sized {
 impl Argument for String {
     fn parse(input: &mut Input) -> Result<Self, Error> {
         input
-            .path
+            .path_parameters
             .pop_front()
             .map(|(_, value)| value)
             .ok_or_else(|| Error::Internal("a path parameter is missing".into()))
     }
 }
 
-impl Argument for Place {
+impl Argument for VolumeParams {
     fn parse(input: &mut Input) -> Result<Self, Error> {
-        let mut next = || input.path.pop_front().map(|(_, value)| value).unwrap_or_default();
-        Ok(Place { name: next(), kind: next(), volume: next() })
+        let mut next = || input.path_parameters.pop_front().map(|(_, value)| value).unwrap_or_default();
+        Ok(VolumeParams { pool_name: next(), kind: next(), volume: next() })
     }
 }
 
 impl Argument for VolumePath {
     fn parse(input: &mut Input) -> Result<Self, Error> {
-        if input.path.iter().any(|(name, _)| name == "volume") {
-            Place::parse(input).map(VolumePath::Pool)
+        if input.path_parameters.iter().any(|(name, _)| name == "volume") {
+            VolumeParams::parse(input).map(VolumePath::Pool)
         } else {
             String::parse(input).map(VolumePath::Instance)
         }
@@ -108,16 +108,16 @@ impl Render for Response {
     }
 }
 
-impl Render for Done {
+impl Render for AcceptedChange {
     fn render(self, _: u8) -> Reply {
-        reply::done(self)
+        reply::from_done(self)
     }
 }
 
 impl<T: Serialize> Render for (T, Option<String>) {
     fn render(self, _: u8) -> Reply {
         match &self.1 {
-            Some(tag) => reply::sync_etag(self.0, tag),
+            Some(tag) => reply::sync_with_etag(self.0, tag),
             None => reply::sync(self.0),
         }
     }
@@ -163,24 +163,24 @@ handlers!(() (a A) (a A, b B) (a A, b B, d D));
 /// A type-erased handler. Axum generates several kilobytes of code for each type of handler that it is given.
 #[derive(Clone)]
 pub(crate) struct Erased {
-    run: Arc<dyn Fn(Input) -> Running + Send + Sync>,
+    run_handler: Arc<dyn Fn(Input) -> Running + Send + Sync>,
     reads_body: bool,
 }
 
 impl Erased {
     pub(crate) fn new<H: Handler<T>, T>(handler: H) -> Self {
-        Erased { run: Arc::new(move |input| handler.run(input)), reads_body: H::READS_BODY }
+        Erased { run_handler: Arc::new(move |input| handler.run(input)), reads_body: H::READS_BODY }
     }
 
     async fn respond(&self, api: &Arc<Api>, request: Request) -> Reply {
         let (mut parts, body) = request.into_parts();
         let path = Path::<VecDeque<(String, String)>>::from_request_parts(&mut parts, &()).await;
-        let call = HttpCall::of(api, Request::from_parts(parts, body)).await?;
-        let who = call.who.clone();
+        let call = HttpCall::from_request(api, Request::from_parts(parts, body)).await?;
+        let who = call.caller.clone();
         let request = call.request.clone();
         let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
-        let body = if self.reads_body { request.body().await? } else { Bytes::new() };
-        match (self.run)(Input { call, path, body })?.await {
+        let body = if self.reads_body { request.copy_body().await? } else { Bytes::new() };
+        match (self.run_handler)(Input { call, path_parameters: path, body })?.await {
             Err(Error::Elsewhere(node)) => api.forward(&who, node, request.take()?).await,
             reply => reply,
         }
@@ -191,6 +191,6 @@ impl axum::handler::Handler<Erased, Arc<Api>> for Erased {
     type Future = BoxFuture<'static, Response>;
 
     fn call(self, request: Request, api: Arc<Api>) -> Self::Future {
-        Box::pin(async move { reply::or_error(self.respond(&api, request).await) })
+        Box::pin(async move { reply::into_response(self.respond(&api, request).await) })
     }
 }

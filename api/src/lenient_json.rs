@@ -13,12 +13,12 @@ use serde_json::{Error, Map, Value};
 /// itself is empty.
 pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, (String, Error)> {
     let error_path = RefCell::default();
-    T::deserialize(LenientValue { value, place: None, error_path: &error_path }).map_err(|error| {
+    T::deserialize(LenientValue { value, path: None, error_path: &error_path }).map_err(|error| {
         let mut names = Vec::new();
         let mut next: Option<Rc<PathSegment>> = error_path.take();
-        while let Some(place) = next {
-            names.push(place.name.clone());
-            next = place.within.clone();
+        while let Some(segment) = next {
+            names.push(segment.name.clone());
+            next = segment.parent.clone();
         }
         names.reverse();
         (names.join("."), error)
@@ -28,13 +28,13 @@ pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, (String, Erro
 /// One segment of a path: a field or a map key. Children refer to their parent, so long names are not copied.
 struct PathSegment {
     name: String,
-    within: Option<Rc<PathSegment>>,
+    parent: Option<Rc<PathSegment>>,
 }
 
 /// JSON value to deserialise leniently.
 struct LenientValue<'a> {
     value: Value,
-    place: Option<Rc<PathSegment>>,
+    path: Option<Rc<PathSegment>>,
     /// Path of the innermost value that failed to parse.
     error_path: &'a RefCell<Option<Rc<PathSegment>>>,
 }
@@ -49,7 +49,7 @@ impl<'de> IntoDeserializer<'de, Error> for LenientValue<'_> {
 
 impl LenientValue<'_> {
     /// Replaces a `null` value with `empty`.
-    fn or(self, empty: impl Into<Value>) -> Self {
+    fn or_if_null(self, empty: impl Into<Value>) -> Self {
         if self.value.is_null() { Self { value: empty.into(), ..self } } else { self }
     }
 }
@@ -57,25 +57,25 @@ impl LenientValue<'_> {
 /// Records the path of an error, unless the path of a nested value is already recorded.
 fn record_error_path<T>(
     result: Result<T, Error>,
-    place: Option<Rc<PathSegment>>,
+    path: Option<Rc<PathSegment>>,
     error_path: &RefCell<Option<Rc<PathSegment>>>,
 ) -> Result<T, Error> {
     if result.is_err() && error_path.borrow().is_none() {
-        error_path.replace(place);
+        error_path.replace(path);
     }
     result
 }
 
 /// Renames fields that differ from an expected name only in case. An exact match takes precedence.
-fn renamed(given: Value, fields: &[&str]) -> Value {
-    let Value::Object(mut all) = given else { return given };
+fn normalize_field_case(object: Value, fields: &[&str]) -> Value {
+    let Value::Object(mut all) = object else { return object };
     let unknown: Vec<String> = all.keys().filter(|name| !fields.contains(&name.as_str())).cloned().collect();
     for name in unknown {
-        let meant = fields.iter().find(|field| field.eq_ignore_ascii_case(&name) && !all.contains_key(**field));
-        if let Some(meant) = meant
+        let expected_name = fields.iter().find(|field| field.eq_ignore_ascii_case(&name) && !all.contains_key(**field));
+        if let Some(expected_name) = expected_name
             && let Some(value) = all.remove(&name)
         {
-            all.insert((*meant).to_owned(), value);
+            all.insert((*expected_name).to_owned(), value);
         }
     }
     Value::Object(all)
@@ -84,7 +84,7 @@ fn renamed(given: Value, fields: &[&str]) -> Value {
 macro_rules! null_is_empty {
     ($($method:ident: $empty:expr;)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            self.or($empty).deserialize_any(visitor)
+            self.or_if_null($empty).deserialize_any(visitor)
         })*
     };
 }
@@ -93,17 +93,17 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let Self { value, place, error_path } = self;
-        let within = |name: &String| Some(Rc::new(PathSegment { name: name.clone(), within: place.clone() }));
+        let Self { value, path: place, error_path } = self;
+        let within = |name: &String| Some(Rc::new(PathSegment { name: name.clone(), parent: place.clone() }));
         let read = match value {
             Value::Array(all) => {
-                let items = all.into_iter().map(|value| LenientValue { value, place: place.clone(), error_path });
+                let items = all.into_iter().map(|value| LenientValue { value, path: place.clone(), error_path });
                 visitor.visit_seq(SeqDeserializer::new(items))
             }
             Value::Object(all) => {
                 let fields = all.into_iter().map(|(name, value)| {
                     let place = within(&name);
-                    (name, LenientValue { value, place, error_path })
+                    (name, LenientValue { value, path: place, error_path })
                 });
                 visitor.visit_map(MapDeserializer::new(fields))
             }
@@ -133,8 +133,8 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let all = self.or(Map::new());
-        LenientValue { value: renamed(all.value, fields), ..all }.deserialize_any(visitor)
+        let all = self.or_if_null(Map::new());
+        LenientValue { value: normalize_field_case(all.value, fields), ..all }.deserialize_any(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -151,7 +151,7 @@ impl<'de> Deserializer<'de> for LenientValue<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        record_error_path(self.value.deserialize_enum(name, variants, visitor), self.place, self.error_path)
+        record_error_path(self.value.deserialize_enum(name, variants, visitor), self.path, self.error_path)
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

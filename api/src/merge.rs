@@ -19,8 +19,8 @@ use http::StatusCode;
 use http::header::IF_MATCH;
 
 use crate::api::Api;
-use crate::body::{MAX_JSON, read_bytes};
-use crate::call::Confirmed;
+use crate::body::{MAX_JSON_BYTES, read_bytes};
+use crate::call::UseConfirmedState;
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::rules::{Consistency, Rules};
@@ -29,18 +29,19 @@ use crate::rules::{Consistency, Rules};
 /// members.
 const MAX_ATTEMPTS: usize = 20;
 /// Name of the lock for changes to members.
-pub(crate) const MEMBERS: &str = "members";
+pub(crate) const MEMBERS_LOCK: &str = "members";
 
 /// Runs the handler of a request: repeatedly if other changes conflict, or on the leader.
 ///
 /// # Errors
 /// Other changes take too long, or the leader cannot be reached.
-pub(crate) async fn run(api: &Api, rules: Rules, request: Request, next: Next) -> Reply {
+pub(crate) async fn run_handler(api: &Api, rules: Rules, request: Request, next: Next) -> Reply {
     match rules.consistency {
         Consistency::Local | Consistency::Confirmed => Ok(next.run(request).await),
         Consistency::Merged | Consistency::Optimistic => run_with_retries(api, request, next).await,
         Consistency::Serialized(collection) => {
-            serialized(api, collection, request, |request| async move { Ok(next.run(request).await) }).await
+            run_serialized_on_leader(api, collection, request, |request| async move { Ok(next.run(request).await) })
+                .await
         }
     }
 }
@@ -48,24 +49,24 @@ pub(crate) async fn run(api: &Api, rules: Rules, request: Request, next: Next) -
 async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
     let path = request.uri().path().to_owned();
     let (head, body) = request.into_parts();
-    let body = bytes::Bytes::from(read_bytes(body, MAX_JSON).await?);
+    let body = bytes::Bytes::from(read_bytes(body, MAX_JSON_BYTES).await?);
     // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
-    let is_forwarded = head.extensions.get::<Identity>().is_some_and(|who| who.from_member);
-    let _lock = api.locks.take(format!("{path} {is_forwarded}")).await?;
-    let tagged = head.headers.contains_key(IF_MATCH);
-    let mut confirmed = false;
+    let is_forwarded = head.extensions.get::<Identity>().is_some_and(|who| who.is_from_member);
+    let _lock = api.locks.acquire(format!("{path} {is_forwarded}")).await?;
+    let has_etag = head.headers.contains_key(IF_MATCH);
+    let mut use_confirmed_state = false;
     for _ in 0..MAX_ATTEMPTS {
         let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));
-        if confirmed {
-            request.extensions_mut().insert(Confirmed);
+        if use_confirmed_state {
+            request.extensions_mut().insert(UseConfirmedState);
         }
         let response = next.clone().run(request).await;
-        let has_conflict = response.status() == StatusCode::PRECONDITION_FAILED && !tagged;
+        let has_conflict = response.status() == StatusCode::PRECONDITION_FAILED && !has_etag;
         // Retry a 4xx with the confirmed state, since the local state may be outdated. A 5xx may have taken effect.
-        if !(has_conflict || !confirmed && response.status().is_client_error()) {
+        if !(has_conflict || !use_confirmed_state && response.status().is_client_error()) {
             return Ok(response);
         }
-        confirmed = true;
+        use_confirmed_state = true;
     }
     Err(Error::Unavailable("too many concurrent changes to this object: try again".into()))
 }
@@ -75,7 +76,7 @@ async fn run_with_retries(api: &Api, request: Request, next: Next) -> Reply {
 ///
 /// # Errors
 /// Other changes take too long, or the leader cannot be reached.
-pub(crate) async fn serialized<F>(
+pub(crate) async fn run_serialized_on_leader<F>(
     api: &Api,
     collection: &str,
     request: Request,
@@ -85,10 +86,10 @@ where
     F: Future<Output = Reply>,
 {
     let who = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
-    let standing = api.tasks.cluster.standing();
-    if let Some(leader) = standing.leader.filter(|leader| *leader != standing.me && !who.from_member) {
+    let standing = api.tasks.cluster.raft_status();
+    if let Some(leader) = standing.leader.filter(|leader| *leader != standing.me && !who.is_from_member) {
         return api.forward(&who, leader, request).await;
     }
-    let _lock = api.locks.take(collection.to_owned()).await?;
+    let _lock = api.locks.acquire(collection.to_owned()).await?;
     next(request).await
 }

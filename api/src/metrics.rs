@@ -8,31 +8,33 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use prometheus::{HistogramOpts, HistogramVec, Registry};
 
-pub(crate) use text::{Daemon, Names, Sample, page};
+pub(crate) use text::{DaemonSample, InstanceSample, NamingScheme, render_page};
 
 /// Time from receiving a request to the head of its response.
-pub(crate) const REQUEST_SECONDS: &str = "basalt_api_request_duration_seconds";
+pub(crate) const REQUEST_DURATION_METRIC: &str = "basalt_api_request_duration_seconds";
 
 /// Metrics of the API itself.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiMetrics {
-    requests: Option<HistogramVec>,
+    request_durations: Option<HistogramVec>,
 }
 
 impl ApiMetrics {
     /// Registers the metrics. If the registry already has them, it keeps the existing ones.
     pub(crate) fn register(registry: &Registry) -> Self {
-        let options =
-            HistogramOpts::new(REQUEST_SECONDS, "Time from receiving a request to sending the response headers.")
-                .buckets(vec![0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0]);
+        let options = HistogramOpts::new(
+            REQUEST_DURATION_METRIC,
+            "Time from receiving a request to sending the response headers.",
+        )
+        .buckets(vec![0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0]);
         let requests = HistogramVec::new(options, &["class", "method"])
             .and_then(|requests| registry.register(Box::new(requests.clone())).map(|()| requests))
             .inspect_err(|error| tracing::error!(%error, "API metrics are not available"))
             .ok();
-        ApiMetrics { requests }
+        ApiMetrics { request_durations: requests }
     }
 
-    pub(crate) fn answered(&self, method: &Method, status: StatusCode, took: Duration) {
+    pub(crate) fn record_response(&self, method: &Method, status: StatusCode, duration: Duration) {
         // Closed sets of labels: callers must not be able to create series.
         let method = match method.as_str() {
             known @ ("GET" | "HEAD" | "PUT" | "POST" | "PATCH" | "DELETE") => known,
@@ -44,8 +46,8 @@ impl ApiMetrics {
             5 => "5xx",
             _ => "other",
         };
-        if let Some(requests) = &self.requests {
-            requests.with_label_values(&[class, method]).observe(took.as_secs_f64());
+        if let Some(requests) = &self.request_durations {
+            requests.with_label_values(&[class, method]).observe(duration.as_secs_f64());
         }
     }
 }

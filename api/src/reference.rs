@@ -9,7 +9,7 @@ use basalt_types::metadata as wire;
 use crate::reply::{self, Reply};
 
 /// Returns the group of a key, under the names used by LXD and Incus. Most objects have only one group.
-fn group(object: &str, key: &Entry) -> &'static str {
+fn key_group(object: &str, key: &Entry) -> &'static str {
     let word = key.name.split('.').next().unwrap_or_default();
     match (object, word) {
         ("instance", "boot") => "boot",
@@ -28,22 +28,22 @@ fn group(object: &str, key: &Entry) -> &'static str {
     }
 }
 
-fn configuration() -> wire::Configuration {
+fn key_reference() -> wire::Configuration {
     let mut configs: BTreeMap<String, BTreeMap<String, wire::Group>> = BTreeMap::new();
     for object in OBJECTS {
         let groups = configs.entry(object.name.to_owned()).or_default();
         for key in object.keys {
-            let shown = wire::Key {
+            let description = wire::Key {
                 shortdesc: key.help.into(),
                 longdesc: format!("Takes {}.", key.check.describe()),
-                kind: key.check.type_word().into(),
+                kind: key.check.type_name().into(),
                 defaultdesc: key.default.into(),
                 liveupdate: if key.live { "yes" } else { "no" }.into(),
                 scope: if key.local { "local" } else { "global" }.into(),
                 condition: key.kind.map(|kind| kind.as_str().replace('-', " ")).unwrap_or_default(),
             };
-            let one = [(key.name.to_owned(), shown)].into_iter().collect();
-            groups.entry(group(object.name, key).to_owned()).or_default().keys.push(one);
+            let entry = [(key.name.to_owned(), description)].into_iter().collect();
+            groups.entry(key_group(object.name, key).to_owned()).or_default().keys.push(entry);
         }
     }
     wire::Configuration { configs }
@@ -51,7 +51,7 @@ fn configuration() -> wire::Configuration {
 
 /// Handles `GET /1.0/metadata/configuration`, which is open to every caller, as in LXD and Incus.
 pub(crate) async fn get(_: crate::call::HttpCall) -> Reply {
-    reply::sync(configuration())
+    reply::sync(key_reference())
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
              If another key of a device changes, a running container gets the changed device at once. It gets a new\n\
              `ipv4.address` or `ipv6.address` with its next DHCP request: restart it to apply the address.\n",
         );
-        for Object { title, how, keys, .. } in OBJECTS {
+        for Object { title, how_to_set: how, keys, .. } in OBJECTS {
             // Only the keys of instances differ by their type.
             let by_kind = keys.iter().any(|key| key.kind.is_some());
             let (head, line) = if by_kind { (" For |", "---|") } else { ("", "") };
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn every_key_is_reported_once() {
-        let reported: usize = configuration().configs.values().flat_map(BTreeMap::values).map(|g| g.keys.len()).sum();
+        let reported: usize = key_reference().configs.values().flat_map(BTreeMap::values).map(|g| g.keys.len()).sum();
         assert_eq!(reported, OBJECTS.iter().map(|object| object.keys.len()).sum::<usize>());
     }
 }

@@ -35,9 +35,9 @@ use tokio_util::sync::CancellationToken;
 use crate::applied;
 
 /// Parameter that also requests the ends of recent operations. Clients of a member that was cut off may wait for them.
-pub(crate) const MISSED: &str = "missed";
+pub(crate) const MISSED_PARAMETER: &str = "missed";
 /// Time that a subscription outlives the last listener.
-const LINGER: Duration = Duration::from_secs(15);
+const LINGER_TIME: Duration = Duration::from_secs(15);
 /// Time that a listener waits for subscriptions to come up.
 const READY_DEADLINE: Duration = Duration::from_secs(3);
 /// Time limit for one connection attempt.
@@ -49,13 +49,13 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Upstream {
+enum SubscriptionState {
     Connecting,
     Up,
     Down,
 }
 
-type UpstreamStates = watch::Sender<BTreeMap<NodeId, Upstream>>;
+type SubscriptionStates = watch::Sender<BTreeMap<NodeId, SubscriptionState>>;
 
 /// Subscriptions to the other members' events.
 #[derive(Clone)]
@@ -66,24 +66,24 @@ struct Inner {
     peers: Arc<dyn Peers>,
     hub: EventHub,
     spawner: Spawner,
-    listeners: watch::Sender<usize>,
-    upstreams: UpstreamStates,
-    started: AtomicBool,
+    listener_count: watch::Sender<usize>,
+    subscriptions: SubscriptionStates,
+    is_started: AtomicBool,
 }
 
 impl std::fmt::Debug for Relay {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Relay").field("listeners", &*self.0.listeners.borrow()).finish_non_exhaustive()
+        f.debug_struct("Relay").field("listeners", &*self.0.listener_count.borrow()).finish_non_exhaustive()
     }
 }
 
 /// Registered listener. While it exists, this member receives the events of other members.
 #[derive(Debug)]
-pub(crate) struct Listening(Relay);
+pub(crate) struct ListenerGuard(Relay);
 
-impl Drop for Listening {
+impl Drop for ListenerGuard {
     fn drop(&mut self) {
-        self.0.0.listeners.send_modify(|n| *n = n.saturating_sub(1));
+        self.0.0.listener_count.send_modify(|n| *n = n.saturating_sub(1));
     }
 }
 
@@ -94,25 +94,25 @@ impl Relay {
             peers,
             hub,
             spawner,
-            listeners: watch::Sender::new(0),
-            upstreams: watch::Sender::new(BTreeMap::new()),
-            started: AtomicBool::new(false),
+            listener_count: watch::Sender::new(0),
+            subscriptions: watch::Sender::new(BTreeMap::new()),
+            is_started: AtomicBool::new(false),
         }))
     }
 
     /// Registers a listener and waits until the subscriptions to all reachable members are up.
-    pub(crate) async fn listen(&self) -> Listening {
-        self.0.listeners.send_modify(|n| *n += 1);
-        let listening = Listening(self.clone());
-        if !self.0.started.swap(true, Ordering::AcqRel) {
+    pub(crate) async fn listen(&self) -> ListenerGuard {
+        self.0.listener_count.send_modify(|n| *n += 1);
+        let listening = ListenerGuard(self.clone());
+        if !self.0.is_started.swap(true, Ordering::AcqRel) {
             let relay = self.clone();
-            self.0.spawner.spawn("event relay", async move { relay.manage().await });
+            self.0.spawner.spawn("event relay", async move { relay.manage_subscriptions().await });
         }
-        let mut upstreams = self.0.upstreams.subscribe();
+        let mut upstreams = self.0.subscriptions.subscribe();
         let relay = self.clone();
-        let ready = upstreams.wait_for(|known| {
-            let wanted = relay.others(&relay.0.cluster.view());
-            wanted.iter().all(|node| matches!(known.get(node), Some(Upstream::Up | Upstream::Down)))
+        let ready = upstreams.wait_for(|states| {
+            let members = relay.other_online_members(&relay.0.cluster.view());
+            members.iter().all(|node| matches!(states.get(node), Some(SubscriptionState::Up | SubscriptionState::Down)))
         });
         if tokio::time::timeout(READY_DEADLINE, ready).await.is_err() {
             tracing::warn!("timed out subscribing to the events of some members");
@@ -120,43 +120,43 @@ impl Relay {
         listening
     }
 
-    fn others(&self, view: &StateView) -> Vec<NodeId> {
-        view.online_members_except(self.0.cluster.standing().me)
+    fn other_online_members(&self, view: &StateView) -> Vec<NodeId> {
+        view.online_members_except(self.0.cluster.raft_status().me)
     }
 
     /// Starts and stops subscriptions as members and listeners change.
-    async fn manage(&self) {
+    async fn manage_subscriptions(&self) {
         let mut running: BTreeMap<NodeId, CancellationToken> = BTreeMap::new();
-        let mut listeners = self.0.listeners.subscribe();
+        let mut listeners = self.0.listener_count.subscribe();
         // Ask only members that appear later for missed events: they were unreachable, or are new and have none.
-        let mut missed = false;
+        let mut request_missed = false;
         loop {
             let view = self.0.cluster.view();
-            let wanted = self.others(&view);
+            let members = self.other_online_members(&view);
             running.retain(|node, stop| {
-                let keep = wanted.contains(node);
+                let keep = members.contains(node);
                 if !keep {
                     stop.cancel();
-                    self.0.upstreams.send_modify(|known| {
-                        known.remove(node);
+                    self.0.subscriptions.send_modify(|states| {
+                        states.remove(node);
                     });
                 }
                 keep
             });
-            for node in wanted {
-                running.entry(node).or_insert_with(|| self.subscribe(node, missed));
+            for node in members {
+                running.entry(node).or_insert_with(|| self.subscribe(node, request_missed));
             }
-            missed = true;
-            let idle = *listeners.borrow_and_update() == 0;
+            request_missed = true;
+            let is_idle = *listeners.borrow_and_update() == 0;
             tokio::select! {
                 _ = self.0.cluster.settings_changed_since(view.version) => {}
                 changed = listeners.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LINGER), if idle => {
+                () = tokio::time::sleep(LINGER_TIME), if is_idle => {
                     for (_, stop) in std::mem::take(&mut running) {
                         stop.cancel();
                     }
-                    self.0.upstreams.send_replace(BTreeMap::new());
-                    missed = false;
+                    self.0.subscriptions.send_replace(BTreeMap::new());
+                    request_missed = false;
                     if listeners.wait_for(|n| *n > 0).await.is_err() {
                         return;
                     }
@@ -165,56 +165,56 @@ impl Relay {
         }
     }
 
-    fn subscribe(&self, node: NodeId, missed: bool) -> CancellationToken {
+    fn subscribe(&self, node: NodeId, request_missed: bool) -> CancellationToken {
         let stop = CancellationToken::new();
-        self.0.upstreams.send_modify(|known| {
-            known.insert(node, Upstream::Connecting);
+        self.0.subscriptions.send_modify(|states| {
+            states.insert(node, SubscriptionState::Connecting);
         });
         let relay = self.clone();
         let stopped = stop.clone();
         self.0.spawner.spawn("event subscription", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
-                () = relay.keep(node, &stopped, missed) => {}
+                () = relay.keep_subscribed(node, &stopped, request_missed) => {}
             }
         });
         stop
     }
 
-    async fn keep(&self, node: NodeId, stopped: &CancellationToken, mut missed: bool) {
-        let mark = |upstream| {
+    async fn keep_subscribed(&self, node: NodeId, stopped: &CancellationToken, mut request_missed: bool) {
+        let set_state = |upstream| {
             if !stopped.is_cancelled() {
-                self.0.upstreams.send_modify(|known| {
-                    known.insert(node, upstream);
+                self.0.subscriptions.send_modify(|states| {
+                    states.insert(node, upstream);
                 });
             }
         };
-        let mut pause = RETRY_MIN;
+        let mut retry_delay = RETRY_MIN;
         loop {
-            let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.connect(node, missed)).await;
+            let attempt = tokio::time::timeout(CONNECT_DEADLINE, self.connect(node, request_missed)).await;
             match attempt.unwrap_or_else(|_| Err("no answer in time".into())) {
                 Ok(socket) => {
-                    pause = RETRY_MIN;
-                    mark(Upstream::Up);
-                    self.pump(socket).await;
+                    retry_delay = RETRY_MIN;
+                    set_state(SubscriptionState::Up);
+                    self.relay_events(socket).await;
                 }
                 Err(error) => tracing::debug!(%node, error, "cannot subscribe to a member's events"),
             }
-            missed = true;
-            mark(Upstream::Down);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            request_missed = true;
+            set_state(SubscriptionState::Down);
+            tokio::time::sleep(retry_delay).await;
+            retry_delay = (retry_delay * 2).min(RETRY_MAX);
         }
     }
 
     async fn connect(
         &self,
         node: NodeId,
-        missed: bool,
+        request_missed: bool,
     ) -> Result<WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>, String> {
-        let all = "type=operation,lifecycle,logging,network-acl&all-projects=true";
+        let query = "type=operation,lifecycle,logging,network-acl&all-projects=true";
         let request = Request::builder()
-            .uri(format!("/1.0/events?{all}&{MISSED}={missed}"))
+            .uri(format!("/1.0/events?{query}&{MISSED_PARAMETER}={request_missed}"))
             .header(HOST, "basalt")
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, "websocket")
@@ -230,18 +230,18 @@ impl Relay {
         Ok(WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Client, None).await)
     }
 
-    async fn pump(&self, mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) {
+    async fn relay_events(&self, mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) {
         // A member that has fallen behind, for example without a quorum, must not delay every event.
-        let mut time_limit = applied::LIMIT;
+        let mut time_limit = applied::APPLY_TIMEOUT;
         // Reading the stream also answers pings.
         while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE_TIMEOUT, socket.next()).await {
             if let Message::Text(text) = message {
-                self.0.hub.pass_on(text.as_str());
+                self.0.hub.publish_relayed(text.as_str());
             } else if let Message::Binary(bytes) = message
-                && let Some(version) = version(&bytes)
+                && let Some(version) = parse_version_message(&bytes)
             {
-                time_limit = if applied::reached(&*self.0.cluster, version, time_limit).await {
-                    applied::LIMIT
+                time_limit = if applied::wait_for_version(&*self.0.cluster, version, time_limit).await {
+                    applied::APPLY_TIMEOUT
                 } else {
                     Duration::ZERO
                 };
@@ -255,6 +255,6 @@ pub(crate) fn version_message(version: Version) -> Bytes {
     Bytes::copy_from_slice(&version.0.to_be_bytes())
 }
 
-fn version(message: &[u8]) -> Option<Version> {
+fn parse_version_message(message: &[u8]) -> Option<Version> {
     <[u8; 8]>::try_from(message).ok().map(|bytes| Version(u64::from_be_bytes(bytes)))
 }

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use axum::body::Body;
 use axum::response::Response;
-use basalt_service::outcome::{Done, Effect};
+use basalt_service::outcome::{AcceptedChange, Effect};
 use basalt_types::envelope::Envelope;
 use http::header::{CONTENT_TYPE, ETAG, LOCATION, WARNING};
 use http::{HeaderValue, StatusCode};
@@ -14,14 +14,14 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::error::{Error, HttpError};
-use text::Text;
+use text::ChunkedBuffer;
 
 /// Result of a handler.
 pub(crate) type Reply = Result<Response, Error>;
 
 /// Returns a JSON response.
 pub(crate) fn json(code: StatusCode, value: &impl Serialize) -> Response {
-    let mut text = Text::new();
+    let mut text = ChunkedBuffer::new();
     let body = serde_json::to_writer(&mut text, value).map(|()| text.into_body()).unwrap_or_default();
     let mut response = Response::new(body);
     *response.status_mut() = code;
@@ -50,7 +50,7 @@ impl<I: Iterator<Item: Serialize>> Serialize for LazyList<I> {
 }
 
 /// Returns a synchronous response with an editable result and its ETag.
-pub(crate) fn sync_etag(metadata: impl Serialize, etag: &str) -> Reply {
+pub(crate) fn sync_with_etag(metadata: impl Serialize, etag: &str) -> Reply {
     let mut response = sync(metadata)?;
     let value = HeaderValue::from_str(&format!("\"{etag}\"")).map_err(|e| Error::Internal(e.to_string()))?;
     response.headers_mut().insert(ETAG, value);
@@ -105,19 +105,19 @@ pub(crate) fn raw(content_type: &'static str, body: impl Into<Body>) -> Response
 
 /// Returns the response for an error.
 pub(crate) fn error(error: Error) -> Response {
-    let code = error.code();
+    let code = error.status_code();
     if code.is_server_error() {
         tracing::warn!(code = code.as_u16(), %error, "request failed");
     }
     json(code, &Envelope::<()>::error(code.as_u16(), error.to_string()))
 }
 
-pub(crate) fn or_error(reply: Reply) -> Response {
+pub(crate) fn into_response(reply: Reply) -> Response {
     reply.unwrap_or_else(error)
 }
 
 /// Returns the response for a change.
-pub(crate) fn done(done: Done) -> Reply {
+pub(crate) fn from_done(done: AcceptedChange) -> Reply {
     let reply = match &done.effect {
         Effect::Completed => empty(),
         Effect::Created(location) => created(location),

@@ -16,13 +16,13 @@ use axum::routing::{self, MethodRouter};
 
 use crate::api::Api;
 use crate::handler::{Erased, Handler};
-use crate::rules::{Consistency, Rules, WithoutCluster};
+use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 
-pub(crate) use crate::rules::{Access, Feature, Need};
+pub(crate) use crate::rules::{Access, Need, ProjectFeature};
 
 #[cfg(test)]
-pub(crate) use description::Answer;
-pub(crate) use description::{BYTES, Description, Parameter, is_file};
+pub(crate) use description::ResponseKind;
+pub(crate) use description::{Description, OCTET_STREAM, Parameter, has_file_body};
 
 /// HTTP methods of a path. The handler of `GET` also answers `HEAD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +58,7 @@ macro_rules! verbs {
                             access,
                             need,
                             consistency: $consistency,
-                            without_cluster: WithoutCluster::Refused,
+                            without_cluster: ServedWithoutCluster::Nobody,
                         },
                         description: Description::new(Verb::$verb, summary),
                     }
@@ -78,46 +78,46 @@ verbs!(
 
 impl Route {
     /// Puts the route below `root`.
-    pub(crate) fn under(mut self, root: &str) -> Self {
+    pub(crate) fn with_prefix(mut self, root: &str) -> Self {
         self.path.insert_str(0, root);
         self
     }
 
-    fn consistency(mut self, consistency: Consistency) -> Self {
+    fn with_consistency(mut self, consistency: Consistency) -> Self {
         self.rules.consistency = consistency;
         self
     }
 
     /// Marks a route that reaches into a guest or an operation and changes nothing in the cluster: works without a
     /// quorum.
-    pub(crate) fn local(self) -> Self {
-        self.consistency(Consistency::Local)
+    pub(crate) fn without_quorum(self) -> Self {
+        self.with_consistency(Consistency::Local)
     }
 
     /// See [`Consistency::Merged`].
-    pub(crate) fn merged(self) -> Self {
-        self.consistency(Consistency::Merged)
+    pub(crate) fn merges_changes(self) -> Self {
+        self.with_consistency(Consistency::Merged)
     }
 
     /// See [`Consistency::Optimistic`].
-    pub(crate) fn optimistic(self) -> Self {
-        self.consistency(Consistency::Optimistic)
+    pub(crate) fn merges_optimistically(self) -> Self {
+        self.with_consistency(Consistency::Optimistic)
     }
 
     /// See [`Consistency::Serialized`].
-    pub(crate) fn serialized(self, collection: &'static str) -> Self {
-        self.consistency(Consistency::Serialized(collection))
+    pub(crate) fn serialized_on_leader(self, collection: &'static str) -> Self {
+        self.with_consistency(Consistency::Serialized(collection))
     }
 
     /// Also serves the route before this host is part of a cluster.
-    pub(crate) fn without_cluster(mut self) -> Self {
-        self.rules.without_cluster = WithoutCluster::Everybody;
+    pub(crate) fn served_without_cluster(mut self) -> Self {
+        self.rules.without_cluster = ServedWithoutCluster::Everybody;
         self
     }
 
     /// Also serves the route on the unix socket before this host is part of a cluster.
-    pub(crate) fn while_joining(mut self) -> Self {
-        self.rules.without_cluster = WithoutCluster::UnixSocket;
+    pub(crate) fn served_while_joining(mut self) -> Self {
+        self.rules.without_cluster = ServedWithoutCluster::UnixSocket;
         self
     }
 }

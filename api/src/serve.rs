@@ -8,7 +8,7 @@
 //! accepts HTTP/2 for gRPC, and an [`OtherProtocol`].
 //! At the connection limit, the connection that has been idle longest is evicted for a new one; if none is idle, the
 //! new one gets a 503. This bounds memory. A request head that arrives too slowly gets a 408. Cancelling `shutdown`
-//! stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
+//! stops accepting, gives running requests [`Limits::drain_timeout`] to finish, and returns.
 
 mod connection_limit;
 mod final_response;
@@ -49,7 +49,7 @@ use crate::auth::Origin;
 const MAX_CONCURRENT_REFUSALS: usize = 16;
 
 /// Send buffer of a unix socket, in bytes. With the small default, each chunk of a file has to wait for the client.
-const UNIX_SEND_BUFFER: usize = 1 << 20;
+const UNIX_SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// Time for which the name of a local user is cached.
 const USER_NAME_CACHE_TIME: Duration = Duration::from_secs(5);
@@ -58,35 +58,36 @@ const USER_NAME_CACHE_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Concurrent connections.
-    pub connections: usize,
+    pub max_connections: usize,
     /// Time limit for a TLS handshake.
-    pub handshake: Duration,
+    pub handshake_timeout: Duration,
     /// Time limit for receiving a request head, and for an idle connection.
-    pub header: Duration,
+    pub header_timeout: Duration,
     /// Largest request head, in bytes.
-    pub header_bytes: usize,
+    pub max_header_bytes: usize,
     /// Time that running requests have to finish after shutdown begins.
-    pub drain: Duration,
+    pub drain_timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Limits {
-            connections: 4096,
-            handshake: Duration::from_secs(10),
-            header: Duration::from_secs(60),
-            header_bytes: 64 * 1024,
-            drain: Duration::from_secs(5),
+            max_connections: 4096,
+            handshake_timeout: Duration::from_secs(10),
+            header_timeout: Duration::from_secs(60),
+            max_header_bytes: 64 * 1024,
+            drain_timeout: Duration::from_secs(5),
         }
     }
 }
 
 impl Limits {
     /// Returns the defaults for a process that may open `files` files, so that connections cannot use up all of them.
-    pub fn within(files: u64) -> Self {
-        let most = Limits::default();
-        let connections = usize::try_from(files / 4).unwrap_or(most.connections).clamp(64, most.connections);
-        Limits { connections, ..most }
+    pub fn for_open_file_limit(files: u64) -> Self {
+        let defaults = Limits::default();
+        let connections =
+            usize::try_from(files / 4).unwrap_or(defaults.max_connections).clamp(64, defaults.max_connections);
+        Limits { max_connections: connections, ..defaults }
     }
 }
 
@@ -95,11 +96,11 @@ pub type TlsSlot = Arc<ArcSwapOption<ServerConfig>>;
 
 /// Settings for accepting connections on a TLS listener.
 #[derive(Debug, Clone, Default)]
-pub struct Reception {
+pub struct AcceptSettings {
     pub tls: TlsSlot,
     /// Addresses of the load balancers that are trusted to report the client's address with the PROXY protocol.
-    pub proxies: Arc<ArcSwap<Vec<IpAddr>>>,
-    pub other: Option<OtherProtocol>,
+    pub trusted_proxies: Arc<ArcSwap<Vec<IpAddr>>>,
+    pub other_protocol: Option<OtherProtocol>,
 }
 
 /// A protocol other than HTTP on the same port.
@@ -110,10 +111,10 @@ pub struct OtherProtocol {
     /// Serves a connection to its end. Shutdown does not interrupt it.
     pub serve: Arc<dyn Fn(Tls) -> BoxFuture<'static, ()> + Send + Sync>,
     /// Returns the TLS configuration for a client that offers only this protocol, if it is not that of the listener.
-    pub config: Option<Arc<dyn Fn() -> LateConfig + Send + Sync>>,
+    pub config: Option<Arc<dyn Fn() -> TlsConfigFuture + Send + Sync>>,
 }
 
-type LateConfig = BoxFuture<'static, Option<Arc<ServerConfig>>>;
+type TlsConfigFuture = BoxFuture<'static, Option<Arc<ServerConfig>>>;
 
 impl std::fmt::Debug for OtherProtocol {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -121,9 +122,9 @@ impl std::fmt::Debug for OtherProtocol {
     }
 }
 
-impl From<TlsSlot> for Reception {
+impl From<TlsSlot> for AcceptSettings {
     fn from(tls: TlsSlot) -> Self {
-        Reception { tls, ..Reception::default() }
+        AcceptSettings { tls, ..AcceptSettings::default() }
     }
 }
 
@@ -140,15 +141,15 @@ struct Listener {
     router: Router,
     limits: Limits,
     slots: Arc<ConnectionSlots>,
-    refused: Arc<Semaphore>,
+    refusal_permits: Arc<Semaphore>,
     spawner: Spawner,
 }
 
 impl Listener {
     fn new(router: Router, limits: Limits, shutdown: CancellationToken) -> Arc<Self> {
-        let slots = ConnectionSlots::new(limits.connections);
+        let slots = ConnectionSlots::new(limits.max_connections);
         let refused = Arc::new(Semaphore::new(MAX_CONCURRENT_REFUSALS));
-        Arc::new(Listener { router, limits, slots, refused, spawner: Spawner::new(shutdown) })
+        Arc::new(Listener { router, limits, slots, refusal_permits: refused, spawner: Spawner::new(shutdown) })
     }
 
     /// Sends a 503 to a connection beyond the limit, unless too many are being sent one already.
@@ -157,7 +158,7 @@ impl Listener {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         tracing::warn!(limit = self.slots.capacity(), "connection refused: too many requests are running");
-        let Ok(slot) = self.refused.clone().try_acquire_owned() else { return };
+        let Ok(slot) = self.refusal_permits.clone().try_acquire_owned() else { return };
         let why = format!("too many connections: {} requests are running, which is the limit", self.slots.capacity());
         self.spawner.spawn("api refusal", async move {
             let _slot = slot;
@@ -169,22 +170,22 @@ impl Listener {
 
     async fn drain(&self) {
         // Connections watch the token themselves. Whatever still runs after the deadline is abandoned.
-        let _ = tokio::time::timeout(self.limits.drain, self.spawner.drained()).await;
+        let _ = tokio::time::timeout(self.limits.drain_timeout, self.spawner.wait_for_tasks()).await;
     }
 }
 
 /// Caches the last caller on the unix socket. Programs connect for each request, and looking up a user name costs as
 /// much as a small request.
 #[derive(Debug, Default)]
-struct LastUser(Mutex<Option<(u32, Instant, Origin)>>);
+struct LastUserCache(Mutex<Option<(u32, Instant, Origin)>>);
 
-impl LastUser {
+impl LastUserCache {
     /// Returns the origin of a caller. A user who is renamed keeps the old name for [`USER_NAME_CACHE_TIME`].
     fn origin(&self, uid: u32) -> Origin {
         let last = || self.0.lock();
-        if let Some((known, at, origin)) = &*last()
-            && *known == uid
-            && at.elapsed() < USER_NAME_CACHE_TIME
+        if let Some((cached_uid, cached_at, origin)) = &*last()
+            && *cached_uid == uid
+            && cached_at.elapsed() < USER_NAME_CACHE_TIME
         {
             return origin.clone();
         }
@@ -197,26 +198,26 @@ impl LastUser {
 /// Serves the unix socket. Every caller has the rights of root.
 pub async fn serve_unix(listener: UnixListener, router: Router, limits: Limits, shutdown: CancellationToken) {
     let shared = Listener::new(router, limits, shutdown.clone());
-    let last = Arc::<LastUser>::default();
+    let user_cache = Arc::<LastUserCache>::default();
     loop {
         let stream = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => stream,
-                Err(error) => { pause_after(&error).await; continue }
+                Err(error) => { pause_after_accept_error(&error).await; continue }
             },
         };
         // Only root may force a buffer of this size. If that fails, file transfers are merely slower.
-        let _ = setsockopt(&stream, SndBufForce, &UNIX_SEND_BUFFER);
-        let Some(slot) = shared.slots.enter().await else {
+        let _ = setsockopt(&stream, SndBufForce, &UNIX_SEND_BUFFER_BYTES);
+        let Some(slot) = shared.slots.acquire().await else {
             shared.refuse(std::future::ready(Some(stream)));
             continue;
         };
         let uid = stream.peer_cred().map_or(u32::MAX, |c| c.uid());
-        let conn = shared.clone();
-        let last = last.clone();
+        let listener_state = shared.clone();
+        let user_cache = user_cache.clone();
         shared.spawner.spawn_to_end("api unix connection", async move {
-            serve_http(&conn, stream, last.origin(uid), slot, HttpVersions::Http1).await;
+            serve_http(&listener_state, stream, user_cache.origin(uid), slot, HttpVersions::Http1).await;
         });
     }
     shared.drain().await;
@@ -225,32 +226,32 @@ pub async fn serve_unix(listener: UnixListener, router: Router, limits: Limits, 
 /// Serves the public API. While there is no TLS configuration, connections are closed at once.
 pub async fn serve_tls(
     listener: TcpListener,
-    reception: impl Into<Reception>,
+    settings: impl Into<AcceptSettings>,
     router: Router,
     limits: Limits,
     shutdown: CancellationToken,
 ) {
     let origin = |certificate, remote| Some(Origin::Tls { certificate, remote });
-    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), HttpVersions::Http1, origin).await;
+    serve_tcp(listener, settings.into(), Listener::new(router, limits, shutdown), HttpVersions::Http1, origin).await;
 }
 
 /// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router()`]. The TLS settings must
 /// require certificates of the cluster's CA; a connection without one is closed.
 pub async fn serve_cluster(
     listener: TcpListener,
-    reception: impl Into<Reception>,
+    settings: impl Into<AcceptSettings>,
     router: Router,
     limits: Limits,
     shutdown: CancellationToken,
 ) {
     let origin =
         |certificate: Option<_>, remote| certificate.map(|certificate| Origin::Cluster { certificate, remote });
-    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), HttpVersions::Both, origin).await;
+    serve_tcp(listener, settings.into(), Listener::new(router, limits, shutdown), HttpVersions::Both, origin).await;
 }
 
 async fn serve_tcp<F>(
     listener: TcpListener,
-    reception: Reception,
+    settings: AcceptSettings,
     shared: Arc<Listener>,
     versions: HttpVersions,
     origin: F,
@@ -263,31 +264,38 @@ async fn serve_tcp<F>(
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
-                Err(error) => { pause_after(&error).await; continue }
+                Err(error) => { pause_after_accept_error(&error).await; continue }
             },
         };
-        let Some(config) = reception.tls.load_full() else { continue };
-        let proxied = reception.proxies.load().contains(&remote.ip().to_canonical());
-        let shaken = handshake(stream, config, reception.other.clone(), shared.limits.handshake, remote, proxied);
-        let Some(slot) = shared.slots.enter().await else {
-            shared.refuse(async move { shaken.await.map(|(stream, ..)| stream) });
+        let Some(config) = settings.tls.load_full() else { continue };
+        let is_proxied = settings.trusted_proxies.load().contains(&remote.ip().to_canonical());
+        let handshake_result = handshake(
+            stream,
+            config,
+            settings.other_protocol.clone(),
+            shared.limits.handshake_timeout,
+            remote,
+            is_proxied,
+        );
+        let Some(slot) = shared.slots.acquire().await else {
+            shared.refuse(async move { handshake_result.await.map(|(stream, ..)| stream) });
             continue;
         };
-        let conn = shared.clone();
-        let other = reception.other.clone();
+        let listener_state = shared.clone();
+        let other = settings.other_protocol.clone();
         shared.spawner.spawn_to_end("api tls connection", async move {
-            let shaken = tokio::select! {
-                shaken = shaken => shaken,
-                () = slot.evicted() => None,
+            let handshake_result = tokio::select! {
+                handshake_result = handshake_result => handshake_result,
+                () = slot.wait_for_eviction() => None,
             };
-            let Some((stream, certificate, client)) = shaken else { return };
+            let Some((stream, certificate, client)) = handshake_result else { return };
             let Some(origin) = origin(certificate, client) else { return };
             match other.filter(|other| stream.get_ref().1.alpn_protocol() == Some(other.name)) {
                 Some(other) => {
-                    let _busy = slot.busy();
+                    let _busy = slot.mark_busy();
                     (other.serve)(stream).await;
                 }
-                None => serve_http(&conn, stream, origin, slot, versions).await,
+                None => serve_http(&listener_state, stream, origin, slot, versions).await,
             }
         });
     }
@@ -295,7 +303,7 @@ async fn serve_tcp<F>(
 }
 
 /// Pauses after a failed accept, for example without free file descriptors. Otherwise the loop would spin.
-async fn pause_after(error: &std::io::Error) {
+async fn pause_after_accept_error(error: &std::io::Error) {
     tracing::warn!(%error, "accept failed");
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
@@ -310,18 +318,18 @@ async fn handshake(
     other: Option<OtherProtocol>,
     deadline: Duration,
     remote: SocketAddr,
-    proxied: bool,
+    is_proxied: bool,
 ) -> Option<(Tls, Option<Arc<PeerCertificate>>, SocketAddr)> {
     let _ = stream.set_nodelay(true);
     let accepting = async {
-        let client = if proxied { proxy::client(&mut stream).await? } else { None };
+        let client = if is_proxied { proxy::read_client_address(&mut stream).await? } else { None };
         let stream = match other.and_then(|other| Some((other.name, other.config?))) {
             None => tokio_rustls::TlsAcceptor::from(config).accept(stream).await?,
-            Some((name, own)) => {
-                let begun = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-                let is_other = begun.client_hello().alpn().is_some_and(|offered| offered.eq([name]));
-                let own = if is_other { own().await } else { None };
-                begun.into_stream(own.unwrap_or(config)).await?
+            Some((name, protocol_config)) => {
+                let hello = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+                let is_other = hello.client_hello().alpn().is_some_and(|offered| offered.eq([name]));
+                let protocol_config = if is_other { protocol_config().await } else { None };
+                hello.into_stream(protocol_config.unwrap_or(config)).await?
             }
         };
         Ok::<_, std::io::Error>((stream, client.unwrap_or(remote)))
@@ -337,8 +345,8 @@ async fn handshake(
             return None;
         }
     };
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let certificate = shown.map(|der| Arc::new(PeerCertificate::new(der)));
+    let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = presented.map(|der| Arc::new(PeerCertificate::new(der)));
     Some((stream, certificate, client))
 }
 
@@ -358,15 +366,15 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let router = shared.router.clone();
-    let used = slot.clone();
+    let service_slot = slot.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(origin.clone());
         let router = router.clone();
-        let busy = used.busy();
+        let busy = service_slot.mark_busy();
         async move {
             let response = router.oneshot(request).await.unwrap_or_else(|never| match never {});
-            Ok::<Response<Body>, Infallible>(response.map(|body| busy.with(body)))
+            Ok::<Response<Body>, Infallible>(response.map(|body| busy.attach_to(body)))
         }
     });
     let ended = match versions {
@@ -375,14 +383,14 @@ where
             let mut http = hyper::server::conn::http1::Builder::new();
             // No `pipeline_flush`: with it, hyper copies a response into a buffer without a limit.
             http.timer(TokioTimer::new())
-                .header_read_timeout(shared.limits.header)
-                .max_buf_size(shared.limits.header_bytes.max(8192));
+                .header_read_timeout(shared.limits.header_timeout)
+                .max_buf_size(shared.limits.max_header_bytes.max(8192));
             let connection = http.serve_connection(TokioIo::new(shared_stream.clone()), service).with_upgrades();
             let ended = {
                 let mut connection = std::pin::pin!(connection);
                 tokio::select! {
                     ended = connection.as_mut() => ended,
-                    () = slot.evicted() => return,
+                    () = slot.wait_for_eviction() => return,
                     () = shared.spawner.shutdown().cancelled() => {
                         connection.as_mut().graceful_shutdown();
                         connection.await
@@ -390,15 +398,18 @@ where
                 }
             };
             match ended {
-                Err(error) if error.is_timeout() && shared_stream.begun() => {
+                Err(error) if error.is_timeout() && shared_stream.has_open_request() => {
                     let why = format!(
                         "reading the head of the request took longer than {} s",
-                        shared.limits.header.as_secs()
+                        shared.limits.header_timeout.as_secs()
                     );
-                    let word = closing_response(408, "Request Timeout", &why);
-                    tokio::time::timeout(shared.limits.handshake, shared_stream.send_and_close(&word))
-                        .await
-                        .map_err(|e| e.to_string())
+                    let timeout_response = closing_response(408, "Request Timeout", &why);
+                    tokio::time::timeout(
+                        shared.limits.handshake_timeout,
+                        shared_stream.send_and_close(&timeout_response),
+                    )
+                    .await
+                    .map_err(|e| e.to_string())
                 }
                 other => other.map_err(|e| e.to_string()),
             }
@@ -407,8 +418,8 @@ where
             let mut http = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             http.http1()
                 .timer(TokioTimer::new())
-                .header_read_timeout(shared.limits.header)
-                .max_buf_size(shared.limits.header_bytes.max(8192));
+                .header_read_timeout(shared.limits.header_timeout)
+                .max_buf_size(shared.limits.max_header_bytes.max(8192));
             http.http2()
                 .timer(TokioTimer::new())
                 .keep_alive_interval(Some(Duration::from_secs(20)))
@@ -416,7 +427,7 @@ where
             let mut connection = std::pin::pin!(http.serve_connection_with_upgrades(TokioIo::new(stream), service));
             tokio::select! {
                 ended = connection.as_mut() => ended.map_err(|e| e.to_string()),
-                () = slot.evicted() => return,
+                () = slot.wait_for_eviction() => return,
                 () = shared.spawner.shutdown().cancelled() => {
                     connection.as_mut().graceful_shutdown();
                     connection.await.map_err(|e| e.to_string())

@@ -24,7 +24,7 @@ const INDEX: &str = "index.html";
 /// The page for every path of the manual that names no file.
 const MANUAL_INDEX: &str = "manual/index.html";
 /// Directory of the files whose names contain a hash of their contents.
-const HASHED: &str = "assets/";
+const HASHED_DIRECTORY: &str = "assets/";
 const HTML: &str = "text/html; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -40,52 +40,54 @@ pub fn with_console(router: Router, directory: PathBuf) -> Router {
 
 async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let response = match path.strip_prefix(ROOT) {
-        Some(name) if reads => page(&directory, name, gzip::accepts(request.headers())).await,
+        Some(name) if is_read => respond_with_page(&directory, name, gzip::is_accepted(request.headers())).await,
         Some(_) => (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response(),
-        None if reads && (path == "/ui" || path == "/" && is_browser(request.headers())) => {
+        None if is_read && (path == "/ui" || path == "/" && is_browser(request.headers())) => {
             Redirect::temporary(ROOT).into_response()
         }
         // Browsers request it automatically, and the API would record each such request as a refusal.
         None if path == "/favicon.ico" => StatusCode::NOT_FOUND.into_response(),
         None => return next.run(request).await,
     };
-    headers::of_page(response)
+    headers::add_to_page(response)
 }
 
 fn is_browser(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().any(|accepted| accepted.to_str().is_ok_and(|kinds| kinds.contains("text/html")))
 }
 
-async fn page(directory: &Path, name: &str, gzip: bool) -> Response {
-    let Some(manifest) = manifest(directory).await else { return not_found(HTML, include_str!("ui/missing.html")) };
+async fn respond_with_page(directory: &Path, name: &str, use_gzip: bool) -> Response {
+    let Some(manifest) = read_manifest(directory).await else {
+        return not_found(HTML, include_str!("ui/missing.html"));
+    };
     let name = match manifest.files.iter().find(|listed| *listed == name) {
         Some(listed) => Some(listed.as_str()),
         // A page of the previous release requests this asset. The 404 makes that page offer a reload.
-        None if name.starts_with(HASHED) => None,
+        None if name.starts_with(HASHED_DIRECTORY) => None,
         None if Path::new(name).starts_with("manual") => Some(MANUAL_INDEX),
         None => Some(INDEX),
     };
-    let found = match name {
-        Some(name) => file(directory, name, gzip).await,
+    let response = match name {
+        Some(name) => respond_with_file(directory, name, use_gzip).await,
         None => None,
     };
-    found.unwrap_or_else(|| not_found(TEXT, "The installed web console does not have this file. Reload the page.\n"))
+    response.unwrap_or_else(|| not_found(TEXT, "The installed web console does not have this file. Reload the page.\n"))
 }
 
-async fn manifest(directory: &Path) -> Option<Manifest> {
+async fn read_manifest(directory: &Path) -> Option<Manifest> {
     serde_json::from_slice(&tokio::fs::read(directory.join("manifest.json")).await.ok()?).ok()
 }
 
-async fn file(directory: &Path, name: &str, gzip: bool) -> Option<Response> {
-    let compressed = if gzip { tokio::fs::read(directory.join(format!("{name}.gz"))).await.ok() } else { None };
+async fn respond_with_file(directory: &Path, name: &str, use_gzip: bool) -> Option<Response> {
+    let compressed = if use_gzip { tokio::fs::read(directory.join(format!("{name}.gz"))).await.ok() } else { None };
     let mut response = match compressed {
         Some(bytes) => ([(CONTENT_ENCODING, "gzip")], reply::raw(media_type(name), bytes)).into_response(),
         None => reply::raw(media_type(name), tokio::fs::read(directory.join(name)).await.ok()?),
     };
     response.headers_mut().insert(VARY, HeaderValue::from_static("accept-encoding"));
-    if name.starts_with(HASHED) {
+    if name.starts_with(HASHED_DIRECTORY) {
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=31536000, immutable"));
     }
     Some(response)

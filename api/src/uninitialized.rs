@@ -15,22 +15,22 @@ use crate::dialect::Dialect;
 
 /// Whether to serve the request before this host is part of a cluster. A host that has joined one and is waiting for
 /// its state must not look empty.
-pub(crate) fn serves(api: &Api, request: &Request) -> bool {
-    let alone = api.tasks.cluster.standing().me == NodeId::default();
-    let local = matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. }));
+pub(crate) fn is_served(api: &Api, request: &Request) -> bool {
+    let has_not_joined = api.tasks.cluster.raft_status().me == NodeId::default();
+    let is_local = matches!(request.extensions().get::<Origin>(), Some(Origin::Unix { .. }));
     let method = request.method();
     let headers = request.headers();
-    let served = match *method {
-        Method::GET | Method::HEAD => Dialect::of(headers) == Dialect::Incus || is_admin(headers),
+    let is_setup_request = match *method {
+        Method::GET | Method::HEAD => Dialect::from_user_agent(headers) == Dialect::Incus || is_admin_command(headers),
         _ => creates_cluster(method, request.uri().path(), headers),
     };
-    alone && local && served
+    has_not_joined && is_local && is_setup_request
 }
 
 /// Whether `incus admin init` or `lxd init` may send the request as its first change. Which one comes first depends on
 /// the answers or the preseed; only the default project and its profile exist by then.
 pub(crate) fn creates_cluster(method: &Method, path: &str, headers: &HeaderMap) -> bool {
-    let first = match method.as_str() {
+    let is_first_change = match method.as_str() {
         "PUT" => ["/1.0", "/1.0/projects/default", "/1.0/profiles/default"].contains(&path),
         "POST" => {
             let collection = path.strip_prefix("/1.0/").unwrap_or_default();
@@ -38,10 +38,10 @@ pub(crate) fn creates_cluster(method: &Method, path: &str, headers: &HeaderMap) 
         }
         _ => false,
     };
-    first && is_admin(headers)
+    is_first_change && is_admin_command(headers)
 }
 
 /// Whether the `User-Agent` is Go's default, which the `admin` commands of the Incus and LXD clients send.
-fn is_admin(headers: &HeaderMap) -> bool {
+fn is_admin_command(headers: &HeaderMap) -> bool {
     headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Go-http-client/"))
 }

@@ -3,7 +3,7 @@
 use basalt_model::VolumeId;
 use basalt_model::volume::Volume;
 use basalt_service::Call;
-use basalt_service::volume::{Place, find};
+use basalt_service::volume::{VolumeParams, find};
 
 use crate::error::Error;
 
@@ -12,14 +12,14 @@ use crate::error::Error;
 pub(crate) enum VolumePath {
     /// The root volume of the instance with this name.
     Instance(String),
-    Pool(Place),
+    Pool(VolumeParams),
 }
 
 impl VolumePath {
     /// Returns the volume, if the caller may access it.
     pub(crate) fn find<'a>(&self, call: &'a Call) -> Result<Volume<'a>, Error> {
         let id: VolumeId = match self {
-            VolumePath::Instance(name) => call.instance(name)?.id.into(),
+            VolumePath::Instance(name) => call.find_instance(name)?.id.into(),
             VolumePath::Pool(place) => find::custom(call, place)?.id,
         };
         call.view.volume(id).ok_or_else(|| Error::NotFound("Storage volume".into()))

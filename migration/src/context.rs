@@ -18,15 +18,15 @@ use tokio::sync::SemaphorePermit;
 use crate::lease::Leases;
 use crate::lease::guard::Guard;
 use crate::metrics::Metrics;
-use crate::pause_lock::Paused;
-use crate::state::{Arrived, Downtimes, Guarded, OutgoingMigrations};
+use crate::pause_lock::PauseLocks;
+use crate::state::{ArrivedInstances, Downtimes, GuardedGuests, OutgoingMigrations};
 use crate::vm_transport::VmTransport;
 
 /// The agent of this member.
 #[async_trait]
 pub trait Agent: Send + Sync {
     /// Returns the services and the state that this crate works with.
-    fn migration(&self) -> &Context;
+    fn migration_context(&self) -> &Context;
 
     /// Wakes the task of an instance.
     fn wake(self: Arc<Self>, id: InstanceId);
@@ -58,11 +58,11 @@ pub struct Context {
     pub supervisor: Supervisor,
     pub clock: Clock,
     pub metrics: Metrics,
-    pub paused: Arc<Paused>,
+    pub paused: Arc<PauseLocks>,
     pub downtimes: Downtimes,
     pub outgoing_migrations: OutgoingMigrations,
-    pub guarded: Guarded,
-    pub arrived: Arrived,
+    pub guarded: GuardedGuests,
+    pub arrived: ArrivedInstances,
 }
 
 /// Waits until the move with this target epoch is no longer in the cluster state.

@@ -26,11 +26,11 @@ const FILE_LENGTH: usize = 128;
 impl Timeline {
     /// Returns the parts of a downtime that ends `now`. `start` is when the start of the guest began; one that was only paused
     /// has none.
-    fn parts(self, start: Option<Instant>, now: Instant) -> Downtime {
-        let down = self.down.unwrap_or(self.begun);
-        let copied = self.copied.unwrap_or(now);
+    fn to_downtime(self, start: Option<Instant>, now: Instant) -> Downtime {
+        let down = self.stopped_at.unwrap_or(self.started_at);
+        let copied = self.copied_at.unwrap_or(now);
         Downtime {
-            stop_ms: Some(millis(down.duration_since(self.begun))),
+            stop_ms: Some(millis(down.duration_since(self.started_at))),
             changes_ms: Some(millis(copied.duration_since(down))),
             start_ms: Some(start.map_or(0, |start| millis(now.duration_since(start)))),
         }
@@ -40,20 +40,20 @@ impl Timeline {
 impl Downtimes {
     /// Records that the source is about to stop or pause the guest.
     pub(super) fn begin(&self, id: InstanceId) {
-        self.0.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
+        self.0.lock().insert(id, Timeline { started_at: Instant::now(), stopped_at: None, copied_at: None });
     }
 
     /// Records that the source has stopped the guest.
-    pub(super) fn down(&self, id: InstanceId) {
+    pub(super) fn record_guest_stopped(&self, id: InstanceId) {
         if let Some(timeline) = self.0.lock().get_mut(&id) {
-            timeline.down = Some(Instant::now());
+            timeline.stopped_at = Some(Instant::now());
         }
     }
 
     /// Records that the guest's last changes have arrived.
-    pub(super) fn copied(&self, id: InstanceId) {
+    pub(super) fn record_changes_copied(&self, id: InstanceId) {
         if let Some(timeline) = self.0.lock().get_mut(&id) {
-            timeline.copied = Some(Instant::now());
+            timeline.copied_at = Some(Instant::now());
         }
     }
 
@@ -63,7 +63,7 @@ impl Downtimes {
     }
 
     /// Whether a guest that has just been moved here is still down.
-    pub fn lasts(&self, id: InstanceId) -> bool {
+    pub fn is_down(&self, id: InstanceId) -> bool {
         self.0.lock().contains_key(&id)
     }
 
@@ -73,16 +73,16 @@ impl Downtimes {
         let id = instance.id;
         let pools = &ctx.pools;
         if let Some(moved) = moved {
-            ctx.metrics.move_downtime.observe(moved.begun.elapsed().as_secs_f64());
+            ctx.metrics.move_downtime.observe(moved.started_at.elapsed().as_secs_f64());
         }
         let is_container = instance.spec.kind == Kind::Container;
         match (moved, start) {
             // The next move of a VM does not restart it, even if this one has.
-            (Some(moved), _) if is_container || moved.down.is_none() => {
-                save(pools, id, moved.parts(start, Instant::now()));
+            (Some(moved), _) if is_container || moved.stopped_at.is_none() => {
+                save(pools, id, moved.to_downtime(start, Instant::now()));
             }
             (None, Some(start)) if is_container => {
-                save(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..known(pools, id) });
+                save(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..load(pools, id) });
             }
             (Some(_) | None, _) => {}
         }
@@ -90,14 +90,14 @@ impl Downtimes {
 }
 
 /// Records how long a container took to shut down on this member.
-pub fn stopped(pools: &Pools, instance: &Instance, took: Duration) {
+pub fn record_stop_time(pools: &Pools, instance: &Instance, took: Duration) {
     if instance.spec.kind == Kind::Container {
-        save(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..known(pools, instance.id) });
+        save(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..load(pools, instance.id) });
     }
 }
 
 /// Returns the recorded durations of a guest.
-pub fn known(pools: &Pools, id: InstanceId) -> Downtime {
+pub fn load(pools: &Pools, id: InstanceId) -> Downtime {
     let text = fs::read(directory(pools).join(id.to_string())).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
@@ -108,11 +108,11 @@ pub fn remove(pools: &Pools, id: InstanceId) {
     let _ = fs::remove_file(directory(pools).join(id.to_string()));
 }
 
-fn save(pools: &Pools, id: InstanceId, known: Downtime) {
+fn save(pools: &Pools, id: InstanceId, downtime: Downtime) {
     let directory = directory(pools);
-    let text = serde_json::to_vec(&known).unwrap_or_default();
-    let kept = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
-    if let Err(error) = kept {
+    let text = serde_json::to_vec(&downtime).unwrap_or_default();
+    let written = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
+    if let Err(error) = written {
         tracing::debug!(instance = %id, %error, "cannot record its stop and start times");
     }
 }
@@ -157,10 +157,10 @@ mod tests {
             changes_ms: Some(changes_ms),
             start_ms: Some(start_ms),
         };
-        let restarted = Timeline { begun, down: Some(at(700)), copied: Some(at(1000)) };
+        let restarted = Timeline { started_at: begun, stopped_at: Some(at(700)), copied_at: Some(at(1000)) };
         // An earlier attempt to start it has failed.
-        assert_eq!(restarted.parts(Some(at(5000)), at(5200)), parts(700, 300, 200));
-        let paused = Timeline { begun, down: None, copied: None };
-        assert_eq!(paused.parts(None, at(80)), parts(0, 80, 0));
+        assert_eq!(restarted.to_downtime(Some(at(5000)), at(5200)), parts(700, 300, 200));
+        let paused = Timeline { started_at: begun, stopped_at: None, copied_at: None };
+        assert_eq!(paused.to_downtime(None, at(80)), parts(0, 80, 0));
     }
 }

@@ -11,7 +11,7 @@ pub mod rules;
 
 use std::time::{Duration, Instant};
 
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{NodeId, Version};
 use basalt_runtime::host_info;
 use parking_lot::{Mutex, MutexGuard};
@@ -42,7 +42,7 @@ impl Leases {
     }
 
     /// Grants a lease to a member, if this one leads.
-    pub fn grant(&self, node: NodeId, standing: &Standing) -> Option<Grant> {
+    pub fn grant(&self, node: NodeId, standing: &RaftStatus) -> Option<Grant> {
         if standing.leader != Some(standing.me) {
             return None;
         }
@@ -56,7 +56,7 @@ impl Leases {
     }
 
     /// Assumes a short lease, for a new agent that does not know when its last lease ends. No guest starts under it.
-    pub(crate) fn assume(&self, limit: Duration) {
+    pub(crate) fn assume_short_lease(&self, limit: Duration) {
         let lease_ms = u64::try_from(limit.as_millis()).unwrap_or(0);
         self.own.lock().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
     }
@@ -67,7 +67,7 @@ impl Leases {
     }
 
     /// Returns the host uptime at which the guarded guests must be dead.
-    pub(crate) fn killed_at(&self) -> Option<Duration> {
-        self.own.lock().killed_at()
+    pub(crate) fn kill_deadline(&self) -> Option<Duration> {
+        self.own.lock().kill_deadline()
     }
 }

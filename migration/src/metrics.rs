@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_model::{ClusterState, InstanceId};
-use basalt_runtime::metrics::buckets;
+use basalt_runtime::metrics::histogram_with_buckets;
 use prometheus::{Histogram, IntCounter, IntGaugeVec, Opts, Registry};
 
 /// Histogram buckets for the downtime in seconds, and for the number of precopy rounds.
-const DOWNTIMES: [f64; 10] = [0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+const DOWNTIME_BUCKETS: [f64; 10] = [0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
-const ROUNDS: [f64; 6] = [1.0, 2.0, 3.0, 4.0, 8.0, 16.0];
+const ROUND_BUCKETS: [f64; 6] = [1.0, 2.0, 3.0, 4.0, 8.0, 16.0];
 
 /// Metrics of this member.
 #[derive(Debug, Clone)]
@@ -33,17 +33,17 @@ impl Metrics {
         Ok(Metrics {
             failures,
             standby_age,
-            move_rounds: buckets(
+            move_rounds: histogram_with_buckets(
                 registry,
                 "basalt_migration_rounds",
                 "Precopy rounds for the volume of each running instance moved here, before it was stopped or paused.",
-                &ROUNDS,
+                &ROUND_BUCKETS,
             )?,
-            move_downtime: buckets(
+            move_downtime: histogram_with_buckets(
                 registry,
                 "basalt_migration_downtime_seconds",
                 "Time from stopping each such instance on the source member to starting it here.",
-                &DOWNTIMES,
+                &DOWNTIME_BUCKETS,
             )?,
         })
     }

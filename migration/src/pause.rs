@@ -15,7 +15,7 @@ use basalt_model::instance::{Instance, Intent, Kind};
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::{VolumeGuard, layout};
-use basalt_runtime::{OnExit, fs, ignore_missing};
+use basalt_runtime::{OnPanic, fs, ignore_missing};
 use basalt_step::StepError;
 use basalt_storage::{Draft, Progress, Recurrence, Store};
 
@@ -33,43 +33,43 @@ impl LockedVolumes {
     pub async fn lock(
         ctx: &Context,
         view: &ClusterState,
-        wanted: &[(VolumeId, SnapshotId)],
+        requested_snapshots: &[(VolumeId, SnapshotId)],
     ) -> Result<Self, StepError> {
         // One order for all callers prevents deadlocks.
-        let wanted: BTreeMap<VolumeId, SnapshotId> = wanted.iter().copied().collect();
+        let requested_snapshots: BTreeMap<VolumeId, SnapshotId> = requested_snapshots.iter().copied().collect();
         let mut snapshots = Vec::new();
         let mut held = Vec::new();
-        for (volume, snapshot) in wanted {
+        for (volume, snapshot) in requested_snapshots {
             let pool = view.pool_of(volume).ok_or("one of its storage volumes no longer exists")?;
             snapshots.push((ctx.pools.get(&pool)?, volume, snapshot));
-            held.push(ctx.pools.lock(volume).snapshot().await);
+            held.push(ctx.pools.lock(volume).lock_for_snapshot().await);
         }
         Ok(LockedVolumes { snapshots, _held: held })
     }
 
     /// Takes all snapshots while every guest that writes to one of the volumes is paused. Can be repeated after a crash.
-    pub async fn take(self, agent: &Arc<dyn Agent>) -> Result<(), StepError> {
-        let mut present = Vec::new();
+    pub async fn take_snapshots(self, agent: &Arc<dyn Agent>) -> Result<(), StepError> {
+        let mut existing_snapshots = Vec::new();
         for (store, volume, snapshot) in &self.snapshots {
             if store.snapshots.list(*volume).await?.contains(snapshot) {
-                present.push((store, *volume, *snapshot));
+                existing_snapshots.push((store, *volume, *snapshot));
             }
         }
-        if present.len() == self.snapshots.len() {
+        if existing_snapshots.len() == self.snapshots.len() {
             return Ok(());
         }
         // Remove the snapshots of an interrupted attempt: the guests have run since then.
-        for (store, volume, snapshot) in present {
+        for (store, volume, snapshot) in existing_snapshots {
             store.snapshots.remove(volume, snapshot).await?;
         }
-        let ctx = agent.migration();
+        let ctx = agent.migration_context();
         let volumes: Vec<VolumeId> = self.snapshots.iter().map(|(_, volume, _)| *volume).collect();
         let view = ctx.cluster.view();
-        let guests = writers(ctx, &view, &volumes).await?;
+        let guests = writing_instances(ctx, &view, &volumes).await?;
         let prepared = PreparedSnapshots::new(ctx, &guests, self.snapshots.clone(), Recurrence::Once).await?;
         // A volume may have been attached to another guest meanwhile.
         let view = ctx.cluster.view();
-        let taken = prepared.take(agent, &writers(ctx, &view, &volumes).await?).await;
+        let taken = prepared.take(agent, &writing_instances(ctx, &view, &volumes).await?).await;
         if taken.is_err() {
             for (store, volume, snapshot) in &self.snapshots {
                 if let Err(error) = store.snapshots.remove(*volume, *snapshot).await {
@@ -98,12 +98,13 @@ impl PreparedSnapshots {
         recurrence: Recurrence,
     ) -> Result<Self, StepError> {
         let mut prepared = PreparedSnapshots { direct: Vec::new(), drafts: Vec::new() };
-        let is_idle = states(ctx, guests).await.is_some_and(|all| all.iter().all(|state| *state == State::Stopped));
+        let is_idle =
+            guest_states(ctx, guests).await.is_some_and(|all| all.iter().all(|state| *state == State::Stopped));
         if is_idle && recurrence == Recurrence::Once {
             return Ok(PreparedSnapshots { direct: snapshots, ..prepared });
         }
         for (store, volume, snapshot) in snapshots {
-            match store.snapshots.draft(volume, recurrence, &Progress::new()).await? {
+            match store.snapshots.begin_draft_copy(volume, recurrence, &Progress::new()).await? {
                 Some(draft) => prepared.drafts.push((draft, snapshot)),
                 None => prepared.direct.push((store, volume, snapshot)),
             }
@@ -139,12 +140,12 @@ pub async fn catch_up(
     draft: Box<dyn Draft>,
 ) -> Result<Box<dyn Draft>, StepError> {
     let (sender, caught_up) = tokio::sync::oneshot::channel();
-    let supervisor = agent.migration().supervisor.clone();
+    let supervisor = agent.migration_context().supervisor.clone();
     // In a task of its own, which resumes the guests if the transfer is cancelled.
-    supervisor.spawn("last pass of a copy", OnExit::Log, async move {
+    supervisor.spawn("last pass of a copy", OnPanic::Log, async move {
         let last_pass = async {
-            let view = agent.migration().cluster.view();
-            let guests = writers(agent.migration(), &view, &[volume]).await?;
+            let view = agent.migration_context().cluster.view();
+            let guests = writing_instances(agent.migration_context(), &view, &[volume]).await?;
             in_one_pause(&agent, &guests, async { Ok(draft.catch_up().await?) }).await
         };
         // Without a receiver, the draft is dropped.
@@ -159,11 +160,11 @@ async fn in_one_pause<T>(
     guests: &[&Instance],
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let watched = async {
-        let before = states(ctx, guests).await.filter(|all| !all.contains(&State::Running));
+        let before = guest_states(ctx, guests).await.filter(|all| !all.contains(&State::Running));
         let done = work.await?;
-        if before.is_none() || before != states(ctx, guests).await {
+        if before.is_none() || before != guest_states(ctx, guests).await {
             let why = "a guest did not stay paused while its volumes were captured: try again";
             return Err(StepError::Busy(why.into()));
         }
@@ -173,7 +174,7 @@ async fn in_one_pause<T>(
 }
 
 /// Returns the instances that can write to the volumes, in the order of their ids.
-async fn writers<'a>(
+async fn writing_instances<'a>(
     ctx: &Context,
     view: &'a ClusterState,
     volumes: &[VolumeId],
@@ -182,8 +183,8 @@ async fn writers<'a>(
     for id in volumes {
         all.extend(view.instances.get(&InstanceId(id.0)));
         if let Some(volume) = view.volumes.get(id).filter(|volume| volume.content != Content::Iso) {
-            all.extend(view.instances_with(volume).filter(|user| writes(view, user, volume)));
-            all.extend(ctx.transfers.volume_sender.holders(view, *id).await?);
+            all.extend(view.instances_using(volume).filter(|user| can_write_to(view, user, volume)));
+            all.extend(ctx.transfers.volume_sender.writing_vms(view, *id).await?);
         }
     }
     all.sort_by_key(|instance| instance.id);
@@ -192,16 +193,16 @@ async fn writers<'a>(
 }
 
 /// Returns the state of each guest; `None` if one is unknown.
-pub(crate) async fn states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
+pub(crate) async fn guest_states(ctx: &Context, guests: &[&Instance]) -> Option<Vec<State>> {
     let mut states = Vec::new();
     for guest in guests {
-        let Some(driver) = ctx.drivers.of(guest) else { continue };
+        let Some(driver) = ctx.drivers.for_instance(guest) else { continue };
         states.push(driver.inspect(guest.id).await.ok()?.map_or(State::Stopped, |found| found.state));
     }
     Some(states)
 }
 
-fn writes(view: &ClusterState, user: &Instance, volume: &CustomVolume) -> bool {
+fn can_write_to(view: &ClusterState, user: &Instance, volume: &CustomVolume) -> bool {
     let attached = layout::attached_volumes(view, volume.owner, user);
     attached.iter().any(|(_, disk, found)| found.id == volume.id && !disk.readonly)
 }
@@ -213,7 +214,7 @@ pub async fn while_paused<T>(
     guests: &[&Instance],
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let mut locks = Vec::new();
     // All callers lock the guests in the order of their ids, which prevents deadlocks.
     for guest in guests {
@@ -222,10 +223,10 @@ pub async fn while_paused<T>(
     let mut running = Vec::new();
     let mut failed = None;
     for guest in guests {
-        let ran = pause(ctx, guest).await;
+        let was_running = pause(ctx, guest).await;
         // A guest may be paused even though the call failed, so it is resumed, too.
-        running.extend((!matches!(ran, Ok(false))).then_some(guest.id));
-        failed = failed.or(ran.err());
+        running.extend((!matches!(was_running, Ok(false))).then_some(guest.id));
+        failed = failed.or(was_running.err());
     }
     let done = match failed {
         None => work.await,
@@ -258,7 +259,7 @@ pub async fn thaw_containers(ctx: &Context) {
         let may_run = !guest.is_guarded() && !view.is_fenced(ctx.me) && guest.run.intent != Intent::Frozen;
         let _lock = ctx.paused.lock(id).await;
         if may_run
-            && let Some(driver) = ctx.drivers.of(guest)
+            && let Some(driver) = ctx.drivers.for_instance(guest)
             && let Err(error) = driver.resume(id).await
         {
             tracing::debug!(instance = %id, %error, "cannot thaw the container yet");
@@ -267,24 +268,24 @@ pub async fn thaw_containers(ctx: &Context) {
 }
 
 fn marked_guests(ctx: &Context) -> Vec<InstanceId> {
-    let notes = fs::read_dir(directory(ctx)).into_iter().flatten().flatten();
-    notes.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
+    let markers = fs::read_dir(marker_directory(ctx)).into_iter().flatten().flatten();
+    markers.filter_map(|note| note.file_name().to_string_lossy().parse().ok()).collect()
 }
 
-fn directory(ctx: &Context) -> PathBuf {
+fn marker_directory(ctx: &Context) -> PathBuf {
     ctx.pools.host().state_dir.join("paused")
 }
 
 /// Pauses a guest. Returns whether it must be resumed.
 async fn pause(ctx: &Context, guest: &Instance) -> Result<bool, StepError> {
-    let Some(driver) = ctx.drivers.of(guest) else { return Ok(false) };
+    let Some(driver) = ctx.drivers.for_instance(guest) else { return Ok(false) };
     if driver.inspect(guest.id).await?.is_none_or(|found| found.state != State::Running) {
         return Ok(false);
     }
-    let directory = directory(ctx);
+    let directory = marker_directory(ctx);
     let name = guest.id.to_string();
-    let noted = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
-    noted.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
+    let marked = fs::create_dir_all(&directory).and_then(|()| fs::write(directory.join(name), ""));
+    marked.map_err(|error| format!("cannot record in {} that the guest is paused: {error}", directory.display()))?;
     match driver.pause(guest.id).await {
         // The guest may have stopped meanwhile.
         Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
@@ -301,14 +302,14 @@ async fn resume(ctx: &Context, id: InstanceId) {
         may_run && guest.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
     };
     let guest = view.instances.get(&id).filter(is_ours).filter(|guest| guest.run.intent != Intent::Frozen);
-    if let Some(driver) = guest.and_then(|guest| ctx.drivers.of(guest))
+    if let Some(driver) = guest.and_then(|guest| ctx.drivers.for_instance(guest))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
         tracing::error!(instance = %id, %error, "cannot resume the guest after a snapshot: start it");
         return;
     }
-    if let Err(error) = ignore_missing(fs::remove_file(directory(ctx).join(id.to_string()))) {
+    if let Err(error) = ignore_missing(fs::remove_file(marker_directory(ctx).join(id.to_string()))) {
         tracing::warn!(instance = %id, %error, "cannot remove the guest's pause marker");
     }
 }

@@ -9,14 +9,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Limits the wait for a guest, so that a command does not run long after its user has given up.
-const LONGEST_WAIT: Duration = Duration::from_secs(120);
+const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// VMs with a disk copy in progress.
 #[derive(Debug, Default)]
-pub struct Paused(watch::Sender<BTreeSet<InstanceId>>);
+pub struct PauseLocks(watch::Sender<BTreeSet<InstanceId>>);
 
-impl Paused {
-    pub fn contains(&self, id: InstanceId) -> bool {
+impl PauseLocks {
+    pub fn is_locked(&self, id: InstanceId) -> bool {
         self.0.borrow().contains(&id)
     }
 
@@ -31,18 +31,18 @@ impl Paused {
 
     /// Runs `attempt`, which enters a guest, and repeats it after a pause that this member has caused. It does not wait
     /// beforehand: a migration holds the lock while its guest runs.
-    pub async fn enter<T, F>(&self, id: InstanceId, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub async fn retry_after_pause<T, F>(&self, id: InstanceId, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let mut all = self.0.subscribe();
-        let deadline = Instant::now() + LONGEST_WAIT;
+        let deadline = Instant::now() + MAX_WAIT;
         loop {
             all.mark_unchanged();
             let entered = attempt().await;
             let is_frozen = matches!(entered, Err(Error::Frozen { .. }));
             // A pause may also have ended during the attempt.
-            if !is_frozen || !(self.contains(id) || all.has_changed().unwrap_or(false)) {
+            if !is_frozen || !(self.is_locked(id) || all.has_changed().unwrap_or(false)) {
                 return entered;
             }
             let resumed = async { all.wait_for(|all| !all.contains(&id)).await.is_ok() };
@@ -56,7 +56,7 @@ impl Paused {
 
 /// Prevents others from pausing and resuming a VM until dropped.
 #[derive(Debug)]
-pub struct PauseGuard<'a>(&'a Paused, InstanceId);
+pub struct PauseGuard<'a>(&'a PauseLocks, InstanceId);
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
@@ -73,12 +73,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_vm_is_paused_for_one_disk_at_a_time() {
-        let paused = Paused::default();
+        let paused = PauseLocks::default();
         let [one, other] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
         let first = paused.lock(one).await;
-        assert!(paused.contains(one) && !paused.contains(other));
+        assert!(paused.is_locked(one) && !paused.is_locked(other));
         assert!(paused.lock(one).now_or_never().is_none() && paused.lock(other).now_or_never().is_some());
         drop(first);
-        assert!(!paused.contains(one) && paused.lock(one).now_or_never().is_some());
+        assert!(!paused.is_locked(one) && paused.lock(one).now_or_never().is_some());
     }
 }

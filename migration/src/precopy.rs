@@ -9,10 +9,10 @@ use basalt_port::transfer;
 use basalt_step::StepError;
 
 use crate::context::Context;
-use crate::precopy::convergence::{Next, Rounds};
+use crate::precopy::convergence::{NextStep, Rounds};
 
 /// The precopy rounds of one move on this member.
-pub(super) struct Copying<'a> {
+pub(super) struct Precopy<'a> {
     ctx: &'a Context,
     volume: VolumeId,
     /// How long the last changes may take.
@@ -21,11 +21,11 @@ pub(super) struct Copying<'a> {
     count: u64,
 }
 
-impl<'a> Copying<'a> {
+impl<'a> Precopy<'a> {
     /// Starts to count rounds. Call it before the first round.
     pub(super) fn begin(ctx: &'a Context, volume: VolumeId, budget: Option<Duration>) -> Self {
-        ctx.pools.transfers.count(volume, transfer::Rounds::default());
-        Copying { ctx, volume, budget, rounds: Rounds::new(budget), count: 0 }
+        ctx.pools.transfers.record_rounds(volume, transfer::Rounds::default());
+        Precopy { ctx, volume, budget, rounds: Rounds::new(budget), count: 0 }
     }
 
     /// Number of rounds so far.
@@ -34,20 +34,23 @@ impl<'a> Copying<'a> {
     }
 
     /// Records a finished round and its duration.
-    pub(super) fn add(&mut self, took: Duration) {
+    pub(super) fn record_round(&mut self, took: Duration) {
         self.count += 1;
         tracing::debug!(volume = %self.volume, round = self.count, ?took, "precopy round finished");
-        self.ctx.pools.transfers.count(self.volume, transfer::Rounds { count: self.count, last: took });
+        self.ctx
+            .pools
+            .transfers
+            .record_rounds(self.volume, transfer::Rounds { count: self.count, last_duration: took });
     }
 
     /// Records a round, and returns whether the guest can be stopped or paused now. Fails if the guest writes too fast
     /// for the downtime budget.
     pub(super) fn is_ready_for_cutover(&mut self, took: Duration) -> Result<bool, StepError> {
-        self.add(took);
+        self.record_round(took);
         match self.rounds.next(took) {
-            Next::Round => Ok(false),
-            Next::Stop => Ok(true),
-            Next::Refuse(expected) => Err(StepError::Refused(format!(
+            NextStep::Round => Ok(false),
+            NextStep::Stop => Ok(true),
+            NextStep::Refuse(expected) => Err(StepError::Refused(format!(
                 "at its write rate, the last changes would take {:.1} s, but only {:.1} s are left: allow more, \
                  or move it when it writes less",
                 expected.as_secs_f64(),

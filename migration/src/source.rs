@@ -8,7 +8,7 @@ pub mod vm;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, LiveStage, Move, StopMode};
 use basalt_model::{ClusterState, Command, ProposeError, keys};
-use basalt_step::user_error::recorded;
+use basalt_step::user_error::redact_for_record;
 use basalt_step::{Pass, StepError};
 
 use crate::context::Context;
@@ -35,7 +35,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
         Err(why) => {
             tracing::warn!(instance = %instance.name, %why, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
-            let reason = recorded(view, id, ctx.me, &why.to_string()).into();
+            let reason = redact_for_record(view, id, ctx.me, &why.to_string()).into();
             InstanceCommand::AbortMove { id, target_epoch, reason }
         }
     };
@@ -47,7 +47,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
 
 /// Kills a guest that another member takes over.
 async fn kill(ctx: &Context, instance: &Instance) -> Pass {
-    let Some(driver) = ctx.drivers.of(instance) else { return Pass::Done };
+    let Some(driver) = ctx.drivers.for_instance(instance) else { return Pass::Done };
     match driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await {
         Ok(()) | Err(basalt_driver::Error::NotFound { .. }) => Pass::Done,
         Err(error) => Pass::Later(error.into()),
@@ -56,7 +56,7 @@ async fn kill(ctx: &Context, instance: &Instance) -> Pass {
 
 /// Shuts the guest down, or kills it if that takes too long.
 async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-    let driver = ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
+    let driver = ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
     let secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
     let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };

@@ -6,8 +6,8 @@
 //!  send: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
 //!        and keeps it until the next request ------> the copy has another state, all at once
 //! ```
-//! The cluster state records which members keep copies, and [`Copies`](basalt_pools::standby_copies::Copies) records
-//! their age. A move to such a member is seeded from its copy: see [`begin()`].
+//! The cluster state records which members keep copies, and [`Copies`](basalt_pools::standby_copies::StandbyCopies) records
+//! their age. A move to such a member is seeded from its copy: see [`seed_from_copy()`].
 //!
 //! **Invariants.** A copy is a volume with an [id](basalt_model::VolumeId::standby) of its own. No guest uses it, and the pass
 //! over all pools removes it once its member is not to keep it any more. A complete state is always there: pools replace the
@@ -34,11 +34,11 @@ use basalt_model::{ClusterState, InstanceId, NodeId};
 pub use capture::capture;
 use original::Original;
 pub use schedule::run;
-pub(super) use seed::begin;
+pub(super) use seed::seed_from_copy;
 
 /// Returns the group of an instance with its volumes, if `node` keeps copies of them that can be updated now.
-fn reachable(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(InstanceGroup<'_>, Vec<Original>)> {
+fn updatable_group(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(InstanceGroup<'_>, Vec<Original>)> {
     let group = view.copied_group(node, view.instances.get(&id)?);
     let originals = Original::all(view, node, &group)?;
-    originals.iter().all(|original| view.online(original.owner.0)).then_some((group, originals))
+    originals.iter().all(|original| view.is_online(original.owner.0)).then_some((group, originals))
 }

@@ -24,12 +24,12 @@ use basalt_port::transfer::Rounds;
 use basalt_step::user_error::recorded_reason;
 use basalt_step::{Pass, StepError};
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::volume::{self, Source, snapshots};
+use basalt_transfer::volume::{self, Source, snapshots_to_copy};
 
 use self::volumes::MovingVolumes;
 use crate::context::{Agent, Context, until_move_ends};
 use crate::failover::{preserve, takeover};
-use crate::precopy::Copying;
+use crate::precopy::Precopy;
 use crate::standby;
 
 /// How often to poll the source of a VM for progress.
@@ -39,15 +39,15 @@ const ROUND_COUNT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs one pass for an instance that is being moved here.
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
     // Another instance of its group may commit at any time after that.
     let has_arrived = ctx.arrived.contains(instance.id, moving.target_epoch);
     let received = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, moving).await };
     let command = match received {
-        Ok(()) if !ctx.arrived.completes_group(view, instance, moving.target_epoch) => return Pass::Done,
+        Ok(()) if !ctx.arrived.record_and_check_group(view, instance, moving.target_epoch) => return Pass::Done,
         Ok(()) if moving.stage() == Some(LiveStage::Lost) => {
-            match takeover::complete(ctx, view, instance, moving).await {
+            match takeover::completion_command(ctx, view, instance, moving).await {
                 Ok(command) => Command::Failover(command),
                 Err(why) => return Pass::Later(why),
             }
@@ -58,7 +58,7 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             let at = ctx.clock.now();
             Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at })
         }
-        Err(StepError::Overtaken) => {
+        Err(StepError::Superseded) => {
             ctx.downtimes.forget(instance.id);
             return Pass::Again;
         }
@@ -101,16 +101,16 @@ async fn receive_instance(
     instance: &Instance,
     moving: &Move,
 ) -> Result<(), StepError> {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     match moving.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
         Some(LiveStage::Paused) => return Err("the agent of the target member was restarted".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
-    let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
+    let root = layout::root_disk_for_spec(view, &moving.plan.project, &moving.plan.spec)?;
     let store = ctx.pools.get(&root.pool)?;
     if instance.spec.kind == Kind::VirtualMachine && moving.from != ctx.me {
-        vm::discard(ctx, instance, moving).await?;
+        vm::discard_leftover_vm(ctx, instance, moving).await?;
         // A lost owner does not answer. In that case, the check happens when the VM starts.
         if moving.stage() != Some(LiveStage::Lost) {
             vm::check_hardware(ctx, instance, moving).await?;
@@ -121,14 +121,14 @@ async fn receive_instance(
         // The steps below would remove the volume as a leftover.
         return Err("its root volume is already in this storage pool".into());
     }
-    let is_shared = view.shares_root(instance, moving);
+    let is_shared = view.keeps_shared_root(instance, moving);
     if is_shared {
         // A member that cannot reach the pool must not become the owner.
         store.volumes.space().await?;
     }
-    let has_copy = is_shared || has_root(ctx, view, instance, moving, &store).await?;
+    let has_copy = is_shared || keep_or_remove_root(ctx, view, instance, moving, &store).await?;
     let mut moving_volumes = MovingVolumes::find(&**agent, view, instance, moving).await?;
-    if !(has_copy && moving_volumes.are_here())
+    if !(has_copy && moving_volumes.have_copies())
         && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped))
     {
         // The guest would be down for the whole transfer.
@@ -144,16 +144,16 @@ async fn receive_instance(
         pool: old_pool,
         volume: instance.id.into(),
         epoch: moving.epoch,
-        selection: Selection { point: Point::Now, snapshots: snapshots(view, instance.id.into()) },
-        runs: false,
+        selection: Selection { point: Point::Now, snapshots: snapshots_to_copy(view, instance.id.into()) },
+        is_guest_running: false,
     };
     let to = layout::root_volume(view, instance, moving.target_epoch, &root);
     // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
     // snapshots.
-    let to = NewVolume { idle: source.selection.snapshots.is_empty(), ..to };
-    let has_copy = has_copy || standby::begin(ctx, view, instance, &store, &root.pool, &to).await?;
+    let to = NewVolume { is_idle: source.selection.snapshots.is_empty(), ..to };
+    let has_copy = has_copy || standby::seed_from_copy(ctx, view, instance, &store, &root.pool, &to).await?;
     if moving.stage() == Some(LiveStage::Lost) {
-        return if has_copy && moving_volumes.are_here() {
+        return if has_copy && moving_volumes.have_copies() {
             Ok(())
         } else {
             Err("its standby copy on this member is incomplete".into())
@@ -168,8 +168,8 @@ async fn receive_instance(
             let engine_tracks_changes = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
             let budget = if keeps_memory { None } else { live.budget_ms.map(Duration::from_millis) };
             let rounds = incoming_volume
-                .rounds(
-                    Source { runs: true, ..source.clone() },
+                .precopy(
+                    Source { is_guest_running: true, ..source.clone() },
                     budget,
                     engine_tracks_changes,
                     has_copy,
@@ -177,28 +177,28 @@ async fn receive_instance(
                 )
                 .await?;
             if keeps_memory && incoming_volume.stage() == Some(LiveStage::Copying) {
-                vm::take_over(agent, instance, moving, incoming_volume.watch_cutover(rounds)).await?;
+                vm::receive_vm(agent, instance, moving, incoming_volume.watch_cutover(rounds)).await?;
                 let settled = async {
-                    incoming_volume.ready().await?;
+                    incoming_volume.until_source_is_done().await?;
                     vm::settle(ctx, instance).await
                 };
-                let all = tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.total_rounds(rounds));
+                let all = tokio::time::timeout(ROUND_COUNT_TIMEOUT, incoming_volume.publish_total_rounds(rounds));
                 let (settled, all) = tokio::join!(settled, all);
                 settled?;
-                observe(ctx, all.unwrap_or(rounds));
+                record_round_count(ctx, all.unwrap_or(rounds));
                 return Ok(());
             }
-            observe(ctx, rounds);
-            incoming_volume.stop().await?;
+            record_round_count(ctx, rounds);
+            incoming_volume.request_guest_stop().await?;
             true
         }
         Some(_) | None => has_copy,
     };
-    incoming_volume.complete(&source, has_copy, &mut moving_volumes).await
+    incoming_volume.fetch_last_changes(&source, has_copy, &mut moving_volumes).await
 }
 
 /// Whether this member already has the root volume from this move. An older copy is removed.
-async fn has_root(
+async fn keep_or_remove_root(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
@@ -213,7 +213,7 @@ async fn has_root(
         }
         // Left by an earlier attempt or placement: the valid volume is on the current owner.
         Some(_) => {
-            preserve::root(ctx, view, instance).await?;
+            preserve::preserve_root(ctx, view, instance).await?;
             store.volumes.destroy(instance.id.into()).await?;
             Ok(false)
         }
@@ -226,7 +226,7 @@ async fn keeps_memory(ctx: &Context, instance: &Instance, moving: &Move, live: L
     if instance.spec.kind == Kind::Container {
         return Ok(false);
     }
-    match vm::described(ctx, instance, moving).await {
+    match vm::fetch_checked_description(ctx, instance, moving).await {
         Ok(_) => Ok(true),
         Err(why) if live.may_restart && !why.is_transient() => {
             tracing::info!(instance = %instance.name, %why, "the move will restart the VM");
@@ -237,7 +237,7 @@ async fn keeps_memory(ctx: &Context, instance: &Instance, moving: &Move, live: L
 }
 
 /// Counts the rounds of a move whose guest is now paused, or about to be stopped.
-fn observe(ctx: &Context, rounds: u64) {
+fn record_round_count(ctx: &Context, rounds: u64) {
     ctx.metrics.move_rounds.observe(rounds as f64);
 }
 
@@ -256,7 +256,7 @@ impl IncomingVolume<'_> {
         InstanceId(self.to.id.0)
     }
 
-    /// Fetches the volume, or what is missing if this member `has_copy` it, and the `moving_volumes` volumes.
+    /// Fetches the volume, or only its changes if this member has a copy, and then the storage volumes.
     async fn fetch(
         &self,
         source: &Source,
@@ -267,19 +267,20 @@ impl IncomingVolume<'_> {
         let progress = Progress::new();
         let all = async {
             if !self.is_shared {
-                volume::bring(&ctx.transfers, source, self.store, self.pool, self.to, has_copy, &progress).await?;
+                volume::copy_or_fetch(&ctx.transfers, source, self.store, self.pool, self.to, has_copy, &progress)
+                    .await?;
             }
-            moving_volumes.fetch(source.runs).await
+            moving_volumes.fetch(source.is_guest_running).await
         };
         tokio::select! {
             brought = all => brought,
             // The source is lost, for example. A transfer alone would wait minutes for it.
-            () = until_move_ends(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
+            () = until_move_ends(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Superseded),
         }
     }
 
     /// Copies the volume of a running guest until the rest is small, or only `once`. Returns the number of rounds.
-    async fn rounds(
+    async fn precopy(
         &self,
         source: Source,
         budget: Option<Duration>,
@@ -287,7 +288,7 @@ impl IncomingVolume<'_> {
         mut has_copy: bool,
         moving_volumes: &mut MovingVolumes<'_>,
     ) -> Result<u64, StepError> {
-        let mut copying = Copying::begin(self.ctx, self.to.id, budget);
+        let mut copying = Precopy::begin(self.ctx, self.to.id, budget);
         loop {
             let begun = Instant::now();
             self.fetch(&source, has_copy, &mut *moving_volumes).await?;
@@ -299,16 +300,17 @@ impl IncomingVolume<'_> {
     }
 
     /// Adds the rounds in which the source copies changes to a VM's disk, and shows the total.
-    async fn total_rounds(&self, here: u64) -> u64 {
+    async fn publish_total_rounds(&self, local_rounds: u64) -> u64 {
         let ctx = self.ctx;
-        let there = ctx.vms.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
-        let Some(Rounds { count, last }) = there else { return here };
-        ctx.pools.transfers.count(self.to.id, Rounds { count: here + count, last });
-        here + count
+        let source_rounds =
+            ctx.vms.rounds(self.moving.from, self.id()).await.filter(|source_rounds| source_rounds.count > 0);
+        let Some(Rounds { count, last_duration: last }) = source_rounds else { return local_rounds };
+        ctx.pools.transfers.record_rounds(self.to.id, Rounds { count: local_rounds + count, last_duration: last });
+        local_rounds + count
     }
 
     /// Fetches what is left once the guest is down.
-    async fn complete(
+    async fn fetch_last_changes(
         &self,
         source: &Source,
         has_copy: bool,
@@ -317,20 +319,20 @@ impl IncomingVolume<'_> {
         let downtimes = &self.ctx.downtimes;
         let id = self.id();
         if self.moving.live.is_some() {
-            self.ready().await?;
+            self.until_source_is_done().await?;
             match self.stage() {
-                Some(_) => downtimes.down(id),
+                Some(_) => downtimes.record_guest_stopped(id),
                 // The guest has stopped by itself, and stays stopped.
                 None => downtimes.forget(id),
             }
         }
         self.fetch(source, has_copy, moving_volumes).await?;
-        downtimes.copied(id);
+        downtimes.record_changes_copied(id);
         Ok(())
     }
 
     /// Asks the source to stop the guest.
-    async fn stop(&self) -> Result<(), StepError> {
+    async fn request_guest_stop(&self) -> Result<(), StepError> {
         self.ctx.downtimes.begin(self.id());
         let id = self.id();
         let target_epoch = self.moving.target_epoch;
@@ -362,33 +364,33 @@ impl IncomingVolume<'_> {
                 self.ctx.downtimes.begin(id);
             }
             if self.stage().is_some_and(LiveStage::is_guest_halted) {
-                vm::keep_packets(ctx, id).await;
+                vm::buffer_packets(ctx, id).await;
             }
         };
-        let shown = async {
+        let publish_rounds = async {
             while self.stage() == Some(LiveStage::Copying) {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                self.total_rounds(rounds).await;
+                self.publish_total_rounds(rounds).await;
             }
             std::future::pending::<()>().await;
         };
         let ended = async { tokio::join!(paused, until_move_ends(ctx, id, self.moving.target_epoch)) };
         tokio::select! {
             ((), ()) = ended => {}
-            () = shown => {}
+            () = publish_rounds => {}
         }
     }
 
     /// Waits until the source has stopped or sent the guest.
-    async fn ready(&self) -> Result<(), StepError> {
+    async fn until_source_is_done(&self) -> Result<(), StepError> {
         let cluster = &self.ctx.cluster;
         let mut view = cluster.view();
         loop {
             let moving = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
             match moving.filter(|moving| moving.target_epoch == self.moving.target_epoch).map(Move::stage) {
-                None => return Err(StepError::Overtaken),
+                None => return Err(StepError::Superseded),
                 Some(None) => return Ok(()),
-                Some(Some(stage)) if stage.is_last() => return Ok(()),
+                Some(Some(stage)) if stage.can_commit() => return Ok(()),
                 Some(Some(_)) => {}
             }
             view = cluster.changed_since(view.version).await;

@@ -47,7 +47,7 @@ pub enum Line {
 }
 
 impl Line {
-    /// The name in addresses.
+    /// Returns the name of the line in the path of a request.
     pub fn name(self) -> String {
         match self {
             Line::Memory(Channels { count: 0, .. }) => "memory".to_owned(),
@@ -60,7 +60,7 @@ impl Line {
     }
 
     /// Returns the line with this name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let number: usize = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap_or(0);
         let count = u8::try_from(number).unwrap_or(0);
         let memory = [false, true].map(|compress| Line::Memory(Channels { count, compress }));
@@ -75,7 +75,7 @@ impl Line {
 pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
     let all = layout::attached_volumes(view, moving.from, instance).into_iter();
     let written = all.filter(|(_, disk, volume)| {
-        let is_copied = view.moving_with(volume.id).is_some() && !view.is_shared_pool(&volume.pool);
+        let is_copied = view.instance_moving_volume(volume.id).is_some() && !view.is_shared_pool(&volume.pool);
         volume.content == Content::Block && !disk.readonly && is_copied
     });
     written.map(|(device, ..)| device).collect()
@@ -115,8 +115,8 @@ mod tests {
             ("disk", Line::Disk),
             ("volume300", Line::Volume(300)),
         ] {
-            assert_eq!((line.name().as_str(), Line::named(name)), (name, Some(line)));
+            assert_eq!((line.name().as_str(), Line::from_name(name)), (name, Some(line)));
         }
-        assert_eq!(["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(Line::named), [None; 5]);
+        assert_eq!(["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(Line::from_name), [None; 5]);
     }
 }

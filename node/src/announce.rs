@@ -13,7 +13,7 @@ use basalt_model::command::MemberCommand;
 use basalt_model::cpu::CpuModel;
 use basalt_model::instance::Kind;
 use basalt_model::level::FEATURE_LEVEL;
-use basalt_model::member::{Announcement, Offer};
+use basalt_model::member::{Announcement, VmCapabilities};
 use basalt_model::{Cluster, Command, NodeId};
 use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{Backoff, Shutdown};
@@ -24,22 +24,22 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Capabilities of this host, known before its addresses are.
 #[derive(Debug, Clone, Default)]
-pub struct Abilities {
+pub struct HostCapabilities {
     pub host_info: HostInfo,
     /// Engine versions, keyed by the kind of guest. The engine for microVMs is keyed by its own name.
     pub drivers: BTreeMap<String, String>,
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.
-    pub emulates: bool,
+    pub emulates_vms: bool,
     /// The driver of virtual machines. The CPU model is queried only after startup, because the query runs QEMU.
     pub vm_driver: Option<Arc<dyn InstanceDriver>>,
     /// Whether the kernel discards soft limits on memory.
     pub discards_soft_limits: bool,
 }
 
-impl Abilities {
+impl HostCapabilities {
     /// Returns the complete announcement.
-    pub fn announce(&self, api_address: String, cluster_address: String) -> Announcement {
+    pub fn announcement(&self, api_address: String, cluster_address: String) -> Announcement {
         Announcement {
             api_address,
             cluster_address,
@@ -60,8 +60,8 @@ impl Abilities {
     }
 
     /// Returns the host's current capabilities for virtual machines; `None` if it cannot run any.
-    fn offer(&self) -> Option<Offer> {
-        self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates))
+    fn vm_offer(&self) -> Option<VmCapabilities> {
+        self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates_vms))
     }
 
     async fn cpu(&self) -> Option<CpuModel> {
@@ -69,8 +69,8 @@ impl Abilities {
     }
 
     /// Waits until the host's capabilities differ from `offer`.
-    async fn until_offer_changes(&self, offer: Option<Offer>) {
-        while self.offer() == offer {
+    async fn until_offer_changes(&self, offer: Option<VmCapabilities>) {
+        while self.vm_offer() == offer {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -81,15 +81,15 @@ impl Abilities {
 pub async fn run(
     cluster: Arc<dyn Cluster>,
     me: NodeId,
-    abilities: Abilities,
+    abilities: HostCapabilities,
     mut chassis: watch::Receiver<Option<String>>,
     shutdown: Shutdown,
 ) {
     let mut chassis_may_change = true;
     loop {
-        let known = chassis.borrow_and_update().clone();
-        let offer = abilities.offer();
-        if !announce_changes(&*cluster, me, &abilities, known, offer, &shutdown).await {
+        let current_chassis = chassis.borrow_and_update().clone();
+        let offer = abilities.vm_offer();
+        if !announce_changes(&*cluster, me, &abilities, current_chassis, offer, &shutdown).await {
             return;
         }
         if !chassis_may_change && offer.is_none() {
@@ -107,9 +107,9 @@ pub async fn run(
 async fn announce_changes(
     cluster: &dyn Cluster,
     me: NodeId,
-    abilities: &Abilities,
+    abilities: &HostCapabilities,
     chassis: Option<String>,
-    offer: Option<Offer>,
+    offer: Option<VmCapabilities>,
     shutdown: &Shutdown,
 ) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -124,15 +124,16 @@ async fn announce_changes(
                 }
             }
             Some((awaited, reported)) => {
-                let mut now = abilities.announce(reported.api_address.clone(), reported.cluster_address.clone());
-                now.chassis = chassis.clone().or_else(|| reported.chassis.clone());
-                now.emulates = abilities.emulates;
-                now.offer = offer;
-                now.cpu = abilities.cpu().await;
-                if now == reported && !awaited {
+                let mut current =
+                    abilities.announcement(reported.api_address.clone(), reported.cluster_address.clone());
+                current.chassis = chassis.clone().or_else(|| reported.chassis.clone());
+                current.emulates = abilities.emulates_vms;
+                current.offer = offer;
+                current.cpu = abilities.cpu().await;
+                if current == reported && !awaited {
                     return true;
                 }
-                let command = MemberCommand::Announce { id: me, announcement: Box::new(now) };
+                let command = MemberCommand::Announce { id: me, announcement: Box::new(current) };
                 match cluster.propose(Command::Member(command)).await {
                     Ok(_) => return true,
                     Err(error) => {

@@ -36,7 +36,7 @@ impl Credentials {
                 let is_due = |identity: Arc<NodeIdentity>| {
                     view.secrets.rotation.is_some() || identity.ca_certificate != view.secrets.ca_certificate
                 };
-                if view.initialised()
+                if view.is_initialised()
                     && self.raft.identity().is_some_and(is_due)
                     && let Err(error) = self.advance().await
                 {
@@ -92,18 +92,18 @@ impl Credentials {
         rotation: &Rotation,
         mut identity: NodeIdentity,
     ) -> anyhow::Result<()> {
-        let both = format!("{}{}", state.secrets.ca_certificate, rotation.authority.certificate);
+        let both_authorities = format!("{}{}", state.secrets.ca_certificate, rotation.authority.certificate);
         let next = match &identity.next {
-            Some(next) if identity.ca_certificate == both => next.clone(),
+            Some(next) if identity.ca_certificate == both_authorities => next.clone(),
             Some(_) | None => {
                 let member = state.members.get(&identity.node_id).context("this member was removed")?;
-                pki::make_node(&rotation.authority, member.id, &member.name)?
+                pki::make_node_certificate(&rotation.authority, member.id, &member.name)?
             }
         };
         let fingerprint = pki::fingerprint(&next.certificate)?;
         let progress = Progress { stage: Stage::Prepared, fingerprint, certificate: next.certificate.clone() };
         identity.next = Some(next);
-        identity.ca_certificate = both;
+        identity.ca_certificate = both_authorities;
         self.install(&identity).await?;
         self.report(&identity, progress).await
     }

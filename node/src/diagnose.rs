@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_agent::Overlay;
-use basalt_agent::network::ovn::config::Ovn;
+use basalt_agent::network::ovn::config::OvnConfig;
 use basalt_model::network::{self, Network};
 use basalt_model::{Cluster, StateView};
-use basalt_ovn::southbound::{Bindings, Monitor, Southbound};
+use basalt_ovn::southbound::{BackendHealth, Bindings, Southbound};
 use basalt_ovn::topology;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::PortError;
-use basalt_port::diagnostics::{Bound, Checked, HostDiagnostics, Question, Seen};
+use basalt_port::diagnostics::{HealthCheck, HostDiagnostics, PortBinding, TraceRequest, TrafficPath};
 use basalt_runtime::{CommandRunner, chain, fs};
 use basalt_types::diagnosis::{Finding, Host, Trace};
 pub use connections::OvnConnections;
@@ -44,15 +44,15 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Diagnostics of this member.
 pub struct Diagnostics {
     pub cluster: Arc<dyn Cluster>,
-    pub options: Ovn,
+    pub options: OvnConfig,
     /// `None` on a host without a switch.
     pub switch: Option<Switch>,
     /// This host's part in logical networks; `None` if `switch` is.
     pub overlay: Option<Arc<Overlay>>,
-    pub links: Arc<OvnConnections>,
+    pub connections: Arc<OvnConnections>,
     pub runner: Arc<dyn CommandRunner>,
     /// Directory for certificate files passed to `ovn-trace`.
-    pub directory: PathBuf,
+    pub trace_directory: PathBuf,
 }
 
 impl std::fmt::Debug for Diagnostics {
@@ -63,7 +63,7 @@ impl std::fmt::Debug for Diagnostics {
 
 impl Diagnostics {
     /// Returns the address of the southbound database: from the configuration, else from the switch's own settings.
-    async fn remotes(&self) -> Option<String> {
+    async fn southbound_address(&self) -> Option<String> {
         match (&self.options.southbound, &self.switch) {
             (Some(remotes), _) => Some(remotes.clone()),
             (None, Some(switch)) => timeout(SWITCH_TIMEOUT, switch.facts()).await.ok()?.ok()?.remote,
@@ -72,58 +72,70 @@ impl Diagnostics {
     }
 
     async fn southbound(&self, view: &StateView) -> Result<Southbound, String> {
-        let remotes = self.remotes().await.ok_or(NO_SOUTHBOUND)?;
-        self.links.southbound(view, &remotes).map_err(|e| chain(&e))
+        let remotes = self.southbound_address().await.ok_or(NO_SOUTHBOUND)?;
+        self.connections.southbound(view, &remotes).map_err(|e| chain(&e))
     }
 
     async fn bindings(&self, view: &StateView, network: &Network) -> Result<Bindings, String> {
         let southbound = self.southbound(view).await?;
-        southbound.bindings(&network::prefix(network.number)).await.map_err(|e| chain(&e))
+        southbound.bindings(&network::northbound_prefix(network.number)).await.map_err(|e| chain(&e))
     }
 }
 
 #[async_trait]
 impl HostDiagnostics for Diagnostics {
-    async fn looks(&self) -> bool {
-        self.remotes().await.is_some()
+    async fn has_southbound_database(&self) -> bool {
+        self.southbound_address().await.is_some()
     }
 
-    async fn path(&self, view: &StateView, network: &Network) -> Seen {
+    async fn traffic_path(&self, view: &StateView, network: &Network) -> TrafficPath {
         let gateways = topology::gateways(view, network);
         let bindings = match self.bindings(view, network).await {
             Ok(bindings) => bindings,
-            Err(why) => return Seen { gateways, lacking: Some(why), ..Seen::default() },
+            Err(why) => return TrafficPath { gateways, southbound_error: Some(why), ..TrafficPath::default() },
         };
-        let active = bindings.gateway(&network::prefix(network.number)).map(str::to_owned);
+        let active = bindings.gateway(&network::northbound_prefix(network.number)).map(str::to_owned);
         let hosts = bindings.chassis.into_iter().map(|(name, chassis)| (name, chassis.hostname)).collect();
         let bound = |(name, found): (String, basalt_ovn::southbound::Binding)| {
-            (name, Bound { chassis: found.chassis, up: found.up })
+            (name, PortBinding { chassis: found.chassis, up: found.up })
         };
-        Seen { gateways, active, ports: bindings.ports.into_iter().map(bound).collect(), hosts, lacking: None }
+        TrafficPath {
+            gateways,
+            active_gateway: active,
+            ports: bindings.ports.into_iter().map(bound).collect(),
+            hosts,
+            southbound_error: None,
+        }
     }
 
-    async fn checked(&self, view: &StateView, network: &Network, at: &[IpAddr]) -> Result<Vec<Checked>, PortError> {
+    async fn health_checks(
+        &self,
+        view: &StateView,
+        network: &Network,
+        at: &[IpAddr],
+    ) -> Result<Vec<HealthCheck>, PortError> {
         let southbound = self.southbound(view).await.map_err(PortError::Unavailable)?;
-        let found = southbound.monitors(&network::prefix(network.number), at).await;
+        let found = southbound.backend_health(&network::northbound_prefix(network.number), at).await;
         let found = found.map_err(|error| PortError::Unavailable(chain(&error)))?;
-        let checked = |Monitor { address, port, protocol, status }| Checked { address, protocol, port, status };
+        let checked =
+            |BackendHealth { address, port, protocol, status }| HealthCheck { address, protocol, port, status };
         Ok(found.into_iter().map(checked).collect())
     }
 
-    async fn host(&self) -> Host {
-        self.own_host().await
+    async fn switch_state(&self) -> Host {
+        self.read_switch_state().await
     }
 
     async fn diagnose(&self, network: &Network, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
         self.examine(network, hosts).await
     }
 
-    async fn traces(&self) -> bool {
+    async fn can_trace(&self) -> bool {
         let there = |directory: &str| fs::exists(std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM));
-        self.looks().await && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(there)
+        self.has_southbound_database().await && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(there)
     }
 
-    async fn trace(&self, question: Question) -> Result<Trace, PortError> {
-        self.follow(question).await
+    async fn trace(&self, question: TraceRequest) -> Result<Trace, PortError> {
+        self.run_trace(question).await
     }
 }

@@ -48,9 +48,9 @@ const CHECKS: &[(&str, Check)] = &[
 /// Runs all checks of a host.
 pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
     // Without systemd, the clock's synchronisation cannot be queried.
-    let has_systemd = host.has("run/systemd/system");
-    let clock = async { if has_systemd { Some(synchronisation(runner).await) } else { None } };
-    let files = tokio::time::timeout(DEADLINE, spawn_blocking("host checks", move || files(&host)));
+    let has_systemd = host.has_path("run/systemd/system");
+    let clock = async { if has_systemd { Some(check_clock(runner).await) } else { None } };
+    let files = tokio::time::timeout(DEADLINE, spawn_blocking("host checks", move || run_file_checks(&host)));
     let (files, clock) = tokio::join!(files, clock);
     let mut checkup = files.ok().and_then(Result::ok).unwrap_or_else(|| {
         let remedy = "look for a hanging disk or a lack of memory in `dmesg`, and try again";
@@ -63,7 +63,7 @@ pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
     checkup
 }
 
-fn files(host: &Host) -> Checkup {
+fn run_file_checks(host: &Host) -> Checkup {
     let mut checkup = Checkup::default();
     for (name, check) in CHECKS {
         checkup.add(name, check(host));
@@ -75,9 +75,10 @@ fn files(host: &Host) -> Checkup {
     checkup
 }
 
-async fn synchronisation(runner: &dyn CommandRunner) -> Option<Finding> {
-    let ask = Invocation::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).deadline(DEADLINE);
-    let answer = runner.run(ask).await.ok()?;
+async fn check_clock(runner: &dyn CommandRunner) -> Option<Finding> {
+    let invocation =
+        Invocation::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).deadline(DEADLINE);
+    let answer = runner.run(invocation).await.ok()?;
     let remedy =
         "run `timedatectl set-ntp true`, after `apt-get install systemd-timesyncd` if there is no time service";
     (answer.text().trim() == "no").then(|| Finding::new(WARNING, "clocks", "the clock is not synchronised", remedy))

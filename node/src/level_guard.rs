@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Whether this member has to wait. A host that is not in the state has no cluster yet, or is replaying the log after a
 /// join, which passes through the earlier levels of the cluster.
 fn is_held_back(cluster: &dyn Cluster, view: &StateView) -> bool {
-    view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.standing().me)
+    view.feature_level < LEVEL_10 && view.members.contains_key(&cluster.raft_status().me)
 }
 
 async fn wait_for_rise(cluster: &dyn Cluster) {
@@ -45,14 +45,14 @@ async fn wait_for_rise(cluster: &dyn Cluster) {
 }
 
 /// Runs `task` as soon as this member is not held back.
-pub(crate) async fn after_rise(cluster: Arc<dyn Cluster>, task: impl Future<Output = ()>) {
+pub(crate) async fn run_after_level_rise(cluster: Arc<dyn Cluster>, task: impl Future<Output = ()>) {
     wait_for_rise(&*cluster).await;
     task.await;
 }
 
 /// Announces this member's level, and logs why it waits. Returns as soon as the member is not held back.
 pub(crate) async fn announce_until_rise(cluster: &dyn Cluster) {
-    let id = cluster.standing().me;
+    let id = cluster.raft_status().me;
     let mut logged = String::new();
     loop {
         let view = cluster.view();
@@ -122,7 +122,7 @@ async fn admit(State(guard): State<RequestGuard>, request: Request, next: Next) 
     if !is_held_back(cluster, &cluster.view()) || is_exempt(&request) {
         return next.run(request).await;
     }
-    let me = cluster.standing().me;
+    let me = cluster.raft_status().me;
     // Just after the start, members that seem to be behind may have been upgraded together with this one.
     let waiting_since = if members_behind(&cluster.view(), me).is_empty() { Instant::now() } else { guard.started };
     if timeout_at(waiting_since + RISE_TIMEOUT, wait_for_rise(cluster)).await.is_ok() {
@@ -151,23 +151,23 @@ pub(crate) struct LeasesFirst(pub(crate) Failover);
 
 #[async_trait]
 impl Controller for LeasesFirst {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         if view.feature_level >= LEVEL_10 {
-            return self.0.pass(view).await;
+            return self.0.run_pass(view).await;
         }
         // Lower levels have no leases.
         if view.feature_level >= LEVEL_9 {
-            self.0.begin().await;
+            self.0.begin_round_if_due().await;
         }
         Wake::after(failover::PERIOD)
     }
 
-    fn lead(&mut self, term: u64) {
-        self.0.lead(term);
+    fn on_leadership(&mut self, term: u64) {
+        self.0.on_leadership(term);
     }
 
-    fn follow(&mut self) {
-        self.0.follow();
+    fn reset_as_follower(&mut self) {
+        self.0.reset_as_follower();
     }
 }
 

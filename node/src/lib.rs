@@ -34,4 +34,4 @@ mod state;
 pub mod wiring;
 
 pub use config::Config;
-pub use wiring::{doctor, guard, recover_log, recover_majority, restore_state, run, save_state, stop_all_guests};
+pub use wiring::{doctor, recover_log, recover_majority, restore_state, run, run_guard, save_state, stop_all_guests};

@@ -21,6 +21,6 @@ pub fn start(filter: &str) -> WorkerGuard {
     let (writer, flush) =
         NonBlockingBuilder::default().buffered_lines_limit(BACKLOG).thread_name("log").finish(stderr());
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(stderr().is_terminal()).with_writer(writer);
-    log.finish().with(recent::Keeper).init();
+    log.finish().with(recent::RecentLinesLayer).init();
     flush
 }

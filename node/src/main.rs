@@ -34,13 +34,13 @@ fn start() -> anyhow::Result<()> {
     // The agent runs its own executable with these commands, for processes that outlive it and for rsync.
     if let Some(command) = std::env::args_os().nth(1) {
         let arguments = || std::env::args().skip(2).collect::<Vec<String>>();
-        if command == proxy::COMMAND {
+        if command == proxy::SUBCOMMAND {
             return Ok(proxy::serve::run(&arguments())?);
         }
         if command == guard::COMMAND {
-            return basalt_node::guard(&arguments());
+            return basalt_node::run_guard(&arguments());
         }
-        if command == holder::COMMAND {
+        if command == holder::SUBCOMMAND {
             return Ok(holder::run(&arguments())?);
         }
         if command == basalt_lxd_migration::COMMAND {
@@ -48,12 +48,12 @@ fn start() -> anyhow::Result<()> {
         }
     }
     let flags = Flags::parse();
-    let text = file(&flags)?;
-    let config = match settings(&flags, &text) {
+    let text = read_config_file(&flags)?;
+    let config = match parse_config(&flags, &text) {
         // The configuration error may be why the agent is not running, and the host is about to shut down.
         Err(error) if flags.stop_guests => {
             eprintln!("basaltd: stopping the guests despite this error: {error:#}");
-            Config::try_from(flags.over(Raw::of_guests(&text)))?
+            Config::try_from(flags.override_file(Raw::salvage_guest_settings(&text)))?
         }
         config => config?,
     };
@@ -72,12 +72,12 @@ fn start() -> anyhow::Result<()> {
     if flags.doctor {
         return doctor(&config);
     }
-    if let Some(done) = work_on_state(&flags, &config) {
+    if let Some(done) = run_state_command(&flags, &config) {
         println!("{}", done?);
         return Ok(());
     }
     // Close inherited files only now: the flags above may name one, as in `--config <(...)`.
-    basalt_runtime::inherited::close().context("cannot list the open files in /proc")?;
+    basalt_runtime::inherited::close_files().context("cannot list the open files in /proc")?;
     let _log = basalt_node::log::start(&config.log);
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -115,7 +115,7 @@ fn doctor(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Runs the operation on the replicated state that a flag requests, if any. Returns its report.
-fn work_on_state(flags: &Flags, config: &Config) -> Option<anyhow::Result<String>> {
+fn run_state_command(flags: &Flags, config: &Config) -> Option<anyhow::Result<String>> {
     if let Some(file) = &flags.save_state {
         return Some(basalt_node::save_state(config, file));
     }
@@ -139,19 +139,19 @@ fn raise_file_limit() {
     }
 }
 
-fn path(flags: &Flags) -> &Path {
+fn config_path(flags: &Flags) -> &Path {
     flags.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
 }
 
 /// Reads the settings file. A file named by a flag must exist; the default one is optional.
-fn file(flags: &Flags) -> anyhow::Result<String> {
-    match basalt_runtime::fs::read_text(path(flags)) {
+fn read_config_file(flags: &Flags) -> anyhow::Result<String> {
+    match basalt_runtime::fs::read_text(config_path(flags)) {
         Err(error) if flags.config.is_none() && error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        text => text.with_context(|| format!("cannot read {}", path(flags).display())),
+        text => text.with_context(|| format!("cannot read {}", config_path(flags).display())),
     }
 }
 
-fn settings(flags: &Flags, text: &str) -> anyhow::Result<Config> {
-    let file = toml::from_str(text).with_context(|| path(flags).display().to_string())?;
-    Ok(Config::try_from(flags.over(file))?)
+fn parse_config(flags: &Flags, text: &str) -> anyhow::Result<Config> {
+    let file = toml::from_str(text).with_context(|| config_path(flags).display().to_string())?;
+    Ok(Config::try_from(flags.override_file(file))?)
 }

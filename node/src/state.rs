@@ -37,8 +37,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Makes this member the only voter, and returns a message for the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
     let replica = read(options)?;
-    let me = member(&replica)?.name.clone();
-    let others = others(&replica);
+    let me = own_member(&replica)?.name.clone();
+    let others = other_members_advice(&replica);
     if replica.voters.iter().eq([&replica.identity.node_id]) {
         return Ok(format!("{me} is already the only voter: nothing was changed.\nStart basaltd.{others}"));
     }
@@ -50,15 +50,15 @@ pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
          state, stop basaltd on them and retry",
         running.join(", ")
     );
-    let position = position(&replica);
-    replica.take_over(options)?;
+    let position = log_position_text(&replica);
+    replica.take_over_cluster(options)?;
     Ok(format!("{me} is now the only voter, with the state up to {position}.\nStart basaltd.{others}"))
 }
 
 /// Writes a backup, and returns a message for the operator. The agent may be running.
 pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     let replica = read(options)?;
-    let reported = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
+    let message = format!("Saved the state of {} up to {}", own_member(&replica)?.name, log_position_text(&replica));
     // Below level 9, volumes have no recovery records, and agents remove volumes that the cluster does not know.
     ensure!(
         replica.state.feature_level >= LEVEL_9,
@@ -66,7 +66,7 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     );
     let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
     Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(format!("{reported} to {}. The file contains the cluster's private keys.", path.display()))
+    Ok(format!("{message} to {}. The file contains the cluster's private keys.", path.display()))
 }
 
 /// Restores this host as the member in a backup, and returns a message for the operator. The caller has locked the
@@ -92,32 +92,32 @@ pub(crate) fn restore(
          to it. If they have lost their state, stop basaltd on them and retry",
         running.join(", ")
     );
-    let mut reported = format!(
+    let mut message = format!(
         "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
          recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
          volume(s) at that time.\nAll other changes since the backup are reverted. Members keep the files of newer \
          images in `images/forgotten`.",
-        member(&replica)?.name,
-        position(&replica),
+        own_member(&replica)?.name,
+        log_position_text(&replica),
         replica.state.instances.len(),
         replica.state.volumes.len(),
     );
     forget::outdated(&mut replica.state);
-    reported.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed)?);
-    reported.push_str(&others(&replica));
+    message.push_str(&members::remove_unconfirmed(&mut replica.state, replica.identity.node_id, confirmed)?);
+    message.push_str(&other_members_advice(&replica));
     let disabled = credentials::disable(&mut replica.state, basalt_port::clock::now());
-    reported.push_str(&credentials::advice(&disabled));
-    reported.push_str(&grants::withdraw(&mut replica.state));
+    message.push_str(&credentials::advice(&disabled));
+    message.push_str(&grants::withdraw(&mut replica.state));
     StorageHost::restore_name(state_dir, &storage)?;
     replica.restore(options)?;
-    Ok(reported)
+    Ok(message)
 }
 
 fn read(options: &Options) -> anyhow::Result<Replica> {
     Replica::read(options)?.context("this host is not a member of a cluster")
 }
 
-fn member(replica: &Replica) -> anyhow::Result<&Member> {
+fn own_member(replica: &Replica) -> anyhow::Result<&Member> {
     let me = replica.identity.node_id;
     match replica.state.members.get(&me) {
         Some(member) => Ok(member),
@@ -126,7 +126,7 @@ fn member(replica: &Replica) -> anyhow::Result<&Member> {
     }
 }
 
-fn position(replica: &Replica) -> String {
+fn log_position_text(replica: &Replica) -> String {
     format!("entry {} of term {}", replica.index, replica.term)
 }
 
@@ -141,7 +141,7 @@ fn running_voters(replica: &Replica) -> Vec<String> {
 }
 
 /// Returns the lines that say what to do about the other members, if there are any.
-fn others(replica: &Replica) -> String {
+fn other_members_advice(replica: &Replica) -> String {
     let others = replica.state.members.values().filter(|member| member.id != replica.identity.node_id);
     let names: Vec<&str> = others.map(|member| member.name.as_str()).collect();
     if names.is_empty() {

@@ -17,17 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use basalt_agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_on_owner, stop_guests};
+use basalt_agent::instance::shutdown::{any_guest_runs, host_is_stopping, stop_guests, suspend_failover};
 use basalt_migration::lease::guard;
 use basalt_model::{Cluster, StateView};
 use basalt_raft::RaftCluster;
-use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
+use basalt_runtime::{HostRunner, OnPanic, Shutdown, Supervisor};
 
 use crate::ca_rotation::Credentials;
 use crate::config::Config;
 use crate::peer::heartbeat::unheard;
-use crate::recover::keep::LAST_ROUND;
-use build::{Built, build, raft_options};
+use crate::recover::keep::LAST_ROUND_TIMEOUT;
+use build::{BuiltNode, build, raft_options};
 pub use doctor::doctor;
 
 /// How long running steps and requests may take to finish after shutdown was requested.
@@ -40,22 +40,22 @@ const STOP_TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
 
 /// Runs a node until `shutdown`. Guests keep running, unless the host shuts down too.
 pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
-    let _lock = state_dir::prepare(&config.state_dir)?;
-    let Built { raft, api, services, identity } = build(&config, &shutdown).await?;
+    let _lock = state_dir::create_and_lock(&config.state_dir)?;
+    let BuiltNode { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
     let records_shutdown = services.records_shutdown.clone();
     let cluster = services.cluster.clone();
     let drivers = services.drivers.clone();
     // The first request may have to be forwarded, before the member's tasks have started.
     if let Some(identity) = raft.identity() {
-        services.peers.identify(basalt_raft::tls::client_config(&identity)?);
+        services.peers.set_identity(basalt_raft::tls::client_config(&identity)?);
     }
     let listeners = listen::open(&config, &api, &raft, &services).await?;
-    guest_api::answer(&api, &services);
-    hand_over_when_unheard(&raft, &services);
+    guest_api::start(&api, &services);
+    hand_over_when_unreachable(&raft, &services);
     let credentials =
         Credentials { raft: raft.clone(), peers: services.peers.clone(), cluster_tls: listeners.cluster_tls.clone() };
-    member::when_identified(services, identity, credentials);
+    member::start_when_identified(services, identity, credentials);
     stop_when_removed(&raft, &supervisor);
 
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -67,20 +67,20 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     let host_stops = host_is_stopping(&HostRunner).await;
     tracing::info!("stopping; guests {}", if host_stops { "stop with their host" } else { "keep running" });
-    keep_on_owner(&*cluster, supervisor.shutdown(), &config.state_dir).await;
-    tokio::join!(raft.announce_shutdown(), raft.leave_leadership());
+    suspend_failover(&*cluster, supervisor.shutdown(), &config.state_dir).await;
+    tokio::join!(raft.announce_shutdown(), raft.transfer_leadership());
     let drain = if guard::presence(&config.state_dir).await == guard::Presence::Alive {
         SHORT_DRAIN_TIMEOUT
     } else {
         DRAIN_TIMEOUT
     };
-    if tokio::time::timeout(drain, api.drained()).await.is_err() {
+    if tokio::time::timeout(drain, api.wait_until_drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }
     // Write the last volume records while Raft still runs: a shared pool may have to confirm that this member holds a
     // volume.
     records_shutdown.cancel();
-    let _ = records_shutdown.finished(LAST_ROUND).await;
+    let _ = records_shutdown.wait_until_finished(LAST_ROUND_TIMEOUT).await;
     let state = cluster.view();
     raft.shutdown().await;
     if let Err(names) = supervisor.drain(drain).await {
@@ -105,7 +105,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
 /// # Errors
 /// The agent runs, or the host cannot run guests.
 pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
-    let _lock = state_dir::prepare(&config.state_dir)?;
+    let _lock = state_dir::create_and_lock(&config.state_dir)?;
     let drivers = engine::build(config, Arc::new(HostRunner), &Supervisor::new(Shutdown::new()))?.drivers;
     if any_guest_runs(&drivers).await {
         let state = stored_state(config).await;
@@ -136,13 +136,13 @@ async fn stored_state(config: &Config) -> StateView {
 ///
 /// # Errors
 /// Its settings are wrong, or the host cannot run guests.
-pub fn guard(arguments: &[String]) -> anyhow::Result<()> {
+pub fn run_guard(arguments: &[String]) -> anyhow::Result<()> {
     let settings = arguments.first().context("its settings are missing")?;
     let settings: guard::Settings = serde_json::from_str(settings)?;
     let _log = crate::log::start("info");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let drivers = engine::guarded(&settings, &Supervisor::new(Shutdown::new()))?;
+        let drivers = engine::guard_drivers(&settings, &Supervisor::new(Shutdown::new()))?;
         Ok(guard::watch(&settings.state_dir, &drivers).await?)
     })
 }
@@ -161,7 +161,7 @@ async fn extend_stop_timeout() {
 /// # Errors
 /// Recovery is not possible, or is not the right remedy.
 pub fn recover_log(config: &Config) -> anyhow::Result<basalt_raft::Recovered> {
-    let _lock = state_dir::prepare(&config.state_dir)?;
+    let _lock = state_dir::create_and_lock(&config.state_dir)?;
     Ok(RaftCluster::recover_log(&raft_options(config))?)
 }
 
@@ -170,7 +170,7 @@ pub fn recover_log(config: &Config) -> anyhow::Result<basalt_raft::Recovered> {
 /// # Errors
 /// The agent runs, this is no member, or a majority answers.
 pub fn recover_majority(config: &Config) -> anyhow::Result<String> {
-    let _lock = state_dir::prepare(&config.state_dir)?;
+    let _lock = state_dir::create_and_lock(&config.state_dir)?;
     crate::state::recover_majority(&raft_options(config))
 }
 
@@ -188,14 +188,14 @@ pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
 /// The agent runs, this is a member, the file is damaged, a majority answers, or `members` does not say which of the
 /// file's members remain.
 pub fn restore_state(config: &Config, file: &Path, members: &[String]) -> anyhow::Result<String> {
-    let _lock = state_dir::prepare(&config.state_dir)?;
+    let _lock = state_dir::create_and_lock(&config.state_dir)?;
     crate::state::restore(&config.state_dir, &raft_options(config), file, members)
 }
 
-fn hand_over_when_unheard(raft: &Arc<RaftCluster>, services: &member::Services) {
+fn hand_over_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Services) {
     let watching = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
     let stopping = services.supervisor.shutdown().token();
-    services.supervisor.spawn("unheard leader", OnExit::Fatal, async move {
+    services.supervisor.spawn("unheard leader", OnPanic::Fatal, async move {
         stopping.run_until_cancelled(watching).await;
     });
 }
@@ -204,7 +204,7 @@ fn hand_over_when_unheard(raft: &Arc<RaftCluster>, services: &member::Services) 
 fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
     let mut removed = raft.removed();
     let shutdown = supervisor.shutdown().clone();
-    supervisor.spawn("removal", OnExit::Log, async move {
+    supervisor.spawn("removal", OnPanic::Log, async move {
         tokio::select! {
             () = shutdown.cancelled() => {}
             outcome = removed.wait_for(|removed| *removed) => {

@@ -30,7 +30,7 @@ fn names_are_what_they_were() {
     let mut volume = testing::volume("default", "mail");
     volume.config = testing::map(&[("backups.target", "nas")]);
     state.volumes.insert(volume.id, volume.clone());
-    backups.notify(&state, volume.owner);
+    backups.update_gauges(&state, volume.owner);
     let instance = testing::instance("web");
     let ages = [(instance.id, Duration::from_secs(5))].into();
     state.instances.insert(instance.id, instance);
@@ -71,6 +71,6 @@ fn names_are_what_they_were() {
         "basalt_storage_pool_unknown_volumes",
     ];
     assert_eq!(names, golden);
-    pools.forget(&pool);
+    pools.remove_pool(&pool);
     assert!(registry.gather().iter().all(|family| !family.name().contains("storage_pool")));
 }

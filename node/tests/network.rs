@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_controller::metrics::NetworkMetrics;
-use basalt_controller::network::{Connect, Findings, LogicalNetworks, Written};
+use basalt_controller::network::{Connector, Findings, LogicalNetworks, WrittenVersion};
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, NetworkCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, StopMode};
 use basalt_model::network::{Network, NetworkKind};
@@ -24,7 +24,7 @@ use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::ovsdb::op::Operation;
 use basalt_ovn::ovsdb::value::{Datum, Row};
 use basalt_raft::testing::LocalCluster;
-use basalt_runtime::{OnExit, Shutdown, Supervisor};
+use basalt_runtime::{OnPanic, Shutdown, Supervisor};
 use tokio::sync::watch;
 
 const ME: NodeId = NodeId(1);
@@ -34,7 +34,7 @@ struct Leader {
     northbound: Arc<FakeNorthbound>,
     metrics: NetworkMetrics,
     found: watch::Receiver<Findings>,
-    written: Arc<Written>,
+    written: Arc<WrittenVersion>,
     shutdown: Shutdown,
 }
 
@@ -47,19 +47,19 @@ impl Leader {
 
     /// Starts the controller with a cluster and a database that may already contain data.
     fn begin(cluster: Arc<LocalCluster>, northbound: Arc<FakeNorthbound>) -> Self {
-        let connect = Connect::given(northbound.clone());
+        let connect = Connector::with_database(northbound.clone());
         Self::over(cluster, connect, northbound)
     }
 
-    fn over(cluster: Arc<LocalCluster>, connect: Connect, northbound: Arc<FakeNorthbound>) -> Self {
+    fn over(cluster: Arc<LocalCluster>, connect: Connector, northbound: Arc<FakeNorthbound>) -> Self {
         let shutdown = Shutdown::new();
         let supervisor = Supervisor::new(shutdown.clone());
         let metrics = NetworkMetrics::register(&prometheus::Registry::new()).unwrap();
         let (findings, found) = watch::channel(Findings::new());
-        let written = Arc::new(Written::default());
+        let written = Arc::new(WrittenVersion::default());
         let networks = LogicalNetworks::new(cluster.clone(), connect, metrics.clone(), findings, written.clone());
         let running = basalt_controller::run(networks, cluster.clone(), shutdown.clone());
-        supervisor.spawn("networks", OnExit::Fatal, running);
+        supervisor.spawn("networks", OnPanic::Fatal, running);
         Leader { cluster, northbound, metrics, found, written, shutdown }
     }
 
@@ -160,7 +160,7 @@ async fn responses_can_wait_until_a_network_is_written_or_refused() {
     let leader = Leader::new();
     leader.configure();
     leader.network("blue", BLUE);
-    let refusals = leader.written.reached(leader.cluster.view().version).await.unwrap();
+    let refusals = leader.written.wait_for_version(leader.cluster.view().version).await.unwrap();
     assert!(refusals.is_empty() && leader.northbound.tables().contains_key(&Table::LogicalSwitch), "{refusals:?}");
     // The name of the next network's port group is taken.
     let foreign = Row::from([
@@ -169,7 +169,7 @@ async fn responses_can_wait_until_a_network_is_written_or_refused() {
     ]);
     leader.northbound.apply(&[Operation::insert("Port_Group", foreign)]).unwrap();
     leader.network("green", &[("network", "none"), ("ipv4.address", "10.6.0.1/24")]);
-    let refusals = leader.written.reached(leader.cluster.view().version).await.unwrap();
+    let refusals = leader.written.wait_for_version(leader.cluster.view().version).await.unwrap();
     let names: Vec<String> = refusals.keys().map(ToString::to_string).collect();
     assert_eq!(names, ["green"], "{refusals:?}");
 }
@@ -201,7 +201,7 @@ async fn five_hundred_ports_are_few_transactions_of_a_real_database() {
     central.northd();
     let live: Arc<dyn Northbound> = Arc::new(LiveNorthbound::connect(vec![central.remote()], None).unwrap());
     let unused = Arc::new(FakeNorthbound::new());
-    let leader = Leader::over(LocalCluster::begun(init()), Connect::given(live), unused);
+    let leader = Leader::over(LocalCluster::begun(init()), Connector::with_database(live), unused);
     leader.configure();
     leader.apply(pool());
     leader.network("blue", BLUE);
@@ -256,7 +256,7 @@ async fn a_hand_in_the_rows_is_undone_and_counted() {
     leader.until("one more pass", || leader.metrics.passes.get() > passes).await;
     leader
         .northbound
-        .damage(|tables| {
+        .modify_externally(|tables| {
             for row in tables.get_mut(&Table::LogicalSwitch).unwrap().values_mut() {
                 row.insert("ports".into(), Datum::empty());
             }

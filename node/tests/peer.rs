@@ -20,11 +20,13 @@ use basalt_node::peer::volumes::PeerVolumes;
 use basalt_port::peers::Peers;
 use basalt_raft::testing::LocalCluster;
 use basalt_raft::{NodeIdentity, pki, tls};
-use basalt_runtime::{OnExit, Shutdown, Supervisor};
+use basalt_runtime::{OnPanic, Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::VolumeTransport;
-use basalt_transfer::{FetchOptions, Library, Refusal, Scratch, Sessions, StreamFormat, Target, VolumeExport, fetch};
+use basalt_transfer::{
+    FetchOptions, Refusal, Sessions, StreamFormat, Target, TemporarySnapshots, VolumeExport, VolumeProvider, fetch,
+};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::Request;
@@ -64,11 +66,12 @@ impl Bed {
         let shutdown = Shutdown::new();
         let supervisor = Supervisor::new(shutdown.clone());
         let tls = Arc::new(ArcSwapOption::new(Some(tls::server_config(&identity).unwrap())));
-        let serving = basalt_api::serve_cluster(listener, tls, router, Limits::within(1024), shutdown.token());
-        supervisor.spawn("cluster port", OnExit::Fatal, serving);
+        let serving =
+            basalt_api::serve_cluster(listener, tls, router, Limits::for_open_file_limit(1024), shutdown.token());
+        supervisor.spawn("cluster port", OnPanic::Fatal, serving);
         let cluster = LocalCluster::begun(Init { cluster_id, secrets, member, at: Timestamp(1) });
         let client = Arc::new(PeerClient::new(cluster.clone(), supervisor));
-        client.identify(tls::client_config(&identity).unwrap());
+        client.set_identity(tls::client_config(&identity).unwrap());
         Bed { cluster, client, shutdown }
     }
 }
@@ -90,9 +93,9 @@ fn silent() -> Router {
 #[tokio::test]
 async fn an_answer_that_does_not_come_in_time_is_an_error() {
     let bed = Bed::new(silent()).await;
-    let answer = bed.client.ask::<String>(PEER, "/silent", Duration::from_millis(200)).await;
+    let answer = bed.client.get_json::<String>(PEER, "/silent", Duration::from_millis(200)).await;
     assert!(answer.unwrap_err().to_string().ends_with("did not answer in time"));
-    let answer = bed.client.ask::<String>(PEER, "/unknown", Duration::from_secs(10)).await;
+    let answer = bed.client.get_json::<String>(PEER, "/unknown", Duration::from_secs(10)).await;
     assert!(answer.unwrap_err().to_string().contains("404"));
 }
 
@@ -124,7 +127,7 @@ async fn a_member_that_goes_offline_ends_waiting_but_no_stream() {
 struct Empty;
 
 #[async_trait]
-impl Library for Empty {
+impl VolumeProvider for Empty {
     async fn export_volume(&self, request: &basalt_transfer::Request) -> Result<VolumeExport, Refusal> {
         Err(Refusal { why: format!("there is no volume {}", request.source), passes: false })
     }
@@ -134,7 +137,7 @@ impl Library for Empty {
 async fn volumes_come_on_connections_that_are_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     let shutdown = Shutdown::new();
-    let scratch = Scratch::new(dir.path().join("notes"));
+    let scratch = TemporarySnapshots::new(dir.path().join("notes"));
     let supervisor = Supervisor::new(shutdown.clone());
     let sessions = Sessions::new(Arc::new(Empty), scratch.clone(), supervisor.clone());
     let bed = Bed::new(streams::routes(sessions, supervisor)).await;
@@ -143,8 +146,14 @@ async fn volumes_come_on_connections_that_are_upgraded() {
     let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
     let selection = Selection { point: Point::Now, snapshots: Vec::new() };
     let options = FetchOptions { source: id, epoch: Epoch(1), target_epoch: None, selection, rate: None };
-    let target =
-        Target { store: &store, place: "p", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
+    let target = Target {
+        store: &store,
+        error_context: "p",
+        to: &to,
+        refresh: false,
+        scratch: &scratch,
+        format: StreamFormat::Any,
+    };
     let link = PeerVolumes(bed.client.clone()).link(PEER);
     let refused = fetch(&*link, target, &options, &Progress::new()).await.unwrap_err();
     assert_eq!(refused.to_string(), format!("there is no volume {id}"));

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use basalt_model::command::ClusterCommand;
 use basalt_model::image::{Format, Image, Protocol, UpdateSource};
 use basalt_model::{Command, NodeId, testing};
-use basalt_pools::image_cache::{Fetch, ImageCache};
+use basalt_pools::image_cache::{ImageCache, ImageFetcher};
 use basalt_port::PortError;
 use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
 use basalt_raft::testing::LocalCluster;
@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 struct NoFetch;
 
 #[async_trait::async_trait]
-impl Fetch for NoFetch {
+impl ImageFetcher for NoFetch {
     async fn fetch(&self, _: &Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
         Err("this test has no other member".into())
     }
@@ -230,7 +230,7 @@ impl Host {
     }
 
     async fn pull(&self, wanted: &RemoteImage) -> Result<(Offer, basalt_port::image::ImageFacts), PortError> {
-        let offer = self.remotes.look(wanted).await?;
+        let offer = self.remotes.look_up(wanted).await?;
         let facts = self.remotes.pull(wanted, &offer, &|_| {}).await?;
         Ok((offer, facts))
     }
@@ -274,7 +274,7 @@ async fn simplestreams_whole_and_verified() {
     let host = Host::new(&server);
     let fingerprint = server.streams("one", 0);
     let reported = Mutex::new(Vec::new());
-    let offer = host.remotes.look(&tiny(&server)).await.unwrap();
+    let offer = host.remotes.look_up(&tiny(&server)).await.unwrap();
     assert_eq!(offer.fingerprint.as_ref().unwrap().as_str(), fingerprint);
     assert_eq!(offer.properties["serial"], "1");
     let facts = host.remotes.pull(&tiny(&server), &offer, &|text| reported.lock().push(text)).await.unwrap();
@@ -340,11 +340,11 @@ async fn image_servers_are_reached_through_the_proxy() {
     let through = requests.lock().clone();
     assert!(through.iter().all(|head| head.starts_with("CONNECT images.invalid:443 HTTP/1.1\r\n")), "{through:?}");
     // The local host needs no proxy.
-    host.remotes.look(&tiny(&server)).await.unwrap();
+    host.remotes.look_up(&tiny(&server)).await.unwrap();
     // The proxy is not asked for an address that is refused without it, here 127.0.0.1 under another name.
     host.set("images.remote_allowed_addresses", "");
     let near = wanted(Protocol::Simplestreams, &format!("https://0x7f000001:{}", server.port), "tiny");
-    let error = host.remotes.look(&near).await.unwrap_err().to_string();
+    let error = host.remotes.look_up(&near).await.unwrap_err().to_string();
     assert!(error.contains("loopback"), "{error}");
     assert_eq!(requests.lock().len(), through.len());
 }
@@ -447,7 +447,7 @@ async fn addresses_that_are_near_need_the_operators_word() {
     let named = wanted(Protocol::Simplestreams, &format!("https://localhost:{}", server.port), "tiny");
     assert!(host.fails(&named).await.contains("loopback"), "a name that leads there is no better");
     assert_eq!(server.asked.load(Ordering::SeqCst), before, "it was never connected to");
-    let check = |start: &str| host.remotes.check(&format!("{start}:{}", server.port));
+    let check = |start: &str| host.remotes.check_url(&format!("{start}:{}", server.port));
     for bad in ["https://127.0.0.1", "https://[::ffff:127.0.0.1]", "http://localhost", "https://u@localhost"] {
         assert!(check(bad).is_err(), "{bad}");
     }
@@ -537,7 +537,7 @@ async fn a_tenant_downloads_from_a_private_server_only_if_it_is_listed() {
     server.put("/away", Answer::Redirect(format!("{}/image", other.url())));
     let restricted = |mut wanted: RemoteImage, listed: Option<&Server>| {
         wanted.policy.public_only = true;
-        wanted.policy.listed = listed.map(|server| [server.url().replace("https://", "")].into());
+        wanted.policy.allowed_servers = listed.map(|server| [server.url().replace("https://", "")].into());
         wanted
     };
     for (listed, why) in [(None, "has a private address"), (Some(&other), "is not in restricted.images.servers")] {
@@ -563,7 +563,7 @@ async fn a_tenant_sends_no_image_to_a_private_server() {
         certificate: String::new(),
         secret: "s".into(),
         project: String::new(),
-        policy: ServerPolicy { listed: None, public_only: true },
+        policy: ServerPolicy { allowed_servers: None, public_only: true },
     };
     let before = server.asked.load(Ordering::SeqCst);
     let error = host.remotes.push(&image, &target, &|_| {}).await.unwrap_err().to_string();

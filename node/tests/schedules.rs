@@ -57,7 +57,7 @@ async fn warnings(cluster: &Arc<LocalCluster>) -> String {
 async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<Findings>) -> String {
     let networks = watch::channel(Default::default()).1;
     ClusterWarnings { cluster: cluster.clone(), networks, backups, clock: Clock::default() }
-        .pass(&cluster.view())
+        .run_pass(&cluster.view())
         .await;
     let view = cluster.view();
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
@@ -153,7 +153,7 @@ async fn a_backup_that_is_postponed_for_an_hour_is_reported_until_it_begins() {
         let busy = ProposeError::Rejected(Rejected::Busy("it is being moved".into()));
         cluster.fail_next(|command: &Command| matches!(command, Command::BackupTarget(_)), busy);
         schedule.request_due(&cluster.view(), minute, minute).await;
-        let reported = warnings_with(&cluster, schedule.overdue()).await;
+        let reported = warnings_with(&cluster, schedule.subscribe_overdue()).await;
         assert_eq!(
             reported.contains("The backup to nas is overdue: it is being moved"),
             is_overdue,
@@ -161,5 +161,5 @@ async fn a_backup_that_is_postponed_for_an_hour_is_reported_until_it_begins() {
         );
     }
     schedule.request_due(&cluster.view(), 62, 62).await;
-    assert_eq!(warnings_with(&cluster, schedule.overdue()).await, "");
+    assert_eq!(warnings_with(&cluster, schedule.subscribe_overdue()).await, "");
 }

@@ -13,7 +13,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
 /// Bytes to read from the end of the log.
-const TAIL: u64 = 4 << 20;
+const TAIL_BYTES: u64 = 4 << 20;
 
 /// A logged packet. Fields that the protocol does not have are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,21 +36,21 @@ pub struct Packet {
 ///
 /// # Errors
 /// The log exists and cannot be read.
-pub fn read(file: &Path, list: u32) -> std::io::Result<Vec<Packet>> {
+pub fn read(file: &Path, acl_number: u32) -> std::io::Result<Vec<Packet>> {
     let mut log = match std::fs::File::open(file) {
         Ok(log) => log,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
     let length = log.metadata()?.len();
-    log.seek(SeekFrom::Start(length.saturating_sub(TAIL)))?;
+    log.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
     let mut tail = Vec::new();
-    log.take(TAIL).read_to_end(&mut tail)?;
-    let prefix = format!("basalt_acl{list}-");
-    Ok(String::from_utf8_lossy(&tail).lines().filter_map(|line| packet(line, &prefix)).collect())
+    log.take(TAIL_BYTES).read_to_end(&mut tail)?;
+    let prefix = format!("basalt_acl{acl_number}-");
+    Ok(String::from_utf8_lossy(&tail).lines().filter_map(|line| parse_packet(line, &prefix)).collect())
 }
 
-fn packet(line: &str, prefix: &str) -> Option<Packet> {
+fn parse_packet(line: &str, prefix: &str) -> Option<Packet> {
     let [time, _, module, _, message] = line.splitn(5, '|').collect::<Vec<_>>().try_into().ok()?;
     if !module.starts_with("acl_log") {
         return None;
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn packets_are_read() {
-        let ping = packet(&line("basalt_acl1-egress-0", ICMP), "basalt_acl1-").unwrap();
+        let ping = parse_packet(&line("basalt_acl1-egress-0", ICMP), "basalt_acl1-").unwrap();
         let time = "2026-01-02T03:04:05.678Z".to_owned();
         let verdict = "drop".to_owned();
         let wanted = Packet {
@@ -112,7 +112,7 @@ mod tests {
             ..Packet::default()
         };
         assert_eq!(ping, wanted);
-        let web = packet(&line("basalt_acl1-ingress-3", TCP6), "basalt_acl1-").unwrap();
+        let web = parse_packet(&line("basalt_acl1-ingress-3", TCP6), "basalt_acl1-").unwrap();
         assert_eq!((web.source.as_str(), web.destination_port.as_str()), ("fd42::2", "80"));
         assert_eq!((web.protocol.as_str(), web.icmp_type.as_str()), ("tcp6", ""));
     }
@@ -120,13 +120,13 @@ mod tests {
     #[test]
     fn other_lists_and_incomplete_lines_are_skipped() {
         let whole = line("basalt_acl1-egress-0", ICMP);
-        assert!(packet(&whole, "basalt_acl12-").is_none());
-        assert!(packet(&line("basalt_acl12-egress-0", ICMP), "basalt_acl1-").is_none());
-        assert!(packet(&line("<unnamed>", ICMP), "basalt_acl1-").is_none());
-        assert!(packet(&whole.replace("acl_log", "binding"), "basalt_acl1-").is_none());
+        assert!(parse_packet(&whole, "basalt_acl12-").is_none());
+        assert!(parse_packet(&line("basalt_acl12-egress-0", ICMP), "basalt_acl1-").is_none());
+        assert!(parse_packet(&line("<unnamed>", ICMP), "basalt_acl1-").is_none());
+        assert!(parse_packet(&whole.replace("acl_log", "binding"), "basalt_acl1-").is_none());
         // Cut off at any point.
         for end in 0..whole.len() {
-            let half = packet(&whole[..end], "basalt_acl1-");
+            let half = parse_packet(&whole[..end], "basalt_acl1-");
             assert!(half.is_none_or(|p| p.source == "10.1.0.2"), "{end}");
         }
     }

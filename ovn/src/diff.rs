@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use uuid::Uuid;
 
 use crate::nb::actual::ActualRow;
-use crate::nb::{Actual, Kind, RefType, Row, RowId, Rows, Table};
+use crate::nb::{ActualRows, Kind, RefType, Row, RowId, Rows, Table};
 use crate::ovsdb::op::{Mutation, Operation};
 use crate::ovsdb::value;
 
@@ -67,31 +67,31 @@ struct Step<'a> {
     operations: Vec<Operation>,
     changes: Vec<Change>,
     /// Other units that must be in the same transaction.
-    with: BTreeSet<&'a str>,
+    linked_units: BTreeSet<&'a str>,
 }
 
 /// Table and key of all desired rows.
 type DesiredKeys<'a> = HashSet<(Table, &'a str)>;
 
 /// Resolves references of desired rows.
-struct Names<'a> {
-    actual: &'a Actual<'a>,
+struct ReferenceResolver<'a> {
+    actual: &'a ActualRows<'a>,
     wanted: &'a DesiredKeys<'a>,
     /// Rows to be inserted, with the names that they have in their transaction.
     new_rows: BTreeMap<(Table, &'a str), String>,
 }
 
 /// The transactions that make `actual` match `desired`. None depends on another one's success.
-pub fn diff<'a>(desired: &'a Rows, actual: &'a Actual<'a>) -> Vec<Transaction> {
+pub fn diff<'a>(desired: &'a Rows, actual: &'a ActualRows<'a>) -> Vec<Transaction> {
     let wanted: DesiredKeys<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
     let missing = desired.iter().filter(|(id, _)| actual.uuid(id.table, &id.key).is_none());
     let new_rows = missing.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
-    let names = Names { actual, wanted: &wanted, new_rows };
+    let names = ReferenceResolver { actual, wanted: &wanted, new_rows };
     let mut steps = Vec::new();
     for (id, row) in desired.iter() {
         match actual.get(id.table, &id.key) {
-            None => steps.push(insert(id, row, &names)),
-            Some(actual_row) => steps.extend(alter(id, row, actual_row, &names)),
+            None => steps.push(insert_step(id, row, &names)),
+            Some(actual_row) => steps.extend(update_step(id, row, actual_row, &names)),
         }
     }
     let unwanted = actual.iter().filter(|(table, key, _)| table.is_root() && !wanted.contains(&(*table, *key)));
@@ -99,29 +99,39 @@ pub fn diff<'a>(desired: &'a Rows, actual: &'a Actual<'a>) -> Vec<Transaction> {
     unwanted.sort_unstable_by_key(|(table, key, _)| (*table, *key));
     let duplicates = actual.duplicates().filter(|(table, ..)| table.is_root());
     for (table, key, actual_row) in unwanted.into_iter().chain(duplicates) {
-        steps.push(remove(&wanted, table, key, actual_row, actual));
+        steps.push(delete_step(&wanted, table, key, actual_row, actual));
     }
     group::transactions(steps)
 }
 
-fn insert<'a>(id: &'a RowId, row: &'a Row, names: &Names<'a>) -> Step<'a> {
+fn insert_step<'a>(id: &'a RowId, row: &'a Row, names: &ReferenceResolver<'a>) -> Step<'a> {
     let mut columns = value::Row::new();
     let mut with = BTreeSet::new();
     for column in id.table.columns() {
         if row.value(column.name).is_none() {
             continue;
         }
-        let (datum, units) = column::wanted(row, *column, names);
+        let (datum, units) = column::initial_value(row, *column, names);
         with.extend(units);
         columns.insert(column.name.into(), datum);
     }
     let name = names.new_rows.get(&(id.table, id.key.as_str())).cloned().unwrap_or_default();
     let operations = vec![Operation::insert_named(id.table.name(), name, columns)];
-    Step { unit: id.unit(), operations, changes: vec![Change { row: id.clone(), fault: Fault::Missing }], with }
+    Step {
+        unit: id.unit(),
+        operations,
+        changes: vec![Change { row: id.clone(), fault: Fault::Missing }],
+        linked_units: with,
+    }
 }
 
 /// The update of an existing row; `None` if it has no differences.
-fn alter<'a>(id: &'a RowId, row: &'a Row, actual_row: ActualRow<'_>, names: &Names<'a>) -> Option<Step<'a>> {
+fn update_step<'a>(
+    id: &'a RowId,
+    row: &'a Row,
+    actual_row: ActualRow<'_>,
+    names: &ReferenceResolver<'a>,
+) -> Option<Step<'a>> {
     let mut update = value::Row::new();
     let mut mutations = Vec::new();
     let mut changes = Vec::new();
@@ -129,12 +139,12 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, actual_row: ActualRow<'_>, names: &Nam
     for column in id.table.columns() {
         match column.kind {
             Kind::Refs(table, ref_type) => {
-                let refs = column::references(row, *column, table, ref_type, actual_row, names);
+                let refs = column::reference_changes(row, *column, table, ref_type, actual_row, names);
                 with.extend(refs.units);
                 with.extend(
                     refs.surplus.iter().filter_map(|uuid| unit_of_moved_row(names.wanted, names.actual, table, *uuid)),
                 );
-                let gone = refs.surplus.iter().filter_map(|uuid| surplus(names, table, *uuid));
+                let gone = refs.surplus.iter().filter_map(|uuid| implied_deletion(names, table, *uuid));
                 changes.extend(gone);
                 if !refs.mutations.is_empty() {
                     changes.push(Change { row: id.clone(), fault: Fault::Reference });
@@ -142,7 +152,7 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, actual_row: ActualRow<'_>, names: &Nam
                 }
             }
             Kind::Text | Kind::Integer | Kind::Boolean | Kind::Set | Kind::Map => {
-                let Some((set, changed)) = column::plain(row, *column, actual_row) else { continue };
+                let Some((set, changed)) = column::plain_changes(row, *column, actual_row) else { continue };
                 update.extend(set.map(|datum| (column.name.into(), datum)));
                 mutations.extend(changed);
                 if !changes.iter().any(|c: &Change| c.fault == Fault::Altered) {
@@ -162,28 +172,28 @@ fn alter<'a>(id: &'a RowId, row: &'a Row, actual_row: ActualRow<'_>, names: &Nam
     if !mutations.is_empty() {
         operations.push(Operation::mutate(table, actual_row.uuid, mutations));
     }
-    Some(Step { unit: id.unit(), operations, changes, with })
+    Some(Step { unit: id.unit(), operations, changes, linked_units: with })
 }
 
 /// Returns the deletion that the database performs by itself when the reference to this row is dropped, if any.
-fn surplus(names: &Names<'_>, table: Table, uuid: Uuid) -> Option<Change> {
+fn implied_deletion(names: &ReferenceResolver<'_>, table: Table, uuid: Uuid) -> Option<Change> {
     let key = names.actual.key(table, uuid)?;
     let remains = table.is_root() || names.wanted.contains(&(table, key)) && names.actual.is_primary(table, uuid);
     (!remains).then(|| Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus })
 }
 
-fn remove<'a>(
+fn delete_step<'a>(
     wanted: &DesiredKeys<'_>,
     table: Table,
     key: &'a str,
     actual_row: ActualRow<'a>,
-    actual: &Actual<'a>,
+    actual: &ActualRows<'a>,
 ) -> Step<'a> {
     let mut with = BTreeSet::new();
     for column in table.columns() {
         let Kind::Refs(to, _) = column.kind else { continue };
-        let there = actual_row.column(column.name).into_iter().flat_map(value::Datum::uuids);
-        with.extend(there.filter_map(|uuid| unit_of_moved_row(wanted, actual, to, uuid)));
+        let references = actual_row.column(column.name).into_iter().flat_map(value::Datum::uuids);
+        with.extend(references.filter_map(|uuid| unit_of_moved_row(wanted, actual, to, uuid)));
     }
     let mut operations = Vec::new();
     // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
@@ -200,31 +210,39 @@ fn remove<'a>(
     }
     operations.push(Operation::delete(table.name(), actual_row.uuid));
     let changes = vec![Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus }];
-    Step { unit: crate::nb::rows::unit(key), operations, changes, with }
+    Step { unit: crate::nb::rows::unit(key), operations, changes, linked_units: with }
 }
 
 /// The unit of a row that loses a reference but is still wanted, because another row will refer to it. Both changes
 /// must be in one transaction, or the database would delete the row in between.
-fn unit_of_moved_row<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, table: Table, uuid: Uuid) -> Option<&'a str> {
+fn unit_of_moved_row<'a>(
+    wanted: &DesiredKeys<'_>,
+    actual: &ActualRows<'a>,
+    table: Table,
+    uuid: Uuid,
+) -> Option<&'a str> {
     let key = actual.key(table, uuid).filter(|key| wanted.contains(&(table, *key)))?;
     Some(crate::nb::rows::unit(key))
 }
 
 /// Our rows with a strong reference to a row.
-fn referring_rows<'a>(actual: &Actual<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a str, Uuid)> {
-    let holds = |holder: Table| -> Vec<&'static str> {
+fn referring_rows<'a>(actual: &ActualRows<'a>, table: Table, uuid: Uuid) -> Vec<(Table, &'a str, Uuid)> {
+    let referring_columns = |holder: Table| -> Vec<&'static str> {
         let strong = |kind: Kind| kind == Kind::Refs(table, RefType::Strong);
         holder.columns().iter().filter(|column| strong(column.kind)).map(|column| column.name).collect()
     };
-    let tables: BTreeMap<Table, Vec<&str>> =
-        Table::ALL.iter().map(|holder| (*holder, holds(*holder))).filter(|(_, columns)| !columns.is_empty()).collect();
+    let tables: BTreeMap<Table, Vec<&str>> = Table::ALL
+        .iter()
+        .map(|holder| (*holder, referring_columns(*holder)))
+        .filter(|(_, columns)| !columns.is_empty())
+        .collect();
     if tables.is_empty() {
         return Vec::new();
     }
     let as_referrer = |(holder, key, actual_row): (Table, &'a str, ActualRow<'a>)| {
         let columns = tables.get(&holder)?;
-        let mut there = columns.iter().filter_map(|name| actual_row.column(name)).flat_map(value::Datum::uuids);
-        there.any(|found| found == uuid).then_some((holder, key, actual_row.uuid))
+        let mut references = columns.iter().filter_map(|name| actual_row.column(name)).flat_map(value::Datum::uuids);
+        references.any(|found| found == uuid).then_some((holder, key, actual_row.uuid))
     };
     let mut found: Vec<_> = actual.iter().chain(actual.duplicates()).filter_map(as_referrer).collect();
     found.sort_unstable();

@@ -15,7 +15,7 @@ pub mod hosts;
 pub mod rows;
 
 pub use bindings::{Progress, bindings};
-pub use expected::{ExpectedNetwork, Port, wanted};
+pub use expected::{ExpectedNetwork, Port, expected_network};
 pub use hosts::{Host, HostPort, hosts};
 pub use rows::rows;
 
@@ -47,7 +47,7 @@ pub struct Finding {
     pub component: Component,
     /// The affected host; empty if there is none in particular.
     pub host: String,
-    pub what: String,
+    pub problem: String,
     pub remedy: String,
 }
 
@@ -70,7 +70,7 @@ impl Finding {
     pub fn error(component: Component, what: impl Into<String>, remedy: impl Into<String>) -> Self {
         let what = what.into();
         let remedy = remedy.into();
-        Finding { severity: Severity::Error, component, host: String::new(), what, remedy }
+        Finding { severity: Severity::Error, component, host: String::new(), problem: what, remedy }
     }
 
     /// A finding for information.
@@ -80,7 +80,7 @@ impl Finding {
 
     /// Sets the affected host.
     #[must_use]
-    pub fn on(mut self, host: impl Into<String>) -> Self {
+    pub fn on_host(mut self, host: impl Into<String>) -> Self {
         self.host = host.into();
         self
     }

@@ -39,7 +39,7 @@ pub struct Refusal {
     /// The index of the operation that failed; `None` if it is the transaction as a whole.
     pub operation: Option<usize>,
     /// A description of that operation: `insert Logical_Switch`.
-    pub about: String,
+    pub operation_description: String,
     /// The error as in RFC 7047: `constraint violation`, `timed out`, ...
     pub error: String,
     /// Further details.
@@ -48,9 +48,9 @@ pub struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.operation, self.about.is_empty()) {
-            (Some(number), _) => write!(f, "operation {number} ({})", self.about)?,
-            (None, false) => f.write_str(&self.about)?,
+        match (self.operation, self.operation_description.is_empty()) {
+            (Some(number), _) => write!(f, "operation {number} ({})", self.operation_description)?,
+            (None, false) => f.write_str(&self.operation_description)?,
             (None, true) => f.write_str("the request")?,
         }
         write!(f, ": {}", self.error)?;

@@ -43,7 +43,7 @@ pub struct FakeNorthbound {
 #[derive(Debug, Default)]
 struct Inner {
     tables: Tables,
-    next: u128,
+    last_uuid: u128,
     availability: Availability,
     transactions: u64,
 }
@@ -61,10 +61,10 @@ impl FakeNorthbound {
     pub fn apply(&self, operations: &[Operation]) -> Result<Vec<OpResult>, String> {
         let mut inner = self.inner.lock();
         let mut work = inner.tables.clone();
-        let mut next = inner.next;
+        let mut next = inner.last_uuid;
         let results = execute::run(&mut work, &mut next, operations)?;
         commit::commit(&mut work)?;
-        inner.next = next;
+        inner.last_uuid = next;
         inner.transactions += 1;
         let changed = inner.tables != work;
         inner.tables = work;
@@ -81,7 +81,7 @@ impl FakeNorthbound {
     }
 
     /// Changes rows directly, as another client would. Unreferenced rows are deleted; an invalid result is discarded.
-    pub fn damage(&self, by: impl FnOnce(&mut Tables)) -> Result<(), String> {
+    pub fn modify_externally(&self, by: impl FnOnce(&mut Tables)) -> Result<(), String> {
         let mut inner = self.inner.lock();
         let mut work = inner.tables.clone();
         by(&mut work);
@@ -105,23 +105,23 @@ impl FakeNorthbound {
 }
 
 impl RowSource for Tables {
-    fn each<'a>(&'a self, table: Table, take: &mut dyn FnMut(Uuid, &'a Row)) {
+    fn for_each_row<'a>(&'a self, table: Table, take: &mut dyn FnMut(Uuid, &'a Row)) {
         for (uuid, row) in self.get(&table).into_iter().flatten() {
             take(*uuid, row);
         }
     }
 }
 
-const NAME: &str = "OVN_Northbound";
+const DATABASE_NAME: &str = "OVN_Northbound";
 
-fn unreachable() -> Error {
-    Error::NotSent { database: NAME.into(), why: "no remote answers".into() }
+fn unreachable_error() -> Error {
+    Error::NotSent { database: DATABASE_NAME.into(), why: "no remote answers".into() }
 }
 
-fn refused(why: String) -> Error {
+fn refusal_error(why: String) -> Error {
     let (error, details) = why.split_once(": ").map_or((why.as_str(), ""), |(error, details)| (error, details));
     let refusal = Box::new(Refusal { error: error.into(), details: details.into(), ..Refusal::default() });
-    Error::Refused { database: NAME.into(), refusal }
+    Error::Refused { database: DATABASE_NAME.into(), refusal }
 }
 
 #[async_trait]
@@ -130,9 +130,9 @@ impl Northbound for FakeNorthbound {
         let inner = self.inner.lock();
         let version = *self.version.borrow();
         match inner.availability {
-            Availability::Down => Err(unreachable()),
+            Availability::Down => Err(unreachable_error()),
             Availability::Up | Availability::LosesReplies => {
-                Ok(Snapshot { version, epoch: 1, northd: None, tables: Arc::new(inner.tables.clone()) })
+                Ok(Snapshot { version, epoch: 1, northd_release: None, tables: Arc::new(inner.tables.clone()) })
             }
         }
     }
@@ -140,11 +140,11 @@ impl Northbound for FakeNorthbound {
     async fn transact(&self, _: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
         let availability = self.inner.lock().availability;
         match availability {
-            Availability::Down => Err(unreachable()),
-            Availability::Up => self.apply(&operations).map_err(refused),
+            Availability::Down => Err(unreachable_error()),
+            Availability::Up => self.apply(&operations).map_err(refusal_error),
             Availability::LosesReplies => {
-                self.apply(&operations).map_err(refused)?;
-                Err(Error::Unknown { database: NAME.into(), why: "the connection broke".into() })
+                self.apply(&operations).map_err(refusal_error)?;
+                Err(Error::Unknown { database: DATABASE_NAME.into(), why: "the connection broke".into() })
             }
         }
     }

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use uuid::Uuid;
 
 use crate::nb::Table;
-use crate::nb::rows::{KEY, MARKER, OWNER};
+use crate::nb::rows::{KEY_TAG, MARKER_KEY, OWNER_TAG};
 use crate::ovsdb::op::{Condition, Operation, Until};
 use crate::ovsdb::value::{Datum, Row};
 
-const TERM: &str = "basalt_term";
+const TERM_KEY: &str = "basalt_term";
 
 /// Who holds the marker, from the view of one term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,46 +32,46 @@ pub enum Holder {
 }
 
 /// The name of a cluster's marker.
-pub fn name(owner: Uuid) -> String {
-    format!("basalt_leader_{}", owner.simple())
+pub fn name(cluster_id: Uuid) -> String {
+    format!("basalt_leader_{}", cluster_id.simple())
 }
 
-fn external_ids(owner: Uuid, term: u64) -> Datum {
-    let entries = [(OWNER, owner.to_string()), (KEY, MARKER.to_owned()), (TERM, term.to_string())];
+fn external_ids(cluster_id: Uuid, term: u64) -> Datum {
+    let entries = [(OWNER_TAG, cluster_id.to_string()), (KEY_TAG, MARKER_KEY.to_owned()), (TERM_KEY, term.to_string())];
     Datum::map(entries)
 }
 
 /// Compares the marker that was found with `term`. An unreadable marker counts as free.
-pub fn holder(owner: Uuid, term: u64, found: Option<&Row>) -> Holder {
+pub fn holder(cluster_id: Uuid, term: u64, found: Option<&Row>) -> Holder {
     let ids = found.and_then(|row| row.get("external_ids"));
-    let stored: Option<u64> = ids.and_then(|ids| ids.get(TERM)).and_then(|text| text.parse().ok());
+    let stored: Option<u64> = ids.and_then(|ids| ids.get(TERM_KEY)).and_then(|text| text.parse().ok());
     match stored {
         Some(stored) if stored > term => Holder::Later(stored),
-        Some(_) if ids == Some(&external_ids(owner, term)) => Holder::Ours,
+        Some(_) if ids == Some(&external_ids(cluster_id, term)) => Holder::Ours,
         Some(_) | None => Holder::Free,
     }
 }
 
 /// An operation that fails its transaction unless the marker holds this term.
-pub fn guard(owner: Uuid, term: u64) -> Operation {
+pub fn guard_operation(cluster_id: Uuid, term: u64) -> Operation {
     Operation::Wait {
         table: Table::AddressSet.name().into(),
-        where_: vec![Condition::equal("name", name(owner))],
+        where_: vec![Condition::equal("name", name(cluster_id))],
         columns: vec!["external_ids".into()],
         until: Until::Equal,
-        rows: vec![BTreeMap::from([("external_ids".into(), external_ids(owner, term))])],
+        rows: vec![BTreeMap::from([("external_ids".into(), external_ids(cluster_id, term))])],
         timeout: 0,
     }
 }
 
 /// The transaction that claims the database for `term`. `found` is the current marker.
-pub fn claim(owner: Uuid, term: u64, found: Option<&Row>) -> Vec<Operation> {
+pub fn claim_operations(cluster_id: Uuid, term: u64, found: Option<&Row>) -> Vec<Operation> {
     let table = Table::AddressSet.name();
-    let ids = ("external_ids".into(), external_ids(owner, term));
+    let ids = ("external_ids".into(), external_ids(cluster_id, term));
     let Some(found) = found else {
-        return vec![Operation::insert(table, BTreeMap::from([("name".into(), name(owner).into()), ids]))];
+        return vec![Operation::insert(table, BTreeMap::from([("name".into(), name(cluster_id).into()), ids]))];
     };
-    let where_ = vec![Condition::equal("name", name(owner))];
+    let where_ = vec![Condition::equal("name", name(cluster_id))];
     let stored = found.get("external_ids").cloned().unwrap_or_else(|| Datum::Map(BTreeMap::new()));
     vec![
         Operation::Wait {

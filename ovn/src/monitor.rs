@@ -20,7 +20,7 @@ pub struct Monitor {
 }
 
 impl Session {
-    /// Starts to replicate tables. They are loaded in the background: see [`Monitor::loaded`].
+    /// Starts to replicate tables. They are loaded in the background: see [`Monitor::wait_until_loaded`].
     pub fn monitor(&self, tables: Vec<MonitorTable>) -> Monitor {
         let feed = self.add_feed(tables);
         Monitor { session: self.clone(), seen: feed.generations(), feed }
@@ -34,7 +34,7 @@ impl Monitor {
     }
 
     /// The tables, if they are from the current link, so that no change is known to be missing.
-    pub fn current(&self) -> Option<Arc<Tables>> {
+    pub fn current_tables(&self) -> Option<Arc<Tables>> {
         let epoch = self.session.status().borrow().epoch();
         self.snapshot().filter(|tables| epoch == Some(tables.epoch()))
     }
@@ -50,26 +50,26 @@ impl Monitor {
     ///
     /// # Errors
     /// The database refuses the monitor, or the tables are not loaded before the deadline.
-    pub async fn loaded(&mut self, deadline: Duration) -> Result<Arc<Tables>, Error> {
-        let found = self.until(deadline, |tables| Some(Arc::clone(tables))).await?;
+    pub async fn wait_until_loaded(&mut self, deadline: Duration) -> Result<Arc<Tables>, Error> {
+        let found = self.wait_for(deadline, |tables| Some(Arc::clone(tables))).await?;
         match found {
             Some(tables) => Ok(tables),
             // Without a link, this returns the errors of the remotes.
-            None => match self.session.connected(Duration::ZERO).await {
-                Ok(_) => Err(self.not_loaded(format!("no tables within {deadline:?}"))),
+            None => match self.session.wait_until_connected(Duration::ZERO).await {
+                Ok(_) => Err(self.not_loaded_error(format!("no tables within {deadline:?}"))),
                 Err(error) => Err(error),
             },
         }
     }
 
-    /// Waits until `look` returns a value; it is called now and after each change. `None` if the deadline passes.
+    /// Waits until `inspect` returns a value; it is called now and after each change. `None` if the deadline passes.
     ///
     /// # Errors
     /// The database refuses the monitor.
-    pub async fn until<T>(
+    pub async fn wait_for<T>(
         &mut self,
         deadline: Duration,
-        mut look: impl FnMut(&Arc<Tables>) -> Option<T>,
+        mut inspect: impl FnMut(&Arc<Tables>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let search = async {
             loop {
@@ -79,7 +79,7 @@ impl Monitor {
                     let refusal = Box::new(refusal);
                     return Err(Error::Refused { database, refusal });
                 }
-                if let Some(found) = self.feed.tables().as_ref().and_then(&mut look) {
+                if let Some(found) = self.feed.tables().as_ref().and_then(&mut inspect) {
                     return Ok(found);
                 }
                 let _ = self.seen.changed().await;
@@ -101,7 +101,7 @@ impl Monitor {
         &self.session
     }
 
-    fn not_loaded(&self, why: String) -> Error {
+    fn not_loaded_error(&self, why: String) -> Error {
         Error::NotSent { database: self.session.database().to_owned(), why }
     }
 }

@@ -5,6 +5,6 @@ pub mod actual;
 pub mod rows;
 pub mod table;
 
-pub use actual::Actual;
+pub use actual::ActualRows;
 pub use rows::{Row, RowId, Rows, Value};
 pub use table::{Column, Kind, RefType, Table};

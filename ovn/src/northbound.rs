@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use crate::nb::{Actual, Table};
+use crate::nb::{ActualRows, Table};
 use crate::ovsdb::op::{OpResult, Operation};
 use crate::ovsdb::value::{Datum, Row};
 use crate::{Error, marker};
@@ -18,7 +18,7 @@ pub use live::LiveNorthbound;
 /// The tables of one snapshot of the database.
 pub trait RowSource: Send + Sync + fmt::Debug {
     /// Calls `visit` with each row of a table.
-    fn each<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row));
+    fn for_each_row<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row));
 }
 
 /// A release of OVN: its year and month.
@@ -27,7 +27,7 @@ pub struct Release(pub u16, pub u16);
 
 impl Release {
     /// The first release that can bind a port to several chassis.
-    pub const SEVERAL_CHASSIS: Release = Release(22, 6);
+    pub const FIRST_WITH_MULTI_CHASSIS: Release = Release(22, 6);
 
     /// Parses the version that northd writes to the database: `22.03.0-20.21.0-58.3`.
     fn parse(version: &str) -> Option<Self> {
@@ -44,16 +44,16 @@ pub struct Snapshot {
     /// The link to the database that it came from.
     pub epoch: u64,
     /// The release of the northd that reads the database, if known.
-    pub northd: Option<Release>,
+    pub northd_release: Option<Release>,
     pub tables: Arc<dyn RowSource>,
 }
 
 impl Snapshot {
     /// The rows of `owner`, indexed by key.
-    pub fn actual(&self, owner: Uuid) -> Actual<'_> {
-        let mut actual = Actual::new(owner);
+    pub fn actual_rows(&self, owner: Uuid) -> ActualRows<'_> {
+        let mut actual = ActualRows::new(owner);
         for table in Table::ALL {
-            self.tables.each(*table, &mut |uuid, row| actual.add(*table, uuid, row));
+            self.tables.for_each_row(*table, &mut |uuid, row| actual.add(*table, uuid, row));
         }
         actual
     }
@@ -62,7 +62,7 @@ impl Snapshot {
     pub fn marker(&self, owner: Uuid) -> Option<&Row> {
         let name = marker::name(owner);
         let mut found = None;
-        self.tables.each(Table::AddressSet, &mut |_, row| {
+        self.tables.for_each_row(Table::AddressSet, &mut |_, row| {
             if row.get("name").and_then(Datum::as_str) == Some(name.as_str()) {
                 found = Some(row);
             }
@@ -92,8 +92,8 @@ mod tests {
     #[test]
     fn releases_are_ordered() {
         let before = Release::parse("22.03.0-20.21.0-58.3").unwrap();
-        assert!(before == Release(22, 3) && before < Release::SEVERAL_CHASSIS);
-        assert!(Release::parse("23.03.1-20.27.0-70.6").unwrap() > Release::SEVERAL_CHASSIS);
+        assert!(before == Release(22, 3) && before < Release::FIRST_WITH_MULTI_CHASSIS);
+        assert!(Release::parse("23.03.1-20.27.0-70.6").unwrap() > Release::FIRST_WITH_MULTI_CHASSIS);
         assert_eq!((Release::parse(""), Release::parse("main")), (None, None));
     }
 }

@@ -42,7 +42,7 @@ pub enum PassError {
 
 /// A transaction that the database refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct RefusedTransaction {
     /// The units that it would have changed.
     pub units: Vec<String>,
     pub error: Error,
@@ -50,11 +50,11 @@ pub struct Refused {
 
 /// The result of a pass.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Pass {
+pub struct PassReport {
     pub transactions: u64,
     /// The number of rows that were correct before and had to be repaired.
     pub repairs: BTreeMap<Fault, u64>,
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RefusedTransaction>,
 }
 
 /// Brings one database to the desired state, pass by pass. It remembers the rows that it last wrote, to distinguish
@@ -62,13 +62,13 @@ pub struct Pass {
 #[derive(Debug)]
 pub struct Reconciler {
     owner: Uuid,
-    written: Option<Arc<Rows>>,
-    clean: Option<Clean>,
+    last_written: Option<Arc<Rows>>,
+    clean: Option<CleanSnapshot>,
 }
 
 /// A snapshot that needed no changes. Any change to a row gives it another version.
 #[derive(Debug, Clone)]
-struct Clean {
+struct CleanSnapshot {
     version: u64,
     epoch: u64,
     term: u64,
@@ -78,22 +78,24 @@ struct Clean {
 impl Reconciler {
     /// Creates a reconciler for the rows of the cluster `owner`.
     pub fn new(owner: Uuid) -> Self {
-        Reconciler { owner, written: None, clean: None }
+        Reconciler { owner, last_written: None, clean: None }
     }
 
     /// Runs one pass, as the leader of `term`.
     ///
     /// # Errors
     /// Why the pass was aborted. Transactions that were complete until then remain.
-    pub async fn pass(
+    pub async fn run_pass(
         &mut self,
         northbound: &dyn Northbound,
         desired: Arc<Rows>,
         term: u64,
-    ) -> Result<Pass, PassError> {
-        let mut pass = Pass::default();
+    ) -> Result<PassReport, PassError> {
+        let mut pass = PassReport::default();
         let mut snapshot = northbound.snapshot()?;
-        let same = |clean: &Clean| (clean.version, clean.epoch, clean.term) == (snapshot.version, snapshot.epoch, term);
+        let same = |clean: &CleanSnapshot| {
+            (clean.version, clean.epoch, clean.term) == (snapshot.version, snapshot.epoch, term)
+        };
         let clean = self.clean.take().filter(same);
         if clean.as_ref().is_some_and(|clean| Arc::ptr_eq(&clean.desired, &desired)) {
             self.clean = clean;
@@ -102,35 +104,43 @@ impl Reconciler {
         let mut plan = plan_changes(self.owner, &snapshot, &desired, clean).await?;
         // Without rows, present or desired, no marker is needed either.
         if plan.is_empty() && desired.is_empty() {
-            self.written = Some(desired);
+            self.last_written = Some(desired);
             return Ok(pass);
         }
         // Claimed even if there is nothing to do, so that late transactions of an earlier leader are refused.
-        if self.claim(northbound, &snapshot, term).await? {
+        if self.claim_marker(northbound, &snapshot, term).await? {
             snapshot = northbound.snapshot()?;
             plan = plan_changes(self.owner, &snapshot, &desired, None).await?;
         }
         if plan.is_empty() {
             let Snapshot { version, epoch, .. } = snapshot;
-            self.clean = Some(Clean { version, epoch, term, desired: Arc::clone(&desired) });
+            self.clean = Some(CleanSnapshot { version, epoch, term, desired: Arc::clone(&desired) });
         }
         for transaction in plan {
             self.execute(northbound, &snapshot, transaction, term, &desired, &mut pass).await?;
         }
         if pass.refused.is_empty() {
-            self.written = Some(desired);
+            self.last_written = Some(desired);
         }
         Ok(pass)
     }
 
     /// Claims the marker for `term`; returns whether that took a transaction.
-    async fn claim(&self, northbound: &dyn Northbound, snapshot: &Snapshot, term: u64) -> Result<bool, PassError> {
+    async fn claim_marker(
+        &self,
+        northbound: &dyn Northbound,
+        snapshot: &Snapshot,
+        term: u64,
+    ) -> Result<bool, PassError> {
         let found = snapshot.marker(self.owner);
         match marker::holder(self.owner, term, found) {
             Holder::Ours => Ok(false),
             Holder::Later(term) => Err(PassError::Superseded { term }),
             Holder::Free => {
-                northbound.transact(snapshot, marker::claim(self.owner, term, found)).await.map_err(pass_error)?;
+                northbound
+                    .transact(snapshot, marker::claim_operations(self.owner, term, found))
+                    .await
+                    .map_err(pass_error)?;
                 Ok(true)
             }
         }
@@ -143,10 +153,10 @@ impl Reconciler {
         transaction: Transaction,
         term: u64,
         desired: &Rows,
-        pass: &mut Pass,
+        pass: &mut PassReport,
     ) -> Result<(), PassError> {
         let Transaction { units, operations, changes } = transaction;
-        let mut all = vec![marker::guard(self.owner, term)];
+        let mut all = vec![marker::guard_operation(self.owner, term)];
         all.extend(operations);
         all.push(Operation::Comment(format!("basalt: {}", units.join(" "))));
         match northbound.transact(snapshot, all).await {
@@ -158,7 +168,7 @@ impl Reconciler {
                 Ok(())
             }
             Err(error) if error.refusal().is_some() && !error.is_conflict() => {
-                pass.refused.push(Refused { units, error });
+                pass.refused.push(RefusedTransaction { units, error });
                 Ok(())
             }
             Err(error) => Err(pass_error(error)),
@@ -167,7 +177,7 @@ impl Reconciler {
 
     /// Whether the row was in its desired state before. After a change of leader this is unknown.
     fn is_repair(&self, change: &Change, desired: &Rows) -> bool {
-        let Some(written) = &self.written else { return false };
+        let Some(written) = &self.last_written else { return false };
         match change.fault {
             Fault::Missing | Fault::Altered | Fault::Reference => {
                 desired.get(&change.row).is_some_and(|wanted| written.get(&change.row) == Some(wanted))
@@ -187,7 +197,7 @@ async fn plan_changes(
     owner: Uuid,
     snapshot: &Snapshot,
     desired: &Arc<Rows>,
-    clean: Option<Clean>,
+    clean: Option<CleanSnapshot>,
 ) -> Result<Vec<Transaction>, PassError> {
     let snapshot = snapshot.clone();
     let desired = Arc::clone(desired);
@@ -195,7 +205,7 @@ async fn plan_changes(
         if clean.is_some_and(|clean| clean.desired == desired) {
             return Vec::new();
         }
-        let mut actual = snapshot.actual(owner);
+        let mut actual = snapshot.actual_rows(owner);
         actual.adopt(&desired);
         diff(&desired, &actual)
     });

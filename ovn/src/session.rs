@@ -47,17 +47,17 @@ pub struct SessionOptions {
     /// Certificates; required for remotes with TLS.
     pub tls: Option<Tls>,
     /// Required tables, with their required columns.
-    pub needs: Vec<(Name, Vec<Name>)>,
+    pub required_columns: Vec<(Name, Vec<Name>)>,
     /// Time limit for a request, from the call to the reply, including the wait for a link.
-    pub deadline: Duration,
+    pub request_timeout: Duration,
     /// Time limit for connecting, including the handshake.
-    pub connect: Duration,
+    pub connect_timeout: Duration,
     /// After this time without data the server is probed; after the same time again the link is dropped.
-    pub probe: Duration,
+    pub probe_interval: Duration,
     /// The shortest and the longest pause after all remotes have failed.
-    pub retry: (Duration, Duration),
+    pub retry_delays: (Duration, Duration),
     /// Maximum size of a received message, in bytes.
-    pub limit: usize,
+    pub max_message_bytes: usize,
 }
 
 impl SessionOptions {
@@ -67,12 +67,12 @@ impl SessionOptions {
             database: database.into(),
             leader_only: false,
             tls: None,
-            needs: Vec::new(),
-            deadline: Duration::from_secs(30),
-            connect: Duration::from_secs(10),
-            probe: Duration::from_secs(5),
-            retry: (Duration::from_millis(100), Duration::from_secs(5)),
-            limit: 256 << 20,
+            required_columns: Vec::new(),
+            request_timeout: Duration::from_secs(30),
+            connect_timeout: Duration::from_secs(10),
+            probe_interval: Duration::from_secs(5),
+            retry_delays: (Duration::from_millis(100), Duration::from_secs(5)),
+            max_message_bytes: 256 << 20,
         }
     }
 }
@@ -112,8 +112,8 @@ pub struct Counters {
     received: AtomicU64,
     sent: AtomicU64,
     links: AtomicU64,
-    full: AtomicU64,
-    resumed: AtomicU64,
+    full_loads: AtomicU64,
+    resumed_loads: AtomicU64,
 }
 
 /// A snapshot of [`Counters`].
@@ -126,9 +126,9 @@ pub struct Counts {
     /// Links that completed the handshake.
     pub links: u64,
     /// Monitors that were loaded completely.
-    pub full: u64,
+    pub full_loads: u64,
     /// Monitors that were resumed with only the changes.
-    pub resumed: u64,
+    pub resumed_loads: u64,
 }
 
 /// A session. Cheap to clone; the link closes with the last clone, including those held by monitors.
@@ -151,10 +151,10 @@ pub(crate) struct Shared {
     feeds: Mutex<BTreeMap<u64, Weak<Feed>>>,
     next_feed: AtomicU64,
     /// Notified when a feed is added that the link does not serve yet.
-    wake: Notify,
+    feed_added: Notify,
     status: watch::Sender<Status>,
     counters: Counters,
-    newest: Mutex<Option<LogIndex>>,
+    newest_log_index: Mutex<Option<LogIndex>>,
 }
 
 /// The ID of a cluster of database servers, and the highest log index that one of them has reported.
@@ -177,10 +177,10 @@ impl Session {
             options,
             feeds: Mutex::default(),
             next_feed: AtomicU64::new(1),
-            wake: Notify::new(),
+            feed_added: Notify::new(),
             status: watch::channel(Status::Down { why: String::new() }).0,
             counters: Counters::default(),
-            newest: Mutex::default(),
+            newest_log_index: Mutex::default(),
         });
         let (queue, requests) = mpsc::channel(QUEUE_CAPACITY);
         let task = basalt_runtime::spawn("ovsdb session", drive::run(Arc::clone(&shared), remotes, requests));
@@ -198,7 +198,7 @@ impl Session {
 
     /// Executes a transaction, but only over the link with this number. Use it for changes that were planned from
     /// tables of that link ([`crate::tables::Tables::epoch`]). Over any other link it is not sent.
-    pub async fn transact_on(&self, epoch: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
+    pub async fn transact_on_link(&self, epoch: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
         self.call(Some(epoch), &operations).await
     }
 
@@ -207,7 +207,7 @@ impl Session {
         let shared = &self.inner.shared;
         let feed = Arc::new(Feed::new(shared.next_feed.fetch_add(1, Ordering::Relaxed), tables));
         shared.feeds.lock().insert(feed.id(), Arc::downgrade(&feed));
-        shared.wake.notify_one();
+        shared.feed_added.notify_one();
         feed
     }
 
@@ -220,7 +220,7 @@ impl Session {
     ///
     /// # Errors
     /// [`Error::NotSent`] with the errors of the remotes, if there is no link within the deadline.
-    pub async fn connected(&self, deadline: Duration) -> Result<Arc<Schema>, Error> {
+    pub async fn wait_until_connected(&self, deadline: Duration) -> Result<Arc<Schema>, Error> {
         let mut status = self.status();
         let up = async {
             loop {
@@ -231,7 +231,7 @@ impl Session {
                 let _ = status.changed().await;
             }
         };
-        tokio::time::timeout(deadline, up).await.map_err(|_| self.not_sent(&self.no_link(deadline)))
+        tokio::time::timeout(deadline, up).await.map_err(|_| self.not_sent_error(&self.no_link_message(deadline)))
     }
 
     /// The counters so far.
@@ -242,8 +242,8 @@ impl Session {
             received: read(&counters.received),
             sent: read(&counters.sent),
             links: read(&counters.links),
-            full: read(&counters.full),
-            resumed: read(&counters.resumed),
+            full_loads: read(&counters.full_loads),
+            resumed_loads: read(&counters.resumed_loads),
         }
     }
 
@@ -252,22 +252,22 @@ impl Session {
         &self.inner.shared.options.database
     }
 
-    fn no_link(&self, deadline: Duration) -> String {
+    fn no_link_message(&self, deadline: Duration) -> String {
         match &*self.inner.shared.status.borrow() {
             Status::Down { why } if !why.is_empty() => format!("no connection within {deadline:?}: {why}"),
             Status::Down { .. } | Status::Up { .. } => format!("no connection within {deadline:?}"),
         }
     }
 
-    fn not_sent(&self, why: &str) -> Error {
+    fn not_sent_error(&self, why: &str) -> Error {
         Error::NotSent { database: self.database().to_owned(), why: why.to_owned() }
     }
 
-    fn unknown(&self, why: impl Into<String>) -> Error {
+    fn unknown_outcome_error(&self, why: impl Into<String>) -> Error {
         Error::Unknown { database: self.database().to_owned(), why: why.into() }
     }
 
-    fn refused(&self, refusal: Refusal) -> Error {
+    fn refusal_error(&self, refusal: Refusal) -> Error {
         Error::Refused { database: self.database().to_owned(), refusal: Box::new(refusal) }
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!  bindings(basalt-net7) --1--> its datapaths, chassis, encapsulations, progress of northd
 //!                        --2--> the ports of those datapaths
-//!  monitors(basalt-net7, addresses) --> results of health checks on backends
+//!  backend_health(basalt-net7, addresses) --> results of health checks on backends
 //! ```
 //! **Nothing is monitored.** Requests are rare and can come to any member, and in an OVN with many hosts this database
 //! is the bottleneck. Receiving updates for every port of every host would cost both sides more than two queries do.
@@ -28,15 +28,15 @@ const DATABASE: &str = "OVN_Southbound";
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The datapaths of a network: suffixes to its prefix.
 const DATAPATHS: [&str; 3] = ["lr", "ls-int", "ls-ext"];
-/// Columns to read. Those missing from the database are omitted, except for the ones in [`NEEDS`].
-const CHASSIS: &[&str] = &["_uuid", "name", "hostname", "encaps", "external_ids", "other_config"];
-const PRIVATE: &[&str] = &["name", "nb_cfg"];
-const ENCAP: &[&str] = &["_uuid", "type", "ip"];
-const PORT: &[&str] = &["logical_port", "type", "chassis", "up"];
+/// Columns to read. Those missing from the database are omitted, except for the ones in [`REQUIRED_COLUMNS`].
+const CHASSIS_COLUMNS: &[&str] = &["_uuid", "name", "hostname", "encaps", "external_ids", "other_config"];
+const CHASSIS_PRIVATE_COLUMNS: &[&str] = &["name", "nb_cfg"];
+const ENCAP_COLUMNS: &[&str] = &["_uuid", "type", "ip"];
+const PORT_COLUMNS: &[&str] = &["logical_port", "type", "chassis", "up"];
 /// Available since OVN 20.03.
-const MONITORS: &str = "Service_Monitor";
-const MONITOR: &[&str] = &["ip", "port", "protocol", "logical_port", "status"];
-const NEEDS: &[(&str, &[&str])] = &[
+const MONITOR_TABLE: &str = "Service_Monitor";
+const MONITOR_COLUMNS: &[&str] = &["ip", "port", "protocol", "logical_port", "status"];
+const REQUIRED_COLUMNS: &[(&str, &[&str])] = &[
     ("Datapath_Binding", &["external_ids"]),
     ("Chassis", &["name", "hostname", "encaps"]),
     ("Encap", &["type", "ip"]),
@@ -58,7 +58,7 @@ pub struct Chassis {
     /// Bridges by uplink name.
     pub mappings: BTreeMap<String, String>,
     /// The last configuration that it has applied (`nb_cfg`); 0 if unknown.
-    pub done: i64,
+    pub applied_nb_cfg: i64,
 }
 
 /// A logical port.
@@ -74,7 +74,7 @@ pub struct Binding {
 
 /// The health of one backend of a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Monitor {
+pub struct BackendHealth {
     pub address: IpAddr,
     pub port: u16,
     /// `tcp` or `udp`.
@@ -91,7 +91,7 @@ pub struct Bindings {
     /// By name.
     pub ports: BTreeMap<String, Binding>,
     /// The last northbound configuration that northd has translated.
-    pub translated: i64,
+    pub translated_nb_cfg: i64,
 }
 
 impl Bindings {
@@ -113,21 +113,27 @@ impl Southbound {
     /// There is no remote, or a remote with TLS but no certificates.
     pub fn connect(remotes: Vec<Remote>, tls: Option<Tls>) -> Result<Self, Error> {
         let names = |columns: &[&str]| columns.iter().map(|column| Name::from(*column)).collect();
-        let needs = NEEDS.iter().map(|(table, columns)| ((*table).into(), names(columns))).collect();
+        let needs = REQUIRED_COLUMNS.iter().map(|(table, columns)| ((*table).into(), names(columns))).collect();
         let retry = (Duration::from_millis(100), Duration::from_secs(1));
-        let options = SessionOptions { needs, tls, deadline: TIMEOUT, retry, ..SessionOptions::new(DATABASE) };
+        let options = SessionOptions {
+            required_columns: needs,
+            tls,
+            request_timeout: TIMEOUT,
+            retry_delays: retry,
+            ..SessionOptions::new(DATABASE)
+        };
         Session::connect(remotes, options).map(|session| Southbound { session })
     }
 
     /// The actual state of the network whose rows have the prefix `prefix` (`basalt-net7`).
     pub async fn bindings(&self, prefix: &str) -> Result<Bindings, Error> {
-        let schema = self.session.connected(TIMEOUT).await?;
+        let schema = self.session.wait_until_connected(TIMEOUT).await?;
         let answers = self.session.transact(initial_queries(&schema, prefix)).await?;
         let (datapaths, rest) = answers.split_at_checked(DATAPATHS.len()).unwrap_or_default();
         let datapaths: Vec<Uuid> = datapaths.iter().flat_map(OpResult::rows).filter_map(uuid).collect();
         let ports = datapaths.iter().map(|datapath| {
             let where_ = vec![Condition::equal("datapath", *datapath)];
-            Operation::select("Port_Binding", where_, &existing_columns(&schema, "Port_Binding", PORT))
+            Operation::select("Port_Binding", where_, &existing_columns(&schema, "Port_Binding", PORT_COLUMNS))
         });
         let ports: Vec<Operation> = ports.collect();
         // A network that northd has not translated yet has no datapath. An empty transaction would be pointless.
@@ -136,20 +142,20 @@ impl Southbound {
     }
 
     /// The health of the backends at these addresses, in the network whose rows have the prefix `prefix`.
-    pub async fn monitors(&self, prefix: &str, addresses: &[IpAddr]) -> Result<Vec<Monitor>, Error> {
-        let schema = self.session.connected(TIMEOUT).await?;
-        if addresses.is_empty() || !schema.has_table(MONITORS) {
+    pub async fn backend_health(&self, prefix: &str, addresses: &[IpAddr]) -> Result<Vec<BackendHealth>, Error> {
+        let schema = self.session.wait_until_connected(TIMEOUT).await?;
+        if addresses.is_empty() || !schema.has_table(MONITOR_TABLE) {
             return Ok(Vec::new());
         }
-        let columns = existing_columns(&schema, MONITORS, MONITOR);
-        let queries = addresses
-            .iter()
-            .map(|address| Operation::select(MONITORS, vec![Condition::equal("ip", address.to_string())], &columns));
+        let columns = existing_columns(&schema, MONITOR_TABLE, MONITOR_COLUMNS);
+        let queries = addresses.iter().map(|address| {
+            Operation::select(MONITOR_TABLE, vec![Condition::equal("ip", address.to_string())], &columns)
+        });
         let answers = self.session.transact(queries.collect()).await?;
         // Other networks may use the same addresses.
         let own = format!("{prefix}-");
         let rows = answers.iter().flat_map(OpResult::rows);
-        Ok(rows.filter(|row| text(row, "logical_port").starts_with(&own)).filter_map(monitor).collect())
+        Ok(rows.filter(|row| text(row, "logical_port").starts_with(&own)).filter_map(parse_backend_health).collect())
     }
 }
 
@@ -161,9 +167,9 @@ fn initial_queries(schema: &Schema, prefix: &str) -> Vec<Operation> {
     let all =
         |table: &str, columns: &[&str]| Operation::select(table, Vec::new(), &existing_columns(schema, table, columns));
     let mut queries: Vec<Operation> = DATAPATHS.iter().map(datapath).collect();
-    queries.extend([all("Chassis", CHASSIS), all("Encap", ENCAP), all("SB_Global", &["nb_cfg"])]);
+    queries.extend([all("Chassis", CHASSIS_COLUMNS), all("Encap", ENCAP_COLUMNS), all("SB_Global", &["nb_cfg"])]);
     // Databases before 20.09 do not have it.
-    queries.extend(schema.has_table("Chassis_Private").then(|| all("Chassis_Private", PRIVATE)));
+    queries.extend(schema.has_table("Chassis_Private").then(|| all("Chassis_Private", CHASSIS_PRIVATE_COLUMNS)));
     queries
 }
 
@@ -187,7 +193,7 @@ fn read(rest: &[OpResult], ports: &[OpResult]) -> Bindings {
             hostname: text(row, "hostname"),
             encaps: ends.collect(),
             mappings: mappings(row),
-            done: done.get(&name).copied().unwrap_or_default(),
+            applied_nb_cfg: done.get(&name).copied().unwrap_or_default(),
         };
         chassis.insert(name, found);
     }
@@ -199,7 +205,7 @@ fn read(rest: &[OpResult], ports: &[OpResult]) -> Bindings {
     Bindings {
         ports: ports.collect(),
         chassis,
-        translated: rows(2).first().map(|row| number(row, "nb_cfg")).unwrap_or_default(),
+        translated_nb_cfg: rows(2).first().map(|row| number(row, "nb_cfg")).unwrap_or_default(),
     }
 }
 
@@ -211,8 +217,8 @@ fn mappings(row: &Row) -> BTreeMap<String, String> {
     pairs.map(|(uplink, bridge)| (uplink.trim().to_owned(), bridge.trim().to_owned())).collect()
 }
 
-fn monitor(row: &Row) -> Option<Monitor> {
-    Some(Monitor {
+fn parse_backend_health(row: &Row) -> Option<BackendHealth> {
+    Some(BackendHealth {
         address: text(row, "ip").parse().ok()?,
         port: number(row, "port").try_into().ok()?,
         protocol: text(row, "protocol"),
@@ -261,8 +267,8 @@ mod tests {
         assert_eq!(found.gateway("basalt-net7"), Some("node1"));
         assert_eq!(found.gateway("basalt-net8"), None);
         let node = &found.chassis["node1"];
-        assert_eq!((node.mappings["up"].as_str(), node.mappings["a"].as_str(), node.done), ("br-up", "b", 6));
+        assert_eq!((node.mappings["up"].as_str(), node.mappings["a"].as_str(), node.applied_nb_cfg), ("br-up", "b", 6));
         assert_eq!(node.encaps["geneve"], "10.0.0.1");
-        assert_eq!((found.ports["p1"].up, found.ports["p2"].up, found.translated), (false, true, 7));
+        assert_eq!((found.ports["p1"].up, found.ports["p2"].up, found.translated_nb_cfg), (false, true, 7));
     }
 }

@@ -29,7 +29,7 @@ pub struct MonitorTable {
     /// The table. Ignored if the database does not have it.
     pub table: Name,
     /// The columns; empty for all. Columns that the database does not have are ignored; list required ones in
-    /// [`crate::session::SessionOptions::needs`].
+    /// [`crate::session::SessionOptions::required_columns`].
     pub columns: Vec<Name>,
     /// The rows: those for which **one** of the conditions holds (unlike in an operation); empty for all. Servers
     /// before 2.6 send all rows.
@@ -45,7 +45,7 @@ impl MonitorTable {
 
     /// Restricts the rows to those that meet this condition, or one given before.
     #[must_use]
-    pub fn only(mut self, condition: Condition) -> Self {
+    pub fn with_condition(mut self, condition: Condition) -> Self {
         self.where_.push(condition);
         self
     }
@@ -86,7 +86,7 @@ impl Tables {
     }
 
     /// The number of the link that the tables came from ([`crate::session::Status::Up`],
-    /// [`crate::session::Session::transact_on`]).
+    /// [`crate::session::Session::transact_on_link`]).
     pub fn epoch(&self) -> u64 {
         self.epoch
     }

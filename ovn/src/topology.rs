@@ -32,7 +32,7 @@ mod sets;
 
 use uuid::Uuid;
 
-pub use desired::Desired;
+pub use desired::DesiredRowsCache;
 pub use facts::Facts;
 pub use read::{gateways, read};
 

@@ -47,7 +47,7 @@ pub struct Packet {
     pub switch: String,
     pub mac: Mac,
     /// The destination hardware address that the guest would use.
-    pub next: Mac,
+    pub next_hop_mac: Mac,
     pub from: IpAddr,
     /// Of the same family.
     pub to: IpAddr,
@@ -56,15 +56,15 @@ pub struct Packet {
 
 /// What finally happens to a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum PacketOutcome {
     /// An interface receives it.
     Delivered { port: String },
     /// It leaves through the uplink with this `localnet` port.
-    Left { port: String },
+    LeftThroughUplink { port: String },
     /// It will leave once the next router has answered with its hardware address.
-    Asks { neighbour: String },
+    AwaitsNeighbour { neighbour: String },
     /// The router itself answers it.
-    Answered,
+    AnsweredByRouter,
     /// It is dropped by this rule or table.
     Dropped { by: String },
     /// It is dropped by this rule, and the sender is notified.
@@ -75,21 +75,21 @@ pub enum End {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     /// The switch or router.
-    pub at: String,
+    pub datapath: String,
     /// What happens there.
-    pub what: String,
+    pub description: String,
 }
 
 /// The path of a traced packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PacketPath {
     pub steps: Vec<Step>,
-    pub end: End,
+    pub end: PacketOutcome,
 }
 
 /// The arguments of `ovn-trace` for a packet, except for those that select the database.
 pub fn arguments(packet: &Packet) -> Vec<String> {
-    let Packet { port, mac, next, from, to, .. } = packet;
+    let Packet { port, mac, next_hop_mac: next, from, to, .. } = packet;
     let (family, icmp) = if from.is_ipv4() { ("ip4", "icmp4.type == 8") } else { ("ip6", "icmp6.type == 128") };
     let payload = match packet.payload {
         Payload::Echo => icmp.to_owned(),

@@ -4,7 +4,7 @@
 //! ```text
 //! bind_port --one transaction--> Interface{iface-id} + Port + Bridge.ports --> ovs-vswitchd attaches the device
 //!                                     ^                                   '--> ovn-controller claims the logical port
-//! port_up <--event-- external_ids:ovn-installed="true" -------------------------'
+//! wait_until_port_up <--event-- external_ids:ovn-installed="true"--------------'
 //! ```
 //! Invariants: each change is planned from the current tables and written in one transaction, so every call can be
 //! repeated, and repeating it writes nothing. Our ports are tagged; a port without the tag is never changed or removed.
@@ -35,7 +35,7 @@ pub use error::Error;
 pub use plan::ports;
 
 /// The key in `external_ids` that marks our ports; its value is the logical port's name.
-pub const MARK: &str = "basalt_port";
+pub const PORT_TAG: &str = "basalt_port";
 const TABLES: &[(&str, &[&str])] = &[
     ("Open_vSwitch", &["bridges", "external_ids", "ovs_version", "next_cfg", "cur_cfg"]),
     ("Bridge", &["name", "datapath_type", "ports", "fail_mode"]),
@@ -56,7 +56,7 @@ pub struct Switch {
 
 /// OVN settings in the switch's root row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Facts {
+pub struct SwitchSettings {
     /// The chassis name.
     pub system_id: Option<String>,
     /// `geneve`, ...; comma-separated if there are several.
@@ -98,7 +98,7 @@ pub struct BoundPort {
     /// Why the switch could not attach it.
     pub error: Option<String>,
     /// Whether the device is administratively down.
-    pub off: bool,
+    pub is_down: bool,
     /// Whether the flows of the logical port are installed.
     pub installed: bool,
 }
@@ -117,7 +117,7 @@ impl Switch {
     /// The options for a session with the switch's database.
     pub fn options() -> SessionOptions {
         let needs = TABLES.iter().map(|(t, columns)| ((*t).into(), columns.iter().map(|c| Name::from(*c)).collect()));
-        SessionOptions { needs: needs.collect(), ..SessionOptions::new("Open_vSwitch") }
+        SessionOptions { required_columns: needs.collect(), ..SessionOptions::new("Open_vSwitch") }
     }
 
     /// Connects in the background. The remote is usually `unix:/run/openvswitch/db.sock`.
@@ -144,7 +144,7 @@ impl Switch {
     ///
     /// # Errors
     /// The switch cannot be reached, or its database is empty.
-    pub async fn facts(&self) -> Result<Facts, Error> {
+    pub async fn facts(&self) -> Result<SwitchSettings, Error> {
         let tables = self.tables("read its facts").await?;
         plan::facts(&tables).ok_or(Error::Uninitialised)
     }
@@ -155,8 +155,8 @@ impl Switch {
     }
 
     /// Sets keys in the host's `external_ids`, and removes those without a value; other keys stay.
-    pub async fn set_external(&self, wanted: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
-        self.change("set its external ids", |tables| plan::set_external(tables, wanted)).await.map(drop)
+    pub async fn set_external_ids(&self, wanted: &BTreeMap<String, Option<String>>) -> Result<(), Error> {
+        self.plan_and_write("set its external ids", |tables| plan::set_external(tables, wanted)).await.map(drop)
     }
 
     /// Maps an uplink to a bridge, or removes its mapping; other mappings stay.
@@ -169,7 +169,7 @@ impl Switch {
                 return Err(Error::Name { name: name.to_owned() });
             }
         }
-        self.change("set its mappings", |tables| plan::set_mapping(tables, uplink, bridge)).await.map(drop)
+        self.plan_and_write("set its mappings", |tables| plan::set_mapping(tables, uplink, bridge)).await.map(drop)
     }
 
     /// Creates a bridge, or changes its datapath, and waits until the daemon has applied it.
@@ -179,7 +179,7 @@ impl Switch {
     pub async fn ensure_bridge(&self, name: &str, datapath: Datapath, deadline: Duration) -> Result<(), Error> {
         let until = Instant::now() + deadline;
         let doing = "ensure a bridge";
-        let wrote = self.change(doing, |tables| plan::ensure_bridge(tables, name, datapath)).await?;
+        let wrote = self.plan_and_write(doing, |tables| plan::ensure_bridge(tables, name, datapath)).await?;
         match wrote {
             Some(number) => self.wait_until_applied(number, until.saturating_duration_since(Instant::now())).await,
             None => Ok(()),
@@ -188,7 +188,7 @@ impl Switch {
 
     /// Removes a bridge with its ports; succeeds if it does not exist.
     pub async fn remove_bridge(&self, name: &str) -> Result<(), Error> {
-        self.change("remove a bridge", |tables| plan::remove_bridge(tables, name)).await.map(drop)
+        self.plan_and_write("remove a bridge", |tables| plan::remove_bridge(tables, name)).await.map(drop)
     }
 
     /// Attaches a device to a bridge, as this logical port.
@@ -197,7 +197,7 @@ impl Switch {
     /// The switch cannot be reached, refuses, has no such bridge, or somebody else uses the device.
     pub async fn bind_port(&self, bridge: &str, interface: &str, iface_id: &str) -> Result<(), Error> {
         let bound = plan::Binding { bridge, interface, iface_id };
-        let wrote = self.change("bind a port", |tables| plan::bind(tables, &bound)).await?;
+        let wrote = self.plan_and_write("bind a port", |tables| plan::bind(tables, &bound)).await?;
         if wrote.is_some() {
             info!(bridge, interface, iface_id, "port bound");
         }
@@ -209,7 +209,7 @@ impl Switch {
     /// # Errors
     /// The switch cannot be reached, refuses, or somebody else uses the device.
     pub async fn unbind_port(&self, interface: &str) -> Result<(), Error> {
-        let wrote = self.change("unbind a port", |tables| plan::unbind(tables, interface)).await?;
+        let wrote = self.plan_and_write("unbind a port", |tables| plan::unbind(tables, interface)).await?;
         if wrote.is_some() {
             info!(interface, "port unbound");
         }
@@ -221,10 +221,10 @@ impl Switch {
     /// # Errors
     /// The port is not up before the deadline, for example because the switch cannot attach the device;
     /// [`Error::NotUp`] indicates how far it got.
-    pub async fn port_up(&self, iface_id: &str, deadline: Duration) -> Result<(), Error> {
+    pub async fn wait_until_port_up(&self, iface_id: &str, deadline: Duration) -> Result<(), Error> {
         let mut seen = None;
         let mut watch = self.watch();
-        let found = watch.until(deadline, |tables| {
+        let found = watch.wait_for(deadline, |tables| {
             let port = plan::ports_of(tables, iface_id).into_iter().next();
             let up = port.as_ref().is_some_and(|p| p.installed && p.error.is_none());
             seen = port;
@@ -242,22 +242,22 @@ impl Switch {
     /// The switch cannot be reached, or does not confirm before the deadline.
     pub async fn probe(&self, deadline: Duration) -> Result<(), Error> {
         let nothing = |_: &Tables| Ok(vec![Operation::select("Open_vSwitch", Vec::new(), &["cur_cfg"])]);
-        let number = self.change("probe it", nothing).await?;
+        let number = self.plan_and_write("probe it", nothing).await?;
         self.wait_until_applied(number.unwrap_or_default(), deadline).await
     }
 
     async fn tables(&self, doing: &'static str) -> Result<Arc<Tables>, Error> {
-        self.watch().loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing, source })
+        self.watch().wait_until_loaded(LOAD_TIMEOUT).await.map_err(|source| Error::Session { doing, source })
     }
 
     /// Plans a change from the current tables and writes it; retried if the tables were out of date. Returns the number
     /// of the configuration that includes it, or `None` if there was nothing to write.
-    async fn change(
+    async fn plan_and_write(
         &self,
         doing: &'static str,
         plan: impl Fn(&Tables) -> Result<Vec<Operation>, Error>,
     ) -> Result<Option<i64>, Error> {
-        let mut tried = 0;
+        let mut attempts = 0;
         loop {
             let tables = self.tables(doing).await?;
             let mut operations = plan(&tables)?;
@@ -266,16 +266,16 @@ impl Switch {
             }
             let number = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
-            tried += 1;
-            match self.session.transact_on(tables.epoch(), operations).await {
+            attempts += 1;
+            match self.session.transact_on_link(tables.epoch(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, number))),
                 // The update with the other change arrives before this refusal, so the tables are current.
-                Err(error) if tried < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
+                Err(error) if attempts < MAX_ATTEMPTS && (error.is_conflict() || plan::is_duplicate(&error)) => {
                     debug!(doing, %error, "conflicting change; retrying");
                 }
                 // The link that the tables came from is gone; wait for those of the next one.
-                Err(error @ SessionError::NotSent { .. }) if tried < MAX_ATTEMPTS => {
-                    let connected = self.session.connected(LOAD_TIMEOUT).await;
+                Err(error @ SessionError::NotSent { .. }) if attempts < MAX_ATTEMPTS => {
+                    let connected = self.session.wait_until_connected(LOAD_TIMEOUT).await;
                     connected.map_err(|_| Error::Session { doing, source: error })?;
                     self.wait_for_reload(doing, tables.epoch()).await?;
                 }
@@ -287,14 +287,14 @@ impl Switch {
     /// Waits for tables from a later link.
     async fn wait_for_reload(&self, doing: &'static str, epoch: u64) -> Result<(), Error> {
         let mut watch = self.watch();
-        let found = watch.until(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
+        let found = watch.wait_for(LOAD_TIMEOUT, |tables| (tables.epoch() > epoch).then_some(())).await;
         found.map(drop).map_err(|source| Error::Session { doing, source })
     }
 
     /// Waits until the daemon has applied a configuration.
     async fn wait_until_applied(&self, number: i64, deadline: Duration) -> Result<(), Error> {
         let mut watch = self.watch();
-        let found = watch.until(deadline, |tables| {
+        let found = watch.wait_for(deadline, |tables| {
             let root = tables.table("Open_vSwitch").values().next()?;
             let done = root.get("cur_cfg").and_then(Datum::as_integer)?;
             (done >= number).then_some(())
@@ -313,7 +313,7 @@ fn next_cfg_of(results: &[OpResult], at: usize) -> i64 {
 }
 
 /// The first row with this name; in tables with unique names there is at most one.
-fn named<'a>(table: &'a Table, name: &str) -> Option<(uuid::Uuid, &'a crate::ovsdb::value::Row)> {
+fn find_by_name<'a>(table: &'a Table, name: &str) -> Option<(uuid::Uuid, &'a crate::ovsdb::value::Row)> {
     let is = |row: &crate::ovsdb::value::Row| row.get("name").and_then(Datum::as_str) == Some(name);
     table.iter().find(|(_, row)| is(row)).map(|(id, row)| (*id, row.as_ref()))
 }

@@ -42,7 +42,7 @@ pub struct Decoder {
     buffer: BytesMut,
     limit: usize,
     /// The position up to which the buffer has been scanned.
-    at: usize,
+    scan_position: usize,
     depth: usize,
     string: StringState,
 }
@@ -58,11 +58,11 @@ enum StringState {
 impl Decoder {
     /// A decoder for messages of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Decoder { buffer: BytesMut::new(), limit, at: 0, depth: 0, string: StringState::Outside }
+        Decoder { buffer: BytesMut::new(), limit, scan_position: 0, depth: 0, string: StringState::Outside }
     }
 
     /// The buffer to read more bytes into.
-    pub fn space(&mut self) -> &mut BytesMut {
+    pub fn read_buffer(&mut self) -> &mut BytesMut {
         if self.buffer.is_empty() && self.buffer.capacity() > MAX_IDLE_BUFFER {
             self.buffer = BytesMut::new();
         }
@@ -73,7 +73,7 @@ impl Decoder {
     }
 
     /// The text of the next complete object; `None` if more has to be read.
-    pub fn frame(&mut self) -> Result<Option<Bytes>, WireError> {
+    pub fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.depth == 0 {
             let blank = self.buffer.iter().take_while(|b| b.is_ascii_whitespace()).count();
             bytes::Buf::advance(&mut self.buffer, blank);
@@ -84,10 +84,10 @@ impl Decoder {
             }
         }
         self.scan();
-        match (self.at > self.limit, self.depth) {
+        match (self.scan_position > self.limit, self.depth) {
             (true, _) => Err(WireError::TooLarge(self.limit)),
             (false, 0) => {
-                let end = std::mem::take(&mut self.at);
+                let end = std::mem::take(&mut self.scan_position);
                 let Some(text) = self.buffer.get(..end).filter(|text| text.len() <= MAX_COPIED_MESSAGE) else {
                     return Ok(Some(self.buffer.split_to(end).freeze()));
                 };
@@ -104,7 +104,7 @@ impl Decoder {
         // Local variables, because this loop runs for each byte received.
         let mut depth = self.depth;
         let mut string = self.string;
-        let mut at = self.at;
+        let mut at = self.scan_position;
         for byte in &self.buffer[at..] {
             at += 1;
             match (string, byte) {
@@ -123,11 +123,11 @@ impl Decoder {
         }
         self.depth = depth;
         self.string = string;
-        self.at = at;
+        self.scan_position = at;
     }
 
     /// The number of buffered bytes.
-    pub fn held(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.buffer.len()
     }
 }

@@ -13,7 +13,7 @@ use basalt_ovn::nb::Rows;
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::ovsdb::op::Operation;
 use basalt_ovn::ovsdb::value::Row;
-use basalt_ovn::reconcile::{Pass, PassError, Reconciler};
+use basalt_ovn::reconcile::{PassError, PassReport, Reconciler};
 use basalt_ovn::{marker, topology};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
@@ -40,10 +40,10 @@ async fn there(northbound: &dyn Northbound) {
 }
 
 /// Runs passes until there is nothing to do; returns their combined result.
-async fn settle(reconciler: &mut Reconciler, northbound: &dyn Northbound, desired: &Arc<Rows>) -> Pass {
-    let mut all = Pass::default();
+async fn settle(reconciler: &mut Reconciler, northbound: &dyn Northbound, desired: &Arc<Rows>) -> PassReport {
+    let mut all = PassReport::default();
     for _ in 0..5 {
-        let pass = reconciler.pass(northbound, desired.clone(), 3).await.unwrap();
+        let pass = reconciler.run_pass(northbound, desired.clone(), 3).await.unwrap();
         assert_eq!(pass.refused, []);
         if pass.transactions == 0 {
             return all;
@@ -54,7 +54,7 @@ async fn settle(reconciler: &mut Reconciler, northbound: &dyn Northbound, desire
         }
     }
     let snapshot = northbound.snapshot().unwrap();
-    panic!("the passes never converge: {all:?}\n{:#?}", diff(desired, &snapshot.actual(OURS)));
+    panic!("the passes never converge: {all:?}\n{:#?}", diff(desired, &snapshot.actual_rows(OURS)));
 }
 
 /// Changes rows with `ovn-nbctl`, and waits until the change is visible.
@@ -163,13 +163,13 @@ async fn late_transactions_of_an_old_leader_are_refused() {
     there(&second).await;
     let mut old = Reconciler::new(OURS);
     let mut new = Reconciler::new(OURS);
-    old.pass(&first, example(), 3).await.unwrap();
+    old.run_pass(&first, example(), 3).await.unwrap();
     // A transaction that the old leader has already planned.
     let row = Row::from([("name".into(), "late".into())]);
-    let late = vec![marker::guard(OURS, 3), Operation::insert("Logical_Switch", row)];
+    let late = vec![marker::guard_operation(OURS, 3), Operation::insert("Logical_Switch", row)];
     let from = first.snapshot().unwrap();
     assert_eq!(
-        new.pass(&second, example(), 5).await.unwrap().transactions,
+        new.run_pass(&second, example(), 5).await.unwrap().transactions,
         0,
         "claimed, although there is nothing to change"
     );
@@ -177,7 +177,7 @@ async fn late_transactions_of_an_old_leader_are_refused() {
     assert!(!central.nb(&["ls-list"]).contains("late"));
     first.changed(Some(from.version)).await;
     let nothing = Arc::new(Rows::new(OURS));
-    assert_eq!(old.pass(&first, nothing, 3).await, Err(PassError::Superseded { term: 5 }));
+    assert_eq!(old.run_pass(&first, nothing, 3).await, Err(PassError::Superseded { term: 5 }));
     assert!(central.nb(&["ls-list"]).contains("basalt-net7-ls-int"));
 }
 
@@ -208,18 +208,18 @@ async fn a_lost_reply_does_not_duplicate_rows() {
     let fake = FakeNorthbound::new();
     let mut reconciler = Reconciler::new(OURS);
     fake.set_availability(Availability::LosesReplies);
-    let lost = reconciler.pass(&fake, example(), 3).await;
+    let lost = reconciler.run_pass(&fake, example(), 3).await;
     assert!(matches!(lost, Err(PassError::Northbound(_))), "{lost:?}");
-    let lost = reconciler.pass(&fake, example(), 3).await;
+    let lost = reconciler.run_pass(&fake, example(), 3).await;
     assert!(
         matches!(lost, Err(PassError::Northbound(_))),
         "the marker exists, the reply about the rows is lost: {lost:?}"
     );
     fake.set_availability(Availability::Down);
-    assert!(matches!(reconciler.pass(&fake, example(), 3).await, Err(PassError::Northbound(_))));
+    assert!(matches!(reconciler.run_pass(&fake, example(), 3).await, Err(PassError::Northbound(_))));
     fake.set_availability(Availability::Up);
     let before = fake.transactions();
-    assert_eq!(reconciler.pass(&fake, example(), 3).await.unwrap(), Pass::default());
+    assert_eq!(reconciler.run_pass(&fake, example(), 3).await.unwrap(), PassReport::default());
     assert_eq!(fake.transactions(), before);
 }
 

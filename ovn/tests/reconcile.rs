@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_ovn::diff::{Transaction, diff};
 use basalt_ovn::fake::{FakeNorthbound, Tables};
-use basalt_ovn::nb::rows::KEY;
-use basalt_ovn::nb::{Actual, Kind, RefType, RowId, Rows, Table, Value};
+use basalt_ovn::nb::rows::KEY_TAG;
+use basalt_ovn::nb::{ActualRows, Kind, RefType, RowId, Rows, Table, Value};
 use basalt_ovn::northbound::RowSource;
 use basalt_ovn::ovsdb::value::{Atom, Datum, Row};
 use basalt_ovn::topology;
@@ -24,9 +24,9 @@ const OTHERS: Uuid = Uuid::from_u128(0xdead);
 
 fn plan(db: &FakeNorthbound, desired: &Rows) -> Vec<Transaction> {
     let tables = db.tables();
-    let mut actual = Actual::new(OURS);
+    let mut actual = ActualRows::new(OURS);
     for table in Table::ALL {
-        tables.each(*table, &mut |uuid, row| actual.add(*table, uuid, row));
+        tables.for_each_row(*table, &mut |uuid, row| actual.add(*table, uuid, row));
     }
     actual.adopt(desired);
     diff(desired, &actual)
@@ -51,7 +51,7 @@ fn config() -> ProptestConfig {
 fn check(tables: &Tables, desired: &Rows) -> Result<(), String> {
     let mut found: BTreeMap<RowId, Uuid> = BTreeMap::new();
     for (table, uuid) in rows_of_ours(tables) {
-        let key = tables[&table][&uuid]["external_ids"].get(KEY).unwrap().to_owned();
+        let key = tables[&table][&uuid]["external_ids"].get(KEY_TAG).unwrap().to_owned();
         let id = RowId { table, key };
         if desired.get(&id).is_some() && !found.contains_key(&id) {
             found.insert(id, uuid);
@@ -108,7 +108,7 @@ proptest! {
         prop_assert_eq!(check(&db.tables(), &old), Ok(()));
         for (serial, by) in harms.iter().enumerate() {
             // The database discards changes that it would refuse.
-            let _ = db.damage(|tables| harm(tables, by, serial as u128));
+            let _ = db.modify_externally(|tables| harm(tables, by, serial as u128));
         }
         for desired in [old, topology::rows(OURS, &after)] {
             prop_assert_eq!(apply(&db, &desired), Ok(()));
@@ -152,7 +152,7 @@ fn a_row_with_another_key_is_found_by_its_name() {
         tables[&Table::LogicalSwitchPort].iter().find(|(_, row)| named(row)).map(|(uuid, _)| *uuid).unwrap()
     };
     let before = port(&db.tables());
-    db.damage(|tables| {
+    db.modify_externally(|tables| {
         let id = rows_of_ours(tables).iter().position(|(_, uuid)| *uuid == before).unwrap();
         harm(tables, &harm::Harm::Rekey(id), 1);
         let ports = Datum::from(Atom::Uuid(before));
@@ -207,7 +207,7 @@ fn columns_match_the_schema() {
                 Kind::Refs(wanted, RefType::Weak) => *to == wanted.name() && hold == "weak",
             };
             assert!(good, "{}.{}: {kind}", table.name(), column.name);
-            assert!(!column.single || single || kind["max"] == 1, "{}.{}", table.name(), column.name);
+            assert!(!column.is_single || single || kind["max"] == 1, "{}.{}", table.name(), column.name);
         }
     }
 }

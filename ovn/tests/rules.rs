@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::PeerName;
-use basalt_model::acl::{Action, Direction, Rule, RuleState, terms};
+use basalt_model::acl::{Action, Direction, Rule, RuleState, parse_rule};
 use basalt_model::network::balance::{HealthCheck, Transport};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::topology;
-use basalt_ovn::topology::facts::{AccessList, AccessRule, Facts, Listener, Network, Peering, PortAcls, Set};
+use basalt_ovn::topology::facts::{AccessList, AccessRule, AddressSet, Facts, Listener, Network, Peering, PortAcls};
 use bed::{Central, lacks};
 use uuid::Uuid;
 
@@ -37,7 +37,7 @@ fn parsed(index: usize, direction: Direction, action: Action, fields: &[(&str, &
         icmp_type: get("icmp_type"),
         icmp_code: get("icmp_code"),
     };
-    AccessRule { index, direction, action, logged: index == 0, terms: terms(&rule, direction).unwrap() }
+    AccessRule { index, direction, action, logged: index == 0, terms: parse_rule(&rule, direction).unwrap() }
 }
 
 fn acls(lists: &[&str], ingress: Action, egress: Action) -> Option<PortAcls> {
@@ -54,7 +54,7 @@ fn facts() -> Facts {
     blue.ports = [2, 3, 4].map(|n| world::instance(7, n)).into();
     blue.ports[0].acls = acls(&["web"], Reject, Reject);
     blue.ports[1].acls = acls(&["db"], Drop, Allow);
-    let mut red = Network { number: 8, name: world::network_key("red"), outside: None, ..blue.clone() };
+    let mut red = Network { number: 8, name: world::network_key("red"), uplink: None, ..blue.clone() };
     red.mac = "02:00:00:00:00:08".parse().unwrap();
     (red.gateway4, red.gateway6) = (Some("10.8.0.1/24".parse().unwrap()), None);
     let mut port = world::instance(8, 2);
@@ -72,17 +72,17 @@ fn facts() -> Facts {
     blue.listeners = vec![
         Listener {
             address: "192.0.2.20".parse().unwrap(),
-            rest: None,
+            default_target: None,
             ports: vec![(Transport::Tcp, 80, targets)],
-            check: Some(HealthCheck { interval: 5, timeout: 10, success_count: 2, failure_count: 2 }),
-            answered: true,
+            health_check: Some(HealthCheck { interval: 5, timeout: 10, success_count: 2, failure_count: 2 }),
+            answers_neighbour_requests: true,
         },
         Listener {
             address: "192.0.2.21".parse().unwrap(),
-            rest: Some([10, 7, 0, 4].into()),
+            default_target: Some([10, 7, 0, 4].into()),
             ports: vec![(Transport::Udp, 53, vec![([10, 7, 0, 4].into(), 5353)])],
-            check: None,
-            answered: true,
+            health_check: None,
+            answers_neighbour_requests: true,
         },
     ];
     let web = AccessList {
@@ -125,7 +125,7 @@ fn facts() -> Facts {
     let lists = [web, db].into_iter().map(|list| (list.name.clone(), list)).collect();
     let set = |name: &str, number, nets: &[&str]| {
         let nets = nets.iter().map(|net| net.parse().unwrap()).collect();
-        (world::set(name), Set { number, nets })
+        (world::set(name), AddressSet { number, nets })
     };
     let office = set("office", 1, &["10.7.0.4/32", "10.9.0.0/16", "fd42:7::4/128"]);
     Facts { networks: vec![blue, red], lists, sets: [office, set("nobody", 2, &[])].into() }
@@ -157,7 +157,7 @@ async fn packets_follow_access_lists_and_forwards() {
     }
     let mut reconciler = Reconciler::new(OURS);
     let desired = Arc::new(topology::rows(OURS, &facts()));
-    let pass = reconciler.pass(&northbound, desired.clone(), 1).await.unwrap();
+    let pass = reconciler.run_pass(&northbound, desired.clone(), 1).await.unwrap();
     assert_eq!(pass.refused, []);
     central.nb(&["--wait=sb", "sync"]);
     let a = "00:16:3e:00:07:02";
@@ -280,7 +280,7 @@ async fn packets_follow_access_lists_and_forwards() {
     assert_eq!(warnings, Vec::<String>::new());
     // All rows can be removed again.
     let none = Arc::new(topology::rows(OURS, &Facts::default()));
-    reconciler.pass(&northbound, none, 1).await.unwrap();
+    reconciler.run_pass(&northbound, none, 1).await.unwrap();
     for table in ["ACL", "Load_Balancer", "Port_Group", "Logical_Router_Port"] {
         assert_eq!(central.nb(&["--bare", "--columns=_uuid", "list", table]).trim(), "", "{table}");
     }

@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::acl::{Action, Direction, Rule, RuleState, terms};
+use basalt_model::acl::{Action, Direction, Rule, RuleState, parse_rule};
 use basalt_ovn::doctor::{ExpectedNetwork, Port, bindings, rows};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::southbound::Southbound;
 use basalt_ovn::topology::facts::{AccessList, AccessRule, Facts, PortAcls};
-use basalt_ovn::trace::{self, End, Names, PacketError, Payload};
+use basalt_ovn::trace::{self, Names, PacketError, PacketOutcome, Payload};
 use basalt_ovn::{nb::Rows, topology};
 use uuid::Uuid;
 
@@ -46,7 +46,7 @@ fn facts() -> Facts {
         icmp_type: none.clone(),
         icmp_code: none,
     };
-    let terms = terms(&rule, Direction::Ingress).unwrap();
+    let terms = parse_rule(&rule, Direction::Ingress).unwrap();
     let parsed = AccessRule { index: 0, direction: Direction::Ingress, action: Action::Drop, logged: false, terms };
     facts.lists.insert(name.clone(), AccessList { name, number: 5, rules: vec![parsed] });
     facts
@@ -58,7 +58,7 @@ async fn translated(central: &Central, desired: &Rows) -> LiveNorthbound {
     while northbound.snapshot().is_err() {
         tokio::time::timeout(Duration::from_secs(20), northbound.changed(None)).await.expect("a database");
     }
-    let pass = Reconciler::new(OURS).pass(&northbound, Arc::new(desired.clone()), 1).await.unwrap();
+    let pass = Reconciler::new(OURS).run_pass(&northbound, Arc::new(desired.clone()), 1).await.unwrap();
     assert_eq!(pass.refused, []);
     central.nb(&["--wait=sb", "sync"]);
     northbound
@@ -85,20 +85,20 @@ async fn packets_are_traced_to_their_end() {
         let packet = trace::packet(&facts, &port(from), to, payload).unwrap();
         trace::read(&central.program("ovn-trace", &trace::arguments(&packet)), &names)
     };
-    let delivered = |n: u8| End::Delivered { port: port(n) };
+    let delivered = |n: u8| PacketOutcome::Delivered { port: port(n) };
     assert_eq!(end(2, "10.7.0.4", Payload::Echo).end, delivered(4));
     assert_eq!(end(2, "fd42:7::4", Payload::Tcp(80)).end, delivered(4));
     assert_eq!(end(2, "10.7.0.3", Payload::Tcp(80)).end, delivered(3));
     for to in ["10.7.0.3", "fd42:7::3"] {
-        let End::Dropped { by } = end(2, to, Payload::Tcp(23)).end else { panic!("telnet is not dropped") };
+        let PacketOutcome::Dropped { by } = end(2, to, Payload::Tcp(23)).end else { panic!("telnet is not dropped") };
         assert_eq!(by, "switch of blue: ACL strict, ingress rule 0");
     }
-    assert_eq!(end(2, "10.7.0.1", Payload::Echo).end, End::Answered);
-    assert_eq!(end(2, "fd42:7::1", Payload::Echo).end, End::Answered);
+    assert_eq!(end(2, "10.7.0.1", Payload::Echo).end, PacketOutcome::AnsweredByRouter);
+    assert_eq!(end(2, "fd42:7::1", Payload::Echo).end, PacketOutcome::AnsweredByRouter);
     // The hardware address of the next router is not known yet.
     let out = end(2, "198.51.100.1", Payload::Udp(53));
-    assert_eq!(out.end, End::Asks { neighbour: "192.0.2.1".into() });
-    let steps: Vec<String> = out.steps.iter().map(|step| format!("{}: {}", step.at, step.what)).collect();
+    assert_eq!(out.end, PacketOutcome::AwaitsNeighbour { neighbour: "192.0.2.1".into() });
+    let steps: Vec<String> = out.steps.iter().map(|step| format!("{}: {}", step.datapath, step.description)).collect();
     assert_eq!(
         steps[..2],
         ["switch of blue: comes in from eth0 of c2", "router of blue: is routed to the uplink, next hop 192.0.2.1"]
@@ -118,7 +118,7 @@ async fn problems_of_a_network_are_found() {
     central.northd();
     let desired = topology::rows(OURS, &facts());
     let northbound = translated(&central, &desired).await;
-    assert_eq!(rows("net7", &desired, &northbound.snapshot().unwrap().actual(OURS)), []);
+    assert_eq!(rows("net7", &desired, &northbound.snapshot().unwrap().actual_rows(OURS)), []);
     central.sb(&["chassis-add", "chassis1", "geneve", "10.0.0.1"]);
     central.sb(&["set", "chassis", "chassis1", "other_config:ovn-bridge-mappings=UPLINK:br-up"]);
     let southbound = Southbound::connect(vec![central.southbound()], None).unwrap();
@@ -132,11 +132,16 @@ async fn problems_of_a_network_are_found() {
         prefix: "basalt-net7".into(),
         uplink: Some("UPLINK".into()),
         gateways: vec!["chassis1".into()],
-        ports: vec![Port { name: port(2), label: "eth0 of c2".into(), chassis: vec!["chassis1".into()], runs: true }],
+        ports: vec![Port {
+            name: port(2),
+            label: "eth0 of c2".into(),
+            chassis: vec!["chassis1".into()],
+            is_running: true,
+        }],
         members: [("chassis1".to_owned(), "node1".to_owned())].into(),
         ..ExpectedNetwork::default()
     };
-    let problems: Vec<String> = bindings(&wanted, &found, None).into_iter().map(|finding| finding.what).collect();
+    let problems: Vec<String> = bindings(&wanted, &found, None).into_iter().map(|finding| finding.problem).collect();
     assert!(problems.iter().any(|what| what.contains("eth0 of c2 is not plugged in")), "{problems:?}");
     assert!(problems.iter().any(|what| what.contains("there is no gateway")), "{problems:?}");
     // Binds the ports, as ovn-controller would.
@@ -154,14 +159,14 @@ async fn problems_of_a_network_are_found() {
     let wrong = tokio::time::timeout(Duration::from_secs(10), async {
         loop {
             let snapshot = northbound.snapshot().unwrap();
-            let wrong = rows("net7", &desired, &snapshot.actual(OURS));
+            let wrong = rows("net7", &desired, &snapshot.actual_rows(OURS));
             if !wrong.is_empty() {
                 return wrong;
             }
             northbound.changed(Some(snapshot.version)).await;
         }
     });
-    let problems: Vec<String> = wrong.await.unwrap().into_iter().map(|finding| finding.what).collect();
+    let problems: Vec<String> = wrong.await.unwrap().into_iter().map(|finding| finding.problem).collect();
     assert!(problems.iter().any(|what| what == "rows of Logical_Switch_Port are missing: port/4/eth0"), "{problems:?}");
     assert!(problems.iter().any(|what| what.starts_with("1 rows of Logical_Switch_Port in ports")), "{problems:?}");
 }

@@ -15,7 +15,7 @@ use basalt_ovn::northbound::{Northbound, RowSource, Snapshot};
 use basalt_ovn::ovsdb::op::{OpResult, Operation};
 use basalt_ovn::ovsdb::value::Row;
 use basalt_ovn::reconcile::Reconciler;
-use basalt_ovn::topology::{self, Desired};
+use basalt_ovn::topology::{self, DesiredRowsCache};
 use basalt_ovn::{Error, marker};
 use uuid::Uuid;
 
@@ -35,11 +35,11 @@ struct CountedTables {
 }
 
 impl RowSource for CountedTables {
-    fn each<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row)) {
+    fn for_each_row<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row)) {
         if table == Table::LogicalSwitch {
             self.reads.fetch_add(1, Ordering::Relaxed);
         }
-        self.tables.each(table, visit);
+        self.tables.for_each_row(table, visit);
     }
 }
 
@@ -64,7 +64,7 @@ impl CountingNorthbound {
     /// Runs a pass as the leader of term 3; returns its transactions and comparisons.
     async fn pass(&self, reconciler: &mut Reconciler, desired: &Arc<Rows>) -> (u64, usize) {
         let before = self.reads.load(Ordering::Relaxed);
-        let pass = reconciler.pass(self, Arc::clone(desired), 3).await.unwrap();
+        let pass = reconciler.run_pass(self, Arc::clone(desired), 3).await.unwrap();
         assert_eq!(pass.refused, []);
         (pass.transactions, self.reads.load(Ordering::Relaxed) - before)
     }
@@ -102,8 +102,8 @@ async fn external_changes_are_repaired_after_idle_passes() {
         let port = tables.get_mut(&Table::LogicalSwitchPort).unwrap().values_mut().next().unwrap();
         port.insert("enabled".into(), false.into());
     };
-    db.db.damage(edit).unwrap();
-    let pass = reconciler.pass(&db, desired.clone(), 3).await.unwrap();
+    db.db.modify_externally(edit).unwrap();
+    let pass = reconciler.run_pass(&db, desired.clone(), 3).await.unwrap();
     assert_eq!((pass.transactions, pass.repairs), (1, [(Fault::Altered, 1)].into()));
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 1));
     assert_eq!(db.pass(&mut reconciler, &desired).await, (0, 0));
@@ -118,30 +118,30 @@ async fn another_leader_is_noticed_without_network_changes() {
         db.pass(&mut reconciler, &desired).await;
     }
     let found = db.snapshot().unwrap();
-    db.db.apply(&marker::claim(OURS, 5, found.marker(OURS))).unwrap();
-    assert!(reconciler.pass(&db, desired.clone(), 3).await.is_err());
+    db.db.apply(&marker::claim_operations(OURS, 5, found.marker(OURS))).unwrap();
+    assert!(reconciler.run_pass(&db, desired.clone(), 3).await.is_err());
     // In a later term the same member has to claim the marker again.
     let mut later = Reconciler::new(OURS);
-    later.pass(&db, desired.clone(), 5).await.unwrap();
-    later.pass(&db, desired.clone(), 6).await.unwrap();
+    later.run_pass(&db, desired.clone(), 5).await.unwrap();
+    later.run_pass(&db, desired.clone(), 6).await.unwrap();
     assert_eq!(marker::holder(OURS, 6, db.snapshot().unwrap().marker(OURS)), marker::Holder::Ours);
 }
 
 #[test]
 fn rows_are_recomputed_only_when_networks_change() {
-    let mut desired = Desired::new(OURS);
+    let mut desired = DesiredRowsCache::new(OURS);
     let mut state = ClusterState { cluster_id: OURS, ..ClusterState::default() };
     let view = |version, state: &ClusterState| StateView::new(Version(version), Arc::new(state.clone()));
-    let first = desired.look(&view(1, &state));
-    assert!(Arc::ptr_eq(&first, &desired.known(Version(1)).unwrap()));
-    assert!(desired.known(Version(2)).is_none());
+    let first = desired.compute_rows(&view(1, &state));
+    assert!(Arc::ptr_eq(&first, &desired.cached_rows(Version(1)).unwrap()));
+    assert!(desired.cached_rows(Version(2)).is_none());
     state.feature_level += 1;
-    assert!(Arc::ptr_eq(&first, &desired.look(&view(2, &state))));
+    assert!(Arc::ptr_eq(&first, &desired.compute_rows(&view(2, &state))));
     let name = basalt_model::NetworkName::new("inside").unwrap();
     let kind = basalt_model::network::NetworkKind::Ovn;
     let network = basalt_model::network::Network { number: 1, ..basalt_model::network::Network::new(name, kind) };
     state.networks.insert(network.id(), network);
-    let more = desired.look(&view(3, &state));
+    let more = desired.compute_rows(&view(3, &state));
     assert!(more.len() > first.len());
     assert_eq!(*more, topology::rows(OURS, &topology::read(&state)));
 }

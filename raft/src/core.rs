@@ -40,7 +40,7 @@ use crate::transport::dialer::Dialer;
 use crate::types::{AppendRequest, LeaderId, LogId, TypeConfig, Vote};
 use crate::{Error, NodeIdentity, Options, history, tls, transport};
 use batch::Batcher;
-pub(crate) use follow::{MAX_FETCH, relays};
+pub(crate) use follow::{MAX_FETCHED_ENTRIES, relays};
 use followers::Followers;
 use notices::Notices;
 pub(crate) use removals::PendingRemovals;
@@ -59,12 +59,12 @@ pub struct Leadership {
     pub term: u64,
     /// This member leads, a quorum answered it within an election timeout, and it has applied everything that was
     /// committed before its term.
-    pub mine: bool,
+    pub is_mine: bool,
 }
 
 /// Values that outlive a core, for the rest of the program to watch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Published {
+pub(crate) struct StatusChannels {
     pub(crate) state: Channels,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) removed: watch::Sender<bool>,
@@ -80,19 +80,19 @@ pub(crate) struct Core {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) raft_dir: PathBuf,
     pub(crate) stopping: CancellationToken,
-    pub(crate) removing: tokio::sync::Mutex<PendingRemovals>,
-    pub(crate) shutdowns: Notices,
+    pub(crate) pending_removals: tokio::sync::Mutex<PendingRemovals>,
+    pub(crate) shutdown_notices: Notices,
     /// Spare members that have asked for entries which were purged.
-    pub(crate) lagging: Notices,
+    pub(crate) lag_notices: Notices,
     pub(crate) followers: Followers,
     /// Advances while the other threads of the program work: see `stall`.
-    pulses: AtomicU64,
+    worker_ticks: AtomicU64,
     /// The vote for the leader and the last applied entry, as of one moment. `None` while no leader is known.
-    pub(crate) relayable: watch::Sender<Option<(Vote, LogId)>>,
+    pub(crate) relay_position: watch::Sender<Option<(Vote, LogId)>>,
     snapshots: Snapshots,
     limits: Limits,
     pub(crate) election_max: Duration,
-    pub(crate) published: Published,
+    pub(crate) published: StatusChannels,
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
@@ -107,21 +107,21 @@ impl Core {
     pub(crate) async fn start(
         options: &Options,
         identity: NodeIdentity,
-        published: &Published,
+        published: &StatusChannels,
         metrics: &Metrics,
     ) -> Result<Arc<Self>, Error> {
         let dir = &options.raft_dir;
         let state_machine = StateMachine::open(dir.clone(), published.state.clone(), metrics.clone())?;
         let log = Log::open(dir, options.segment_bytes, metrics.clone());
-        let log = log.map_err(|error| recovery::advise(error, dir, identity.node_id))?;
-        if log.purged().as_ref() > state_machine.applied() {
+        let log = log.map_err(|error| recovery::with_recovery_advice(error, dir, identity.node_id))?;
+        if log.last_purged().as_ref() > state_machine.applied() {
             return Err(Error::damaged(dir, "the snapshot is missing or older than the log"));
         }
         let snapshots = state_machine.snapshots();
         let tls = tls::client_config(&identity)?;
         let dialer = Dialer::new(identity.node_id, published.state.view.subscribe(), &tls, published.removed.clone());
         let dialer = Arc::new(dialer);
-        let config = config(options, &identity)?;
+        let config = engine_config(options, &identity)?;
         let links = NetworkFactory(Arc::clone(&dialer));
         let thread = EngineThread::start().await.map_err(Error::io("start the engine of", dir))?;
         let starting =
@@ -137,14 +137,14 @@ impl Core {
             dialer,
             raft_dir: dir.clone(),
             stopping: CancellationToken::new(),
-            removing: tokio::sync::Mutex::default(),
-            shutdowns: Notices::default(),
-            lagging: Notices::default(),
+            pending_removals: tokio::sync::Mutex::default(),
+            shutdown_notices: Notices::default(),
+            lag_notices: Notices::default(),
             followers: Followers::default(),
-            pulses: AtomicU64::new(0),
-            relayable: watch::Sender::default(),
+            worker_ticks: AtomicU64::new(0),
+            relay_position: watch::Sender::default(),
             snapshots,
-            limits: Limits::of(options),
+            limits: Limits::from_options(options),
             election_max: options.election_max,
             published: published.clone(),
             metrics: metrics.clone(),
@@ -160,7 +160,7 @@ impl Core {
             warn!(%error, "the consensus engine did not stop cleanly");
         }
         if let Err(error) = self.log.close().await
-            && self.log.broken().is_none()
+            && self.log.write_failure().is_none()
         {
             warn!(%error, "the log was not closed cleanly");
         }
@@ -181,8 +181,8 @@ impl Core {
     }
 
     /// Whether this member leads a quorum, or has just heard from a leader.
-    pub(crate) fn is_current(&self) -> bool {
-        self.published.leadership.borrow().mine || !self.leader_is_silent()
+    pub(crate) fn has_working_leader(&self) -> bool {
+        self.published.leadership.borrow().is_mine || !self.leader_is_silent()
     }
 
     /// The last entry that this member has applied.
@@ -191,14 +191,14 @@ impl Core {
     }
 
     /// Decodes an append request, and rejects entries if there is no space for them.
-    pub(crate) fn append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
+    pub(crate) fn decode_append_request(&self, body: &[u8]) -> Result<AppendRequest, Status> {
         let rpc: AppendRequest = decode(body)?;
         if history::is_former_leader(&rpc, self.applied()) {
-            return Err(history::refusal());
+            return Err(history::former_history_error());
         }
         if !rpc.entries.is_empty() {
             // Refused before the engine sees it: a failed write would stop the engine.
-            self.log.admit_reserved().map_err(Status::resource_exhausted)?;
+            self.log.check_reserved_space().map_err(Status::resource_exhausted)?;
         }
         Ok(rpc)
     }
@@ -257,12 +257,12 @@ impl Core {
     }
 
     /// Whether `id` is in the group, as far as this member knows.
-    pub(crate) fn in_group(&self, id: u64) -> bool {
+    pub(crate) fn is_in_group(&self, id: u64) -> bool {
         self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).is_some()
     }
 
     /// Whether `id` answered recently, stores entries, and lags behind this leader by a few of them at most.
-    pub(crate) fn caught_up(&self, id: u64) -> bool {
+    pub(crate) fn is_caught_up(&self, id: u64) -> bool {
         const MAX_LAG: u64 = 50;
         let raft_metrics = self.engine_metrics();
         let last = raft_metrics.last_log_index.unwrap_or(0);
@@ -270,14 +270,14 @@ impl Core {
             raft_metrics.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
         let answered = raft_metrics.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|at| at.as_ref());
         let alive = answered.is_some_and(|at| at.into_inner().elapsed() <= self.election_max * 2);
-        let stores = self.followers.silence(id) <= self.election_max * 4;
-        id == self.identity.node_id.0 || alive && stores && matched.is_some_and(|m| m + MAX_LAG >= last)
+        let is_storing = self.followers.silence(id) <= self.election_max * 4;
+        id == self.identity.node_id.0 || alive && is_storing && matched.is_some_and(|m| m + MAX_LAG >= last)
     }
 
     /// Whether a majority of `voters` answers a heartbeat after this call begins. Earlier answers do not count: a voter
     /// may have died since.
-    pub(crate) async fn quorum_answers(&self, voters: &BTreeSet<u64>) -> bool {
-        let asked = Instant::now();
+    pub(crate) async fn is_quorum_responding(&self, voters: &BTreeSet<u64>) -> bool {
+        let started_at = Instant::now();
         let mut changes = self.raft.metrics();
         let answers = async {
             loop {
@@ -286,8 +286,9 @@ impl Core {
                     let answered = |id: &u64| {
                         raft_metrics.heartbeat.as_ref()?.get(id)?.as_ref().map(|at| at.into_inner().elapsed())
                     };
-                    let alive =
-                        |id: &&u64| **id == raft_metrics.id || answered(id).is_some_and(|age| age < asked.elapsed());
+                    let alive = |id: &&u64| {
+                        **id == raft_metrics.id || answered(id).is_some_and(|age| age < started_at.elapsed())
+                    };
                     if voters.iter().filter(alive).count() * 2 > voters.len() {
                         return true;
                     }
@@ -308,8 +309,8 @@ impl Core {
         }
         let me = self.identity.node_id.0;
         let membership = raft_metrics.membership_config.membership();
-        let fit = |id: &u64| *id != me && view.online(NodeId(*id)) && self.caught_up(*id);
-        membership.voter_ids().filter(fit).min_by_key(|id| self.followers.silence(*id))
+        let is_eligible = |id: &u64| *id != me && view.is_online(NodeId(*id)) && self.is_caught_up(*id);
+        membership.voter_ids().filter(is_eligible).min_by_key(|id| self.followers.silence(*id))
     }
 
     /// On a follower in the group: connects to the other followers, so that an election need not wait for connections. Without
@@ -322,8 +323,8 @@ impl Core {
         let membership = raft_metrics.membership_config.membership();
         let silent = self.leader_is_silent();
         let voters = membership.voter_ids().filter(|id| silent || Some(*id) != raft_metrics.current_leader);
-        let known = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
-        self.dialer.preconnect(voters.map(known)).await;
+        let with_address = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
+        self.dialer.preconnect(voters.map(with_address)).await;
     }
 }
 
@@ -337,11 +338,11 @@ pub(crate) fn not_leader_message(reason: ForwardReason) -> String {
     why.into()
 }
 
-fn config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Error> {
+fn engine_config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Error> {
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: identity.cluster_id.to_string(),
-        heartbeat_interval: millis(options.heartbeat),
+        heartbeat_interval: millis(options.heartbeat_interval),
         election_timeout_min: millis(options.election_min),
         election_timeout_max: millis(options.election_max),
         install_snapshot_timeout: 60_000,

@@ -20,16 +20,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::command::{ClusterCommand, Init};
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{Applied, Cluster, Command, Fingerprint, NodeId, ProposeError, ReadError, StateView, Version};
-use basalt_runtime::{OnExit, Supervisor, block_in_place};
+use basalt_runtime::{OnPanic, Supervisor, block_in_place};
 use futures_util::future::BoxFuture;
 use openraft::impls::BasicNode;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::core::{Core, Leadership, Published};
+use crate::core::{Core, Leadership, StatusChannels};
 use crate::leader::LeaderTasks;
 use crate::metrics::Metrics;
 use crate::store::{Log, recovery, snapshot};
@@ -46,16 +46,16 @@ pub struct RaftCluster {
     options: Options,
     supervisor: Supervisor,
     metrics: Metrics,
-    published: Published,
+    published: StatusChannels,
     /// Locked for as long as the directory is open.
     _lock: File,
     state: Mutex<State>,
     /// The core to monitor.
-    running: watch::Sender<Option<Arc<Core>>>,
+    running_core: watch::Sender<Option<Arc<Core>>>,
     /// Serialises slow changes of `state`.
-    changing: tokio::sync::Mutex<()>,
+    state_change_lock: tokio::sync::Mutex<()>,
     /// The identity, if a rotation of the CA has changed it since the start.
-    rotated: arc_swap::ArcSwapOption<NodeIdentity>,
+    rotated_identity: arc_swap::ArcSwapOption<NodeIdentity>,
     /// The certificates that the members had before that rotation.
     former_certificates: arc_swap::ArcSwap<BTreeSet<Fingerprint>>,
 }
@@ -81,17 +81,17 @@ impl RaftCluster {
         let dir = &options.raft_dir;
         block_in_place(|| DirBuilder::new().recursive(true).mode(0o700).create(dir))
             .map_err(Error::io("create", dir))?;
-        let lock = lock(dir)?;
+        let lock = lock_directory(dir)?;
         let identity = NodeIdentity::load(&options.identity_dir)?;
         let cluster = Arc::new(RaftCluster {
             metrics: Metrics::register(registry)?,
             supervisor: supervisor.child(),
-            published: Published::default(),
+            published: StatusChannels::default(),
             _lock: lock,
             state: Mutex::new(State::Fresh),
-            running: watch::Sender::default(),
-            changing: tokio::sync::Mutex::default(),
-            rotated: arc_swap::ArcSwapOption::empty(),
+            running_core: watch::Sender::default(),
+            state_change_lock: tokio::sync::Mutex::default(),
+            rotated_identity: arc_swap::ArcSwapOption::empty(),
             former_certificates: arc_swap::ArcSwap::default(),
             options,
         });
@@ -99,7 +99,7 @@ impl RaftCluster {
             cluster.start(identity).await?;
         }
         let this = Arc::clone(&cluster);
-        cluster.supervisor.spawn("raft-watch", OnExit::Fatal, async move { this.monitor().await });
+        cluster.supervisor.spawn("raft-watch", OnPanic::Fatal, async move { this.monitor().await });
         Ok(cluster)
     }
 
@@ -112,16 +112,16 @@ impl RaftCluster {
         let Some(identity) = NodeIdentity::load(&options.identity_dir)? else {
             return Err(Error::NotRecovered("this host is not a member of a cluster".into()));
         };
-        let _lock = lock(&options.raft_dir)?;
+        let _lock = lock_directory(&options.raft_dir)?;
         recovery::recover(options, identity.node_id)
     }
 
     /// Creates a cluster with this member, whose id is 1. Returns once `Init` is applied and the identity is on disk; a
     /// crash or an error before that leaves the host uninitialised.
     pub async fn bootstrap(self: &Arc<Self>, init: Init, identity: NodeIdentity) -> Result<(), Error> {
-        let _lock = self.changing.lock().await;
-        self.must_be_fresh()?;
-        self.wipe()?;
+        let _lock = self.state_change_lock.lock().await;
+        self.check_uninitialised()?;
+        self.reset_storage()?;
         let address = init.member.announced.cluster_address.clone();
         let core = self.start(identity.clone()).await?;
         let initialised = self.initialise(&core, address, init).await;
@@ -145,16 +145,16 @@ impl RaftCluster {
     /// Starts a member that the cluster has just admitted. Returns once the identity is on disk; the state arrives
     /// after the leader has contacted this member (see [`Cluster::changed_since`]).
     pub async fn start_member(self: &Arc<Self>, identity: NodeIdentity) -> Result<(), Error> {
-        let _lock = self.changing.lock().await;
-        self.must_be_fresh()?;
-        self.wipe()?;
+        let _lock = self.state_change_lock.lock().await;
+        self.check_uninitialised()?;
+        self.reset_storage()?;
         identity.store(&self.options.identity_dir)?;
         self.start(identity).await.map(drop)
     }
 
     /// This member's identity; `None` on an uninitialised host.
     pub fn identity(&self) -> Option<Arc<NodeIdentity>> {
-        if let Some(rotated) = self.rotated.load_full() {
+        if let Some(rotated) = self.rotated_identity.load_full() {
             return Some(rotated);
         }
         match &*self.state.lock() {
@@ -166,14 +166,14 @@ impl RaftCluster {
 
     /// Stores another key and other certificates for this member, and uses them for Raft's new connections.
     pub async fn replace_identity(&self, identity: NodeIdentity) -> Result<(), Error> {
-        let _lock = self.changing.lock().await;
+        let _lock = self.state_change_lock.lock().await;
         let tls = crate::tls::client_config(&identity)?;
         let directory = self.options.identity_dir.clone();
         let store = move || identity.replace(&directory).map(|()| identity);
         let stored = basalt_runtime::spawn_blocking("store the identity", store).await;
         let identity = stored.map_err(|panicked| Error::Engine(panicked.to_string()))??;
-        self.rotated.store(Some(Arc::new(identity)));
-        let certificates = self.current().members.values().map(|member| member.certificate.clone()).collect();
+        self.rotated_identity.store(Some(Arc::new(identity)));
+        let certificates = self.current_view().members.values().map(|member| member.certificate.clone()).collect();
         self.former_certificates.store(Arc::new(certificates));
         if let Ok(core) = self.core() {
             core.dialer.replace_tls_config(&tls).await;
@@ -198,14 +198,14 @@ impl RaftCluster {
     }
 
     /// If this member leads, transfers leadership to another voter and waits for it (2 s at most): for a clean stop.
-    pub async fn leave_leadership(&self) {
+    pub async fn transfer_leadership(&self) {
         let Ok(core) = self.core() else { return };
-        let Some(to) = core.transfer_target(&self.current()) else { return };
+        let Some(to) = core.transfer_target(&self.current_view()) else { return };
         if let Err(error) = core.raft.trigger().transfer_leader(to).await {
             warn!(%error, "cannot transfer leadership");
             return;
         }
-        match tokio::time::timeout(TRANSFER_TIMEOUT, core.successor()).await {
+        match tokio::time::timeout(TRANSFER_TIMEOUT, core.wait_for_successor()).await {
             Ok(to) => info!(to, "leadership transferred"),
             Err(_) => warn!(to, "the leadership transfer timed out"),
         }
@@ -220,7 +220,7 @@ impl RaftCluster {
 
     /// Stops the consensus engine and closes the files. Idempotent.
     pub async fn shutdown(&self) {
-        let _lock = self.changing.lock().await;
+        let _lock = self.state_change_lock.lock().await;
         if let Some(identity) = self.identity() {
             let closed = ProposeError::NoLeader("this member is shutting down".into());
             self.stop(State::Stopped(identity, closed)).await;
@@ -237,15 +237,15 @@ impl RaftCluster {
         }
     }
 
-    pub(crate) fn current(&self) -> StateView {
+    pub(crate) fn current_view(&self) -> StateView {
         self.published.state.view.borrow().clone()
     }
 
-    pub(crate) fn views(&self) -> watch::Receiver<StateView> {
+    pub(crate) fn subscribe_views(&self) -> watch::Receiver<StateView> {
         self.published.state.view.subscribe()
     }
 
-    fn must_be_fresh(&self) -> Result<(), Error> {
+    fn check_uninitialised(&self) -> Result<(), Error> {
         match self.identity() {
             Some(identity) => Err(Error::AlreadyMember(identity.cluster_id)),
             None => Ok(()),
@@ -253,7 +253,7 @@ impl RaftCluster {
     }
 
     /// Creates an empty log and removes the snapshot: without an identity, both are left over from a failed attempt.
-    fn wipe(&self) -> Result<(), Error> {
+    fn reset_storage(&self) -> Result<(), Error> {
         snapshot::remove(&self.options.raft_dir)?;
         Log::create(&self.options.raft_dir, self.options.segment_bytes)
     }
@@ -265,16 +265,17 @@ impl RaftCluster {
     }
 
     async fn start_core(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
-        let identity = self.rotated.load_full().map_or(identity, Arc::unwrap_or_clone);
+        let identity = self.rotated_identity.load_full().map_or(identity, Arc::unwrap_or_clone);
         let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
         *self.state.lock() = State::Running(Arc::clone(&core));
         let tasks = &self.supervisor;
         let this: Arc<dyn Cluster> = Arc::clone(self) as _;
-        let leader_tasks = LeaderTasks { cluster: this, core: Arc::clone(&core), interval: self.options.reconcile };
+        let leader_tasks =
+            LeaderTasks { cluster: this, core: Arc::clone(&core), interval: self.options.reconcile_interval };
         tasks.spawn_restarting("raft-leader", move || leader_tasks.clone().run());
         let writer = Arc::clone(&core);
         tasks.spawn_restarting("raft-snapshots", move || Arc::clone(&writer).write_snapshots());
-        self.running.send_replace(Some(Arc::clone(&core)));
+        self.running_core.send_replace(Some(Arc::clone(&core)));
         Ok(core)
     }
 
@@ -285,7 +286,7 @@ impl RaftCluster {
             State::Running(core) => core.stop().await,
             State::Fresh | State::Stopped(..) => {}
         }
-        self.running.send_replace(None);
+        self.running_core.send_replace(None);
         self.published.leadership.send_replace(Leadership::default());
         self.metrics.is_leader.set(0);
     }
@@ -294,14 +295,14 @@ impl RaftCluster {
 #[async_trait]
 impl Cluster for RaftCluster {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        match removal::removed_by(&command) {
+        match removal::removed_member(&command) {
             Some(id) => self.propose_removal(id, command).await,
             None => self.propose_command(command).await,
         }
     }
 
     fn view(&self) -> StateView {
-        self.current()
+        self.current_view()
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
@@ -309,7 +310,7 @@ impl Cluster for RaftCluster {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        let mut views = self.views();
+        let mut views = self.subscribe_views();
         let changed = views.wait_for(|view| view.version > version).await;
         changed.expect("the sender lives as long as self").clone()
     }
@@ -318,13 +319,13 @@ impl Cluster for RaftCluster {
         let mut settings = self.published.state.settings.subscribe();
         let changed = settings.wait_for(|settings| *settings > version).await;
         changed.expect("the sender lives as long as self");
-        self.current()
+        self.current_view()
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         match self.core() {
-            Ok(core) => core.standing(&self.options, self.current().version),
-            Err(_) => Standing {
+            Ok(core) => core.standing(&self.options, self.current_view().version),
+            Err(_) => RaftStatus {
                 me: self.identity().map_or(NodeId::default(), |identity| identity.node_id),
                 leader: None,
                 term: 0,
@@ -332,15 +333,15 @@ impl Cluster for RaftCluster {
                 learners: Vec::new(),
                 last_contact: None,
                 stale: true,
-                last_log: self.current().version.0,
-                applied: self.current().version,
+                last_log: self.current_view().version.0,
+                applied: self.current_view().version,
             },
         }
     }
 }
 
 /// Locks the directory: two writers would destroy the log.
-pub(crate) fn lock(dir: &std::path::Path) -> Result<File, Error> {
+pub(crate) fn lock_directory(dir: &std::path::Path) -> Result<File, Error> {
     block_in_place(|| {
         let path = dir.join("lock");
         let file =

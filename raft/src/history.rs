@@ -24,32 +24,32 @@ const RECOVERY_GAP: u64 = 1_000_000;
 
 /// The term or index at which a recovered member resumes. No group advances once per microsecond, so this also exceeds
 /// earlier recoveries, which an old backup does not record.
-pub(crate) fn leap(from: u64) -> u64 {
+pub(crate) fn leap_past_old_group(from: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_micros()).unwrap_or_default().max(from + Version::LEAP)
+    u64::try_from(now.as_micros()).unwrap_or_default().max(from + Version::RECOVERY_GAP)
 }
 
 /// Whether an entry is from before a recovery that this member has `applied`.
-pub(crate) fn is_former(entry: Option<LogId>, applied: Version) -> bool {
+pub(crate) fn predates_recovery(entry: Option<LogId>, applied: Version) -> bool {
     entry.is_some_and(|entry| entry.index().saturating_add(RECOVERY_GAP) < applied.0)
 }
 
 /// Whether the sender is a leader of the old group, from before a recovery.
 pub(crate) fn is_former_leader(request: &AppendRequest, applied: Version) -> bool {
     let known = [request.prev_log_id, request.leader_commit, request.entries.last().map(|entry| entry.log_id)];
-    is_former(known.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
+    predates_recovery(known.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
 }
 
 /// Whether the candidate's log predates a recovery: one that this member has applied, or one whose term the candidate
 /// has learned.
 pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bool {
     let term = request.vote.leader_id.term;
-    let has_heard = |last: LogId| last.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
-    is_former(request.last_log_id, applied) || request.last_log_id.is_some_and(has_heard)
+    let knows_recovery_term = |last: LogId| last.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
+    predates_recovery(request.last_log_id, applied) || request.last_log_id.is_some_and(knows_recovery_term)
 }
 
 /// The answer to a message from before a recovery.
-pub(crate) fn refusal() -> Status {
+pub(crate) fn former_history_error() -> Status {
     Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has advanced")
 }
 
@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn the_old_group_cannot_lead_with_a_new_term() {
-        let term = leap(3);
-        let index = leap(480);
+        let term = leap_past_old_group(3);
+        let index = leap_past_old_group(480);
         let leads = |prev_log_id, leader_commit, applied| {
             let vote = Vote::new_committed(term + 1, 2);
             let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_behind_does_not_shorten_the_leap() {
-        let ahead = 2 * leap(0);
-        assert!(is_former(id(1, ahead), Version(leap(ahead))));
+        let ahead = 2 * leap_past_old_group(0);
+        assert!(predates_recovery(id(1, ahead), Version(leap_past_old_group(ahead))));
     }
 }

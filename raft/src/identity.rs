@@ -41,11 +41,11 @@ impl std::fmt::Debug for NodeIdentity {
     }
 }
 
-const IDS: &str = "identity.json";
-const KEY: &str = "node.key";
-const CERTIFICATE: &str = "node.crt";
-const CA: &str = "ca.crt";
-const ROTATED: &str = "rotated.json";
+const IDS_FILE: &str = "identity.json";
+const KEY_FILE: &str = "node.key";
+const CERTIFICATE_FILE: &str = "node.crt";
+const CA_FILE: &str = "ca.crt";
+const ROTATED_FILE: &str = "rotated.json";
 
 #[derive(Serialize, Deserialize)]
 struct Ids {
@@ -56,15 +56,15 @@ struct Ids {
 impl NodeIdentity {
     /// Reads the identity from its directory; `None` on an uninitialised host.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
-        let ids = match read(&dir.join(IDS)) {
+        let ids = match read(&dir.join(IDS_FILE)) {
             Ok(text) => text,
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let ids: Ids = serde_json::from_str(&ids).map_err(|e| Error::damaged(&dir.join(IDS), e.to_string()))?;
-        match read(&dir.join(ROTATED)) {
+        let ids: Ids = serde_json::from_str(&ids).map_err(|e| Error::damaged(&dir.join(IDS_FILE), e.to_string()))?;
+        match read(&dir.join(ROTATED_FILE)) {
             Ok(text) => {
-                return serde_json::from_str(&text).map_err(|e| Error::damaged(&dir.join(ROTATED), e.to_string()));
+                return serde_json::from_str(&text).map_err(|e| Error::damaged(&dir.join(ROTATED_FILE), e.to_string()));
             }
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -72,9 +72,9 @@ impl NodeIdentity {
         Ok(Some(NodeIdentity {
             node_id: ids.node_id,
             cluster_id: ids.cluster_id,
-            key: read(&dir.join(KEY))?,
-            certificate: read(&dir.join(CERTIFICATE))?,
-            ca_certificate: read(&dir.join(CA))?,
+            key: read(&dir.join(KEY_FILE))?,
+            certificate: read(&dir.join(CERTIFICATE_FILE))?,
+            ca_certificate: read(&dir.join(CA_FILE))?,
             next: None,
         }))
     }
@@ -86,15 +86,17 @@ impl NodeIdentity {
             if self.next.is_some() {
                 self.replace(dir)?;
             } else {
-                remove(&dir.join(ROTATED))?;
-                for (name, text) in [(KEY, &self.key), (CERTIFICATE, &self.certificate), (CA, &self.ca_certificate)] {
+                remove(&dir.join(ROTATED_FILE))?;
+                for (name, text) in
+                    [(KEY_FILE, &self.key), (CERTIFICATE_FILE, &self.certificate), (CA_FILE, &self.ca_certificate)]
+                {
                     write_private(&dir.join(name), text.as_bytes())?;
                 }
             }
             let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
                 .expect("numbers and strings can be serialised as JSON");
             sync_dir(dir)?;
-            let path = dir.join(IDS);
+            let path = dir.join(IDS_FILE);
             fs::replace_file(&path, ids.as_bytes(), 0o600).map_err(Error::io("write", &path))
         })
     }
@@ -102,9 +104,9 @@ impl NodeIdentity {
     /// Replaces the key and the certificates atomically.
     pub(crate) fn replace(&self, dir: &Path) -> Result<(), Error> {
         let json = serde_json::to_string(self).expect("numbers and strings can be serialised as JSON");
-        let path = dir.join(ROTATED);
+        let path = dir.join(ROTATED_FILE);
         fs::replace_file(&path, json.as_bytes(), 0o600).map_err(Error::io("write", &path))?;
-        [KEY, CERTIFICATE, CA].into_iter().try_for_each(|name| remove(&dir.join(name)))
+        [KEY_FILE, CERTIFICATE_FILE, CA_FILE].into_iter().try_for_each(|name| remove(&dir.join(name)))
     }
 }
 

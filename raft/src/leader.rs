@@ -36,21 +36,21 @@ impl LeaderTasks {
     pub(crate) async fn run(self) -> Result<(), BoxError> {
         let mut leadership = self.core.published.leadership.subscribe();
         let mut settings = self.core.published.state.settings.subscribe();
-        let mut shutdowns = self.core.shutdowns.subscribe();
-        let mut transferred = None;
-        let mut preconnected = None::<Instant>;
+        let mut shutdowns = self.core.shutdown_notices.subscribe();
+        let mut last_transfer = None;
+        let mut last_preconnect = None::<Instant>;
         loop {
-            if preconnected.is_none_or(|at| at.elapsed() > PRECONNECT_INTERVAL) {
-                preconnected = Some(Instant::now());
+            if last_preconnect.is_none_or(|at| at.elapsed() > PRECONNECT_INTERVAL) {
+                last_preconnect = Some(Instant::now());
                 self.core.preconnect().await;
             }
-            if leadership.borrow_and_update().mine {
+            if leadership.borrow_and_update().is_mine {
                 settings.mark_unchanged();
                 let view = self.core.published.state.view.borrow().clone();
                 // Errors are logged where they happen; the next round starts from the situation it finds.
-                self.round(&view, &mut transferred).await;
+                self.run_round(&view, &mut last_transfer).await;
             }
-            let is_urgent = !self.core.shutdowns.current().is_empty();
+            let is_urgent = !self.core.shutdown_notices.current().is_empty();
             let interval = if is_urgent { self.interval.min(SHUTDOWN_INTERVAL) } else { self.interval };
             // All arms are cancel-safe: they only say that it is time for another round.
             tokio::select! {
@@ -63,14 +63,14 @@ impl LeaderTasks {
         }
     }
 
-    async fn round(&self, view: &StateView, transferred: &mut Option<Instant>) {
+    async fn run_round(&self, view: &StateView, last_transfer: &mut Option<Instant>) {
         membership::reconcile(&self.core, view).await;
         self.raise_feature_level(view).await;
-        if let Err(why) = self.core.log.admit()
-            && transferred.is_none_or(|at| at.elapsed() > TRANSFER_INTERVAL)
+        if let Err(why) = self.core.log.check_space()
+            && last_transfer.is_none_or(|at| at.elapsed() > TRANSFER_INTERVAL)
             && let Some(target) = self.core.transfer_target(view)
         {
-            *transferred = Some(Instant::now());
+            *last_transfer = Some(Instant::now());
             warn!(why, target, "this leader cannot write its log: transferring leadership");
             if let Err(error) = self.core.raft.trigger().transfer_leader(target).await {
                 warn!(%error, "cannot transfer leadership");

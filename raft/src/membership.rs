@@ -28,20 +28,22 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(4);
 
 /// Executes the next change, if any. A failure is logged, and retried in the next round.
 pub(crate) async fn reconcile(core: &Core, view: &StateView) {
-    let removing = core.removing.lock().await;
-    let Some(group) = group(core, &removing) else { return };
+    let removing = core.pending_removals.lock().await;
+    let Some(group) = settled_group(core, &removing) else { return };
     let me = core.identity.node_id.0;
-    let mut departed = core.shutdowns.current();
+    let mut departed = core.shutdown_notices.current();
     let silence_limit = SILENCE_LIMIT.max(core.election_max);
     departed.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= silence_limit));
-    let Some(change) = after_shutdowns(view, &group, me, &departed, |id| core.caught_up(id)) else { return };
+    let Some(change) = next_change_after_shutdowns(view, &group, me, &departed, |id| core.is_caught_up(id)) else {
+        return;
+    };
     if let Change::SetVoters(voters) = &change
-        && !core.quorum_answers(voters).await
+        && !core.is_quorum_responding(voters).await
     {
         return;
     }
     info!(?change, "changing the group");
-    let done = tokio::time::timeout(CHANGE_TIMEOUT, perform(core, change.clone())).await;
+    let done = tokio::time::timeout(CHANGE_TIMEOUT, apply_change(core, change.clone())).await;
     match done {
         Ok(Ok(())) => {}
         Ok(Err(error)) => warn!(?change, error, "cannot change the Raft membership"),
@@ -51,7 +53,7 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
 
 /// Like [`next_change`], but replaces the `departed` voters by learners, and gives no vote to a departed member.
 /// `caught_up` alone cannot exclude those, as it stays true for a moment after a shutdown.
-fn after_shutdowns(
+fn next_change_after_shutdowns(
     state: &ClusterState,
     group: &Group,
     me: u64,
@@ -61,13 +63,14 @@ fn after_shutdowns(
     if departed.is_empty() {
         return next_change(state, group, me, caught_up);
     }
-    let answers = |id: u64| !departed.contains(&id) && caught_up(id);
+    let is_responding = |id: u64| !departed.contains(&id) && caught_up(id);
     let is_away = |member: &Member| {
         let id = member.id.0;
         departed.contains(&id) || group.learners.contains(&id) && !caught_up(id)
     };
-    let without = with_members(state, is_away, |member| member.health = Health::Offline { since: Timestamp::NEVER });
-    match next_change(&without, group, me, answers) {
+    let adjusted_state =
+        with_members(state, is_away, |member| member.health = Health::Offline { since: Timestamp::NEVER });
+    match next_change(&adjusted_state, group, me, is_responding) {
         Some(Change::SetVoters(voters)) if voters.len() != group.voters.len() => {
             next_change(state, group, me, caught_up)
         }
@@ -79,21 +82,25 @@ fn after_shutdowns(
 /// replicate: the leader itself may be failing to receive their heartbeats, and must not become the only voter.
 fn next_change(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64) -> bool) -> Option<Change> {
     // The default failure domain is stored either as `default` or as the empty string.
-    let unnamed = |member: &Member| member.failure_domain.is_empty();
-    let state = with_members(state, unnamed, |member| member.failure_domain = "default".into());
+    let has_default_domain = |member: &Member| member.failure_domain.is_empty();
+    let state = with_members(state, has_default_domain, |member| member.failure_domain = "default".into());
     match plan(&state, group, me, &caught_up) {
         Some(Change::SetVoters(voters)) if voters.len() < group.voters.len() => {
-            let answers = |member: &Member| group.voters.contains(&member.id.0) && caught_up(member.id.0);
-            plan(&with_members(&state, answers, |member| member.health = Health::Online), group, me, &caught_up)
+            let is_responding = |member: &Member| group.voters.contains(&member.id.0) && caught_up(member.id.0);
+            plan(&with_members(&state, is_responding, |member| member.health = Health::Online), group, me, &caught_up)
         }
         change => change,
     }
 }
 
 /// A copy of the state in which some members are changed.
-fn with_members(state: &ClusterState, which: impl Fn(&Member) -> bool, change: impl Fn(&mut Member)) -> ClusterState {
+fn with_members(
+    state: &ClusterState,
+    is_selected: impl Fn(&Member) -> bool,
+    change: impl Fn(&mut Member),
+) -> ClusterState {
     let mut copy = state.clone();
-    for mut member in state.members.values().filter(|member| which(member)).cloned() {
+    for mut member in state.members.values().filter(|member| is_selected(member)).cloned() {
         change(&mut member);
         copy.members.insert(member.id, member);
     }
@@ -103,9 +110,9 @@ fn with_members(state: &ClusterState, which: impl Fn(&Member) -> bool, change: i
 /// Transfers the vote of a member being removed to other members, one step per call. Returns a guard once the member
 /// has no vote: the removal may enter the log while the guard is held.
 pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Option<MutexGuard<'a, PendingRemovals>> {
-    let mut removing = core.removing.lock().await;
+    let mut removing = core.pending_removals.lock().await;
     removing.add(id);
-    if group(core, &removing).is_some_and(|group| !group.voters.contains(&id)) {
+    if settled_group(core, &removing).is_some_and(|group| !group.voters.contains(&id)) {
         return Some(removing);
     }
     drop(removing);
@@ -114,7 +121,7 @@ pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Opt
 }
 
 /// The group's membership, unless a change is in progress: there is never a second change at once.
-fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
+fn settled_group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
     let raft_metrics = core.engine_metrics();
     let settled = raft_metrics.committed_membership_config.log_id() == raft_metrics.membership_config.log_id();
     if !settled {
@@ -127,10 +134,10 @@ fn group(core: &Core, removing: &PendingRemovals) -> Option<Group> {
     };
     let voters = membership.voter_ids().collect();
     let learners = membership.non_write_voter_ids().collect();
-    Some(Group { voters, learners, joint_target, removing: removing.current(), lagging: core.lagging.current() })
+    Some(Group { voters, learners, joint_target, removing: removing.current(), lagging: core.lag_notices.current() })
 }
 
-async fn perform(core: &Core, change: Change) -> Result<(), String> {
+async fn apply_change(core: &Core, change: Change) -> Result<(), String> {
     let raft = &core.raft;
     match change {
         Change::AddLearners(added) => {

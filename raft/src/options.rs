@@ -11,7 +11,7 @@ pub struct Options {
     /// Directory of the node's key, its certificates and its id.
     pub identity_dir: PathBuf,
     /// Heartbeat interval of a leader.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// A follower starts an election after `election_max` without a leader. If that fails, the next one follows after a
     /// random time between these two.
     pub election_min: Duration,
@@ -22,7 +22,7 @@ pub struct Options {
     /// counts from the last contact with a leader.
     pub commit_wait: Duration,
     /// Number of entries applied between snapshots, and number kept behind a snapshot for members that lag.
-    pub snapshot_every: u64,
+    pub snapshot_entries: u64,
     pub keep_entries: u64,
     /// The same limits in bytes; whichever is reached first counts. Beyond four times `snapshot_bytes`, commands wait
     /// until a snapshot has shortened the log.
@@ -31,7 +31,7 @@ pub struct Options {
     /// Size of a log segment. Two are allocated on disk ahead of need, so that votes can be written on a full disk.
     pub segment_bytes: u64,
     /// Interval at which the leader reconciles the group with the members in the state.
-    pub reconcile: Duration,
+    pub reconcile_interval: Duration,
 }
 
 impl Options {
@@ -40,17 +40,17 @@ impl Options {
         Options {
             raft_dir: raft_dir.into(),
             identity_dir: identity_dir.into(),
-            heartbeat: Duration::from_millis(100),
+            heartbeat_interval: Duration::from_millis(100),
             election_min: Duration::from_millis(350),
             election_max: Duration::from_millis(500),
             leader_wait: Duration::from_secs(5),
             commit_wait: Duration::from_secs(3),
-            snapshot_every: 3000,
+            snapshot_entries: 3000,
             keep_entries: 500,
             snapshot_bytes: 64 << 20,
             keep_bytes: 16 << 20,
             segment_bytes: 8 << 20,
-            reconcile: Duration::from_secs(1),
+            reconcile_interval: Duration::from_secs(1),
         }
     }
 }

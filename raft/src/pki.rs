@@ -68,7 +68,7 @@ pub fn make_secrets(cluster: uuid::Uuid, api_names: &[String]) -> Result<Secrets
 pub fn make_ca(cluster: uuid::Uuid) -> Result<Authority, Error> {
     let failed = |source| Error::Make { what: "the cluster's CA", source };
     let key = new_key("the cluster's CA")?;
-    let mut params = params(Vec::new(), &format!("Basalt cluster {cluster}")).map_err(failed)?;
+    let mut params = certificate_params(Vec::new(), &format!("Basalt cluster {cluster}")).map_err(failed)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key).map_err(failed)?;
@@ -84,7 +84,7 @@ pub fn make_api_certificate(names: &[String]) -> Result<KeyAndCertificate, Error
     if !names.iter().any(|n| n.parse::<std::net::IpAddr>().is_err()) {
         names.push("basalt.internal".to_owned());
     }
-    let mut params = params(names, "Basalt API").map_err(failed)?;
+    let mut params = certificate_params(names, "Basalt API").map_err(failed)?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let certificate = params.self_signed(&key).map_err(failed)?;
@@ -108,7 +108,7 @@ impl std::fmt::Debug for NodeRequest {
 pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
     let failed = |source| Error::Make { what: "the node's signing request", source };
     let key = new_key("the node's key")?;
-    let params = params(Vec::new(), name.as_str()).map_err(failed)?;
+    let params = certificate_params(Vec::new(), name.as_str()).map_err(failed)?;
     let csr = params.serialize_request(&key).and_then(|r| r.pem()).map_err(failed)?;
     Ok(NodeRequest { key: key.serialize_pem(), csr })
 }
@@ -116,18 +116,18 @@ pub fn node_request(name: &MemberName) -> Result<NodeRequest, Error> {
 /// Signs a node's request with the cluster's CA; returns the certificate. Only the request's public key is used.
 pub fn sign_node(secrets: &Secrets, csr: &str, id: NodeId, name: &MemberName) -> Result<String, Error> {
     let now = OffsetDateTime::now_utc();
-    sign_node_for(secrets, csr, id, name, now - BACKDATE, now + Duration::days(365 * VALIDITY_YEARS))
+    sign_node_with_validity(secrets, csr, id, name, now - BACKDATE, now + Duration::days(365 * VALIDITY_YEARS))
 }
 
 /// Makes a new key for a node, with a certificate of `authority`.
-pub fn make_node(authority: &Authority, id: NodeId, name: &MemberName) -> Result<KeyAndCertificate, Error> {
+pub fn make_node_certificate(authority: &Authority, id: NodeId, name: &MemberName) -> Result<KeyAndCertificate, Error> {
     let request = node_request(name)?;
     let issuer =
         Secrets { ca_certificate: authority.certificate.clone(), ca_key: authority.key.clone(), ..Secrets::default() };
     Ok(KeyAndCertificate { certificate: sign_node(&issuer, &request.csr, id, name)?, key: request.key })
 }
 
-pub(crate) fn sign_node_for(
+pub(crate) fn sign_node_with_validity(
     secrets: &Secrets,
     csr: &str,
     id: NodeId,
@@ -139,7 +139,7 @@ pub(crate) fn sign_node_for(
     let request = CertificateSigningRequestParams::from_pem(csr).map_err(Error::Request)?;
     let ca_key = KeyPair::from_pem(&secrets.ca_key).map_err(failed)?;
     let issuer = Issuer::from_ca_cert_pem(&secrets.ca_certificate, ca_key).map_err(failed)?;
-    let mut params = params(vec![node_dns(id)], name.as_str()).map_err(failed)?;
+    let mut params = certificate_params(vec![node_dns_name(id)], name.as_str()).map_err(failed)?;
     params.not_before = from;
     params.not_after = until;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -149,7 +149,7 @@ pub(crate) fn sign_node_for(
 }
 
 /// SHA-256 over the DER form of a certificate.
-pub fn fingerprint_of(der: &[u8]) -> Fingerprint {
+pub fn fingerprint_of_der(der: &[u8]) -> Fingerprint {
     use std::fmt::Write;
     let hex = Sha256::digest(der).iter().fold(String::with_capacity(64), |mut hex, byte| {
         write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
@@ -160,19 +160,19 @@ pub fn fingerprint_of(der: &[u8]) -> Fingerprint {
 
 /// SHA-256 over the DER form of a certificate in PEM format.
 pub fn fingerprint(pem: &str) -> Result<Fingerprint, Error> {
-    Ok(fingerprint_of(&certificate(pem, "the certificate")?))
+    Ok(fingerprint_of_der(&parse_certificate(pem, "the certificate")?))
 }
 
-fn node_dns(id: NodeId) -> String {
+fn node_dns_name(id: NodeId) -> String {
     format!("node-{id}.basalt.internal")
 }
 
 /// The name that a node's certificate is verified against: the caller decides which node it expects.
 pub fn node_server_name(id: NodeId) -> ServerName<'static> {
-    ServerName::try_from(node_dns(id)).expect("a DNS name of letters, digits and dots")
+    ServerName::try_from(node_dns_name(id)).expect("a DNS name of letters, digits and dots")
 }
 
-pub(crate) fn certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, Error> {
+pub(crate) fn parse_certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, Error> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what })
 }
 
@@ -180,7 +180,7 @@ fn new_key(what: &'static str) -> Result<KeyPair, Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| Error::Make { what, source })
 }
 
-fn params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rcgen::Error> {
+fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "Basalt");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_model::{ClusterState, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::handle::lock;
+use crate::handle::lock_directory;
 use crate::store::{Log, latest, restart, snapshot};
 use crate::{Error, NodeIdentity, Options};
 
@@ -37,8 +37,8 @@ impl Replica {
 
     /// Makes this host, from which the copy was just read, the only voter. After a crash, the host has either its old
     /// group or the new one. Blocks.
-    pub fn take_over(mut self, options: &Options) -> Result<(), Error> {
-        let _lock = lock(&options.raft_dir)?;
+    pub fn take_over_cluster(mut self, options: &Options) -> Result<(), Error> {
+        let _lock = lock_directory(&options.raft_dir)?;
         self.become_only_voter(options)
     }
 
@@ -49,7 +49,7 @@ impl Replica {
             return Err(Error::AlreadyMember(identity.cluster_id));
         }
         Log::create(&options.raft_dir, options.segment_bytes)?;
-        let _lock = lock(&options.raft_dir)?;
+        let _lock = lock_directory(&options.raft_dir)?;
         snapshot::remove(&options.raft_dir)?;
         self.become_only_voter(options)?;
         self.identity.store(&options.identity_dir)

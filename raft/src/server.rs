@@ -29,7 +29,7 @@ use crate::transport::proto::{
     SnapshotChunk,
 };
 use crate::transport::vote::VoteMessage;
-use crate::transport::{MAX_MESSAGE, PeerCertificate, level, removed};
+use crate::transport::{MAX_MESSAGE_BYTES, PeerCertificate, level, removed};
 use crate::types::{Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 impl RaftCluster {
@@ -37,7 +37,7 @@ impl RaftCluster {
     /// [`PeerCertificate`] extension.
     pub fn service(self: &Arc<Self>) -> axum::Router {
         let service = RaftServer::new(Service(Arc::clone(self)));
-        let service = service.max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
+        let service = service.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES);
         tonic::service::Routes::new(service).prepare().into_axum_router()
     }
 }
@@ -58,23 +58,28 @@ fn classify(view: &StateView, from: NodeId, certificate: &PeerCertificate) -> Ca
     match view.members.get(&from) {
         Some(_) if view.is_certificate_of(from, certificate.0.as_str()) => Caller::Trusted,
         Some(_) => Caller::WrongCertificate,
-        None if view.initialised() && from.0 < view.next_node => Caller::Removed,
+        None if view.is_initialised() && from.0 < view.next_node => Caller::Removed,
         None => Caller::Trusted,
     }
 }
 
 impl Service {
-    fn admit(&self, certificate: Option<&PeerCertificate>, from: u64, sender_level: u32) -> Result<Arc<Core>, Status> {
+    fn authorize(
+        &self,
+        certificate: Option<&PeerCertificate>,
+        from: u64,
+        sender_level: u32,
+    ) -> Result<Arc<Core>, Status> {
         let core = self.0.core().map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let Some(certificate) = certificate else {
             return Err(Status::unauthenticated("no certificate on this connection"));
         };
-        let view = self.0.current();
+        let view = self.0.current_view();
         match classify(&view, NodeId(from), certificate) {
             Caller::Trusted => level::check(&view, sender_level).map(|()| core),
             // Until a removed member has left the Raft group, its vote may be needed to commit that change.
-            Caller::Removed if core.in_group(from) => level::check(&view, sender_level).map(|()| core),
-            Caller::Removed => Err(removed::refusal(format!("member {from} was removed from the cluster"))),
+            Caller::Removed if core.is_in_group(from) => level::check(&view, sender_level).map(|()| core),
+            Caller::Removed => Err(removed::removal_error(format!("member {from} was removed from the cluster"))),
             Caller::WrongCertificate if self.may_lack_certificates() => {
                 level::check(&view, sender_level).map(|()| core)
             }
@@ -92,16 +97,22 @@ impl Service {
     /// CA, or has joined after one and replays the log. The replica may then be too old to know the caller's
     /// certificate, and only the caller can bring it up to date.
     fn may_lack_certificates(&self) -> bool {
-        self.0.identity().is_some_and(|identity| identity.ca_certificate != self.0.current().secrets.ca_certificate)
+        self.0
+            .identity()
+            .is_some_and(|identity| identity.ca_certificate != self.0.current_view().secrets.ca_certificate)
     }
 
-    fn message(&self, request: Request<Message>) -> Result<(Arc<Core>, Message), Status> {
+    fn authorize_request(&self, request: Request<Message>) -> Result<(Arc<Core>, Message), Status> {
         let certificate = certificate(&request).cloned();
-        self.checked(certificate.as_ref(), request.into_inner())
+        self.authorize_message(certificate.as_ref(), request.into_inner())
     }
 
-    fn checked(&self, certificate: Option<&PeerCertificate>, message: Message) -> Result<(Arc<Core>, Message), Status> {
-        let core = self.admit(certificate, message.from, message.sender_level)?;
+    fn authorize_message(
+        &self,
+        certificate: Option<&PeerCertificate>,
+        message: Message,
+    ) -> Result<(Arc<Core>, Message), Status> {
+        let core = self.authorize(certificate, message.from, message.sender_level)?;
         if message.to != core.identity.node_id.0 {
             return Err(Status::failed_precondition(format!(
                 "this is member {}, not {}",
@@ -116,17 +127,17 @@ fn certificate<T>(request: &Request<T>) -> Option<&PeerCertificate> {
     request.extensions().get()
 }
 
-fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
+fn encode_reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
     Ok(Response::new(Reply { body: encode(body)? }))
 }
 
-fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
+fn decode_vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
     let message: VoteMessage = decode(message.content())?;
     let rpc = message.into_request(core.vote());
-    if history::is_former_candidate(&rpc, core.applied()) { Err(history::refusal()) } else { Ok(rpc) }
+    if history::is_former_candidate(&rpc, core.applied()) { Err(history::former_history_error()) } else { Ok(rpc) }
 }
 
-fn stopped(error: impl Into<EngineError>) -> Status {
+fn engine_stopped_error(error: impl Into<EngineError>) -> Status {
     Status::unavailable(error.into().0)
 }
 
@@ -148,27 +159,27 @@ impl From<openraft::errors::RaftError<crate::types::TypeConfig>> for EngineError
 #[tonic::async_trait]
 impl Raft for Service {
     async fn vote(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
-        let (core, message) = self.message(request)?;
-        let rpc = vote_request(&core, &message)?;
-        reply(&core.raft.vote(rpc).await.map_err(stopped)?)
+        let (core, message) = self.authorize_request(request)?;
+        let rpc = decode_vote_request(&core, &message)?;
+        encode_reply(&core.raft.vote(rpc).await.map_err(engine_stopped_error)?)
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
-        let (core, message) = self.message(request)?;
-        let rpc = vote_request(&core, &message)?;
-        reply(&core.raft.pre_vote(rpc).await.map_err(stopped)?)
+        let (core, message) = self.authorize_request(request)?;
+        let rpc = decode_vote_request(&core, &message)?;
+        encode_reply(&core.raft.pre_vote(rpc).await.map_err(engine_stopped_error)?)
     }
 
     async fn transfer_leader(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
-        let (core, message) = self.message(request)?;
+        let (core, message) = self.authorize_request(request)?;
         let rpc: TransferRequest = decode(message.content())?;
-        reply(&core.raft.handle_transfer_leader(rpc).await.map_err(stopped)?)
+        encode_reply(&core.raft.handle_transfer_leader(rpc).await.map_err(engine_stopped_error)?)
     }
 
     async fn depart(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
-        let (core, message) = self.message(request)?;
-        core.shutdowns.add(message.from);
-        reply(&())
+        let (core, message) = self.authorize_request(request)?;
+        core.shutdown_notices.add(message.from);
+        encode_reply(&())
     }
 
     async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<Reply>, Status> {
@@ -177,57 +188,61 @@ impl Raft for Service {
         let Some(Part::Head(head)) = stream.message().await?.and_then(|chunk| chunk.part) else {
             return Err(Status::invalid_argument("a snapshot must begin with a header"));
         };
-        let core = self.admit(certificate.as_ref(), head.from, head.sender_level)?;
-        let vote: Vote = decode(level::either(&head.vote, &head.gated_vote))?;
+        let core = self.authorize(certificate.as_ref(), head.from, head.sender_level)?;
+        let vote: Vote = decode(level::used_field(&head.vote, &head.gated_vote))?;
         let meta: SnapshotMeta = decode(&head.meta)?;
-        if history::is_former(meta.last_log_id, core.applied()) {
-            return Err(history::refusal());
+        if history::predates_recovery(meta.last_log_id, core.applied()) {
+            return Err(history::former_history_error());
         }
-        let full = |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
-        let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(full)?;
+        let storage_error =
+            |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
+        let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(storage_error)?;
         let mut received = 0u64;
         while let Some(chunk) = stream.message().await? {
             let Some(Part::Data(data)) = chunk.part else {
                 return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
             received += data.len() as u64;
-            receiver.write(&data).map_err(full)?;
+            receiver.write(&data).map_err(storage_error)?;
         }
         if received != head.length {
             return Err(Status::data_loss("the snapshot is truncated"));
         }
         let finished = basalt_runtime::spawn_blocking("raft-snapshot-receive", move || receiver.finish()).await;
-        let snapshot = finished.map_err(|e| Status::internal(e.to_string()))?.map_err(full)?;
-        reply(&core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(stopped)?)
+        let snapshot = finished.map_err(|e| Status::internal(e.to_string()))?.map_err(storage_error)?;
+        encode_reply(
+            &core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(engine_stopped_error)?,
+        )
     }
 
     type FollowStream = Pin<Box<dyn Stream<Item = Result<FollowReply, Status>> + Send>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let certificate = certificate(&request).cloned();
-        let asked = request.into_inner();
-        let core = self.admit(certificate.as_ref(), asked.from, asked.sender_level)?;
+        let follow_request = request.into_inner();
+        let core = self.authorize(certificate.as_ref(), follow_request.from, follow_request.sender_level)?;
         let service = Service(Arc::clone(&self.0));
-        if !self.0.current().members.contains_key(&NodeId(asked.from)) {
+        if !self.0.current_view().members.contains_key(&NodeId(follow_request.from)) {
             // Any certificate of the CA can claim an id that was never assigned, and the log has the cluster's secrets.
-            return Err(Status::failed_precondition(format!("member {} is not known here", asked.from)));
+            return Err(Status::failed_precondition(format!("member {} is not known here", follow_request.from)));
         }
-        let admit = move || service.admit(certificate.as_ref(), asked.from, asked.sender_level).map(drop);
-        Ok(Response::new(Box::pin(relay::entries(core, asked, admit))))
+        let admit =
+            move || service.authorize(certificate.as_ref(), follow_request.from, follow_request.sender_level).map(drop);
+        Ok(Response::new(Box::pin(relay::entry_stream(core, follow_request, admit))))
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
-        let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
+        let core = self.authorize(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
         let from = request.get_ref().from;
         core.dialer.mark_urgent(from);
-        let reply = self.0.propose_for(&core, request.into_inner()).await?;
+        let reply = self.0.handle_forwarded_proposal(&core, request.into_inner()).await?;
         // Again, in case the commit was slow.
         core.dialer.mark_urgent(from);
         Ok(Response::new(reply))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
-        let core = self.admit(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
+        let core = self.authorize(certificate(&request), request.get_ref().from, request.get_ref().sender_level)?;
         core.dialer.mark_urgent(request.get_ref().from);
         Ok(Response::new(core.read_index_reply().await))
     }

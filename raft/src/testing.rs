@@ -4,7 +4,7 @@ pub mod light;
 
 use async_trait::async_trait;
 use basalt_model::command::Init;
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{Applied, Cluster, ClusterState, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl LocalCluster {
 impl Cluster for LocalCluster {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         let initialises = matches!(command, Command::Cluster(basalt_model::command::ClusterCommand::Init(_)));
-        if !initialises && !self.view.borrow().initialised() {
+        if !initialises && !self.view.borrow().is_initialised() {
             return Err(ProposeError::NoLeader(crate::handle::NOT_INITIALISED.into()));
         }
         if !self.has_quorum.load(Ordering::Relaxed) {
@@ -127,11 +127,11 @@ impl Cluster for LocalCluster {
         changed.expect("the sender lives in self").clone()
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let view = self.view();
-        Standing {
+        RaftStatus {
             me: self.me,
-            leader: view.initialised().then_some(NodeId(1)),
+            leader: view.is_initialised().then_some(NodeId(1)),
             term: 1,
             voters: view.members.keys().copied().take(3).collect(),
             learners: view.members.keys().copied().skip(3).collect(),

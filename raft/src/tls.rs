@@ -16,26 +16,26 @@ use tracing::warn;
 
 pub use self::handshakes::{Handshake, Handshakes};
 use crate::identity::NodeIdentity;
-use crate::pki::{Error, certificate, fingerprint_of};
+use crate::pki::{Error, fingerprint_of_der, parse_certificate};
 
 /// ALPN name of the protocol for entries and heartbeats. The listener passes a connection that chose it to
 /// [`crate::RaftCluster::serve_frames`].
-pub const FRAMES: &[u8] = b"basalt-raft/1";
-const PROTOCOLS: [&[u8]; 3] = [FRAMES, b"h2", b"http/1.1"];
+pub const FRAMES_PROTOCOL: &[u8] = b"basalt-raft/1";
+const PROTOCOLS: [&[u8]; 3] = [FRAMES_PROTOCOL, b"h2", b"http/1.1"];
 
 /// Settings with which a member accepts other members.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error> {
-    let bad = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
+    let tls_error = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
     let inner = WebPkiClientVerifier::builder_with_provider(roots(identity)?, basalt_tls::provider())
         .build()
-        .map_err(|e| bad("the cluster's CA")(&e))?;
+        .map_err(|e| tls_error("the cluster's CA")(&e))?;
     let (chain, key) = chain_and_key(identity)?;
     let mut config = ServerConfig::builder_with_provider(basalt_tls::server_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| bad("TLS 1.3")(&e))?
+        .map_err(|e| tls_error("TLS 1.3")(&e))?
         .with_client_cert_verifier(Arc::new(LoggingVerifier(inner)))
         .with_single_cert(chain, key)
-        .map_err(|e| bad("the node's certificate")(&e))?;
+        .map_err(|e| tls_error("the node's certificate")(&e))?;
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Ok(Arc::new(config))
 }
@@ -43,20 +43,20 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, Error
 /// Settings with which a member connects to other members, under the name from [`crate::pki::node_server_name`]. No ALPN is
 /// set: HTTP clients that negotiate set their own in a clone.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, Error> {
-    let bad = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
+    let tls_error = |what| move |e: &dyn std::fmt::Display| Error::Tls { what, why: e.to_string() };
     let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(basalt_tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|e| bad("TLS 1.3")(&e))?
+        .map_err(|e| tls_error("TLS 1.3")(&e))?
         .with_root_certificates(roots(identity)?)
         .with_client_auth_cert(chain, key)
-        .map_err(|e| bad("the node's certificate")(&e))?;
+        .map_err(|e| tls_error("the node's certificate")(&e))?;
     Ok(Arc::new(config))
 }
 
 /// The fingerprint of the peer's certificate, from `peer_certificates()` of a connection.
 pub fn peer_fingerprint(chain: Option<&[CertificateDer<'_>]>) -> Option<Fingerprint> {
-    chain.and_then(<[_]>::first).map(|end| fingerprint_of(end))
+    chain.and_then(<[_]>::first).map(|end| fingerprint_of_der(end))
 }
 
 fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
@@ -75,7 +75,7 @@ fn roots(identity: &NodeIdentity) -> Result<Arc<RootCertStore>, Error> {
 type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn chain_and_key(identity: &NodeIdentity) -> Result<ChainAndKey, Error> {
-    let chain = vec![certificate(&identity.certificate, "the node's certificate")?];
+    let chain = vec![parse_certificate(&identity.certificate, "the node's certificate")?];
     let key =
         PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|_| Error::Pem { what: "the node's key" })?;
     Ok((chain, key))
@@ -97,7 +97,7 @@ impl ClientCertVerifier for LoggingVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         self.0.verify_client_cert(end, intermediates, now).inspect_err(|error| {
-            warn!(fingerprint = %fingerprint_of(end), %error, "rejected a certificate on the cluster port");
+            warn!(fingerprint = %fingerprint_of_der(end), %error, "rejected a certificate on the cluster port");
         })
     }
 

@@ -35,7 +35,7 @@ pub(crate) mod proto {
 impl proto::Message {
     /// The engine's message.
     pub(crate) fn content(&self) -> &[u8] {
-        level::either(&self.body, &self.gated_body)
+        level::used_field(&self.body, &self.gated_body)
     }
 }
 
@@ -54,10 +54,10 @@ pub(crate) enum Purpose {
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
 /// Maximum number of unanswered messages on one connection. The follower's engine queues as many.
-pub(crate) const WINDOW: usize = 64;
-/// Largest message. The outbox merges two batches at most, each of [`crate::types::MAX_BYTES`] and one more command.
-pub(crate) const MAX_MESSAGE: usize = 8 << 20;
-/// A message takes no more entries once it has this many, or [`crate::types::MAX_BYTES`].
+pub(crate) const MAX_UNANSWERED_MESSAGES: usize = 64;
+/// Largest message. The outbox merges two batches at most, each of [`crate::types::MAX_BATCH_BYTES`] and one more command.
+pub(crate) const MAX_MESSAGE_BYTES: usize = 8 << 20;
+/// A message takes no more entries once it has this many, or [`crate::types::MAX_BATCH_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;
 
 /// Time that a deadline allows for sending so many bytes. A message that misses its deadline is sent again from its

@@ -39,7 +39,7 @@ pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
 
 /// A batch of entries for another member ends with the one that reaches this size.
-pub(crate) const MAX_BYTES: u64 = 1 << 20;
+pub(crate) const MAX_BATCH_BYTES: u64 = 1 << 20;
 
 /// Memory that an entry uses; on disk and on the network it takes about as much.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {

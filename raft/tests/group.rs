@@ -19,7 +19,7 @@ use harness::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fresh_host_says_that_it_is_not_initialised() {
     let node = Node::fresh().await;
-    assert!(!node.cluster.view().initialised());
+    assert!(!node.cluster.view().is_initialised());
     let refused = node.cluster.propose(write("a")).await.unwrap_err();
     assert!(matches!(&refused, ProposeError::NoLeader(why) if why.contains("not initialised")), "{refused}");
     assert!(node.cluster.linearizable().await.is_err());
@@ -30,7 +30,7 @@ async fn a_fresh_host_says_that_it_is_not_initialised() {
 async fn a_single_member_keeps_acknowledged_writes() {
     logging();
     let node = bootstrapped().await;
-    assert!(node.cluster.view().initialised());
+    assert!(node.cluster.view().is_initialised());
     for i in 0..20 {
         let applied = node.cluster.propose(write(&format!("p{i}"))).await.unwrap();
         assert!(has(&node.cluster, &format!("p{i}")));
@@ -121,7 +121,7 @@ async fn remove(cluster: &RaftCluster, id: u64) {
 }
 
 fn voters(node: &Node) -> Vec<u64> {
-    node.cluster.standing().voters.iter().map(|id| id.0).collect()
+    node.cluster.raft_status().voters.iter().map(|id| id.0).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +130,7 @@ async fn a_lost_voter_is_replaced_and_a_removed_one_is_notified() {
     let mut nodes = group(4).await;
     let learner = nodes.iter().position(|n| !voters(&nodes[0]).contains(&n.id())).unwrap();
     let learner_id = nodes[learner].id();
-    let lost = nodes.iter().position(|n| n.id() != learner_id && !n.cluster.leadership().borrow().mine).unwrap();
+    let lost = nodes.iter().position(|n| n.id() != learner_id && !n.cluster.leadership().borrow().is_mine).unwrap();
     let mut gone = nodes.remove(lost);
     let gone_id = gone.id();
     gone.stop().await;
@@ -143,21 +143,21 @@ async fn a_lost_voter_is_replaced_and_a_removed_one_is_notified() {
     remove(&nodes[0].cluster, gone_id).await;
     until("it left the group", || {
         nodes.iter().all(|n| {
-            let standing = n.cluster.standing();
+            let standing = n.cluster.raft_status();
             standing.voters.len() == 3 && standing.learners.is_empty()
         })
     })
     .await;
-    let term = nodes[0].cluster.standing().term;
+    let term = nodes[0].cluster.raft_status().term;
 
     // It returns without knowing of its removal, and must not disturb the others.
     let back = gone.restart().await;
     let refused = back.cluster.propose(write("ghost")).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NoLeader(_) | ProposeError::Unknown(_)), "{refused}");
     write_with_retry(&nodes[0].cluster, "still").await;
-    assert_eq!(nodes[0].cluster.standing().term, term, "no election was forced");
+    assert_eq!(nodes[0].cluster.raft_status().term, term, "no election was forced");
     assert!(!has(&nodes[0].cluster, "ghost"));
-    assert!(back.cluster.standing().stale);
+    assert!(back.cluster.raft_status().stale);
     until("it was notified", || *back.cluster.removed().borrow()).await;
 }
 
@@ -171,7 +171,7 @@ async fn two_of_three_voters_can_shut_down_if_a_learner_stands_by() {
     let began = Instant::now();
     while has_vote(&nodes, first.id()) {
         assert!(began.elapsed() < TIMEOUT, "the vote was not handed over");
-        tokio::join!(first.cluster.announce_shutdown(), first.cluster.leave_leadership());
+        tokio::join!(first.cluster.announce_shutdown(), first.cluster.transfer_leadership());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     first.stop().await;
@@ -191,7 +191,7 @@ async fn a_removed_leader_transfers_leadership_and_leaves() {
     let other = &nodes[(old + 1) % 3];
     remove(&other.cluster, id).await;
     until("the others continue without it", || {
-        let standing = other.cluster.standing();
+        let standing = other.cluster.raft_status();
         !standing.voters.contains(&NodeId(id))
             && !standing.learners.contains(&NodeId(id))
             && standing.leader.is_some_and(|l| l != NodeId(id))
@@ -256,7 +256,7 @@ async fn the_size_of_the_log_is_limited_in_bytes() {
     let down = join(&nodes[0].cluster).await;
     nodes.push(down);
     let first = nodes.remove(0);
-    until("the other one follows", || first.cluster.standing().learners.len() == 1).await;
+    until("the other one follows", || first.cluster.raft_status().learners.len() == 1).await;
     nodes[0].stop().await;
     first.cluster.propose(write("p")).await.unwrap();
     let update = |i: usize| ProjectCommand::Update {
@@ -302,9 +302,9 @@ async fn a_minority_refuses_writes_and_stays_readable() {
     let refused = alone.cluster.propose(write("lost2")).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NoLeader(_)), "{refused}");
     assert!(alone.cluster.linearizable().await.is_err());
-    assert!(alone.cluster.standing().stale);
-    assert!(!alone.cluster.leadership().borrow().mine, "a member without a quorum does not act as leader");
-    assert!(alone.cluster.view().initialised());
+    assert!(alone.cluster.raft_status().stale);
+    assert!(!alone.cluster.leadership().borrow().is_mine, "a member without a quorum does not act as leader");
+    assert!(alone.cluster.view().is_initialised());
     alone.stop().await;
 }
 
@@ -321,7 +321,7 @@ async fn foreign_and_mismatched_certificates_are_refused() {
     fake.cluster.start_member(NodeIdentity { ..forged }).await.unwrap();
     fake.listen().await;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!fake.cluster.view().initialised());
+    assert!(!fake.cluster.view().is_initialised());
     let service = victim.cluster.service();
     let foreign = pki::fingerprint(&fake.cluster.identity().unwrap().certificate).unwrap();
     for extension in [None, Some(PeerCertificate(foreign))] {
@@ -382,8 +382,8 @@ async fn leadership_is_transferred_on_request() {
     let nodes = group(3).await;
     let old = leader(&nodes).await;
     let began = Instant::now();
-    nodes[old].cluster.leave_leadership().await;
-    until("it has stepped down", || !nodes[old].cluster.leadership().borrow().mine).await;
+    nodes[old].cluster.transfer_leadership().await;
+    until("it has stepped down", || !nodes[old].cluster.leadership().borrow().is_mine).await;
     write_with_retry(&nodes[(old + 1) % 3].cluster, "after").await;
     println!("transfer to next commit: {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(5));
@@ -397,7 +397,7 @@ async fn a_leader_with_a_closed_port_does_not_wait_out_the_transfer() {
     let mut nodes = group(3).await;
     let mut old = nodes.remove(leader(&nodes).await);
     old.stop_listening().await;
-    let left = tokio::time::timeout(TRANSFER_TIMEOUT - Duration::from_millis(100), old.cluster.leave_leadership());
+    let left = tokio::time::timeout(TRANSFER_TIMEOUT - Duration::from_millis(100), old.cluster.transfer_leadership());
     left.await.expect("the transfer ends before its timeout");
     write_with_retry(&nodes[0].cluster, "after").await;
 }
@@ -412,11 +412,11 @@ async fn a_failed_bootstrap_leaves_a_fresh_host() {
     wrong.id = NodeId(5);
     let init = Init { cluster_id, secrets: secrets.clone(), member: wrong, at: now() };
     node.cluster.bootstrap(init, made.clone()).await.unwrap_err();
-    assert!(node.cluster.identity().is_none() && !node.cluster.view().initialised());
+    assert!(node.cluster.identity().is_none() && !node.cluster.view().is_initialised());
     let member = member(1, &made.certificate, node.address);
     let init = Init { cluster_id, secrets, member, at: now() };
     node.cluster.bootstrap(init.clone(), made.clone()).await.unwrap();
-    assert!(node.cluster.view().initialised());
+    assert!(node.cluster.view().is_initialised());
     let again = node.cluster.bootstrap(init, made).await.unwrap_err();
     assert!(matches!(again, basalt_raft::Error::AlreadyMember(id) if id == cluster_id));
 }
@@ -472,7 +472,7 @@ async fn the_only_member_recovers_to_the_last_good_entry() {
     let dir = std::sync::Arc::clone(&node.dir);
     drop(node);
     // No snapshot: the log alone holds everything.
-    let options = Options { snapshot_every: 100_000, ..options(dir.path()) };
+    let options = Options { snapshot_entries: 100_000, ..options(dir.path()) };
     let cluster = reopen_with(&options).await;
     for i in 0..ALL {
         cluster.propose(large(&format!("p{i}"))).await.unwrap();
@@ -491,7 +491,7 @@ async fn the_only_member_recovers_to_the_last_good_entry() {
         std::fs::write(&path, &bytes).unwrap();
         let error = refused_with(&options).await;
         let done = RaftCluster::recover_log(&options).unwrap_or_else(|e| panic!("{segment} at {at}: {e}"));
-        let named = format!("good up to entry {},", done.last);
+        let named = format!("good up to entry {},", done.last_index);
         assert!(error.contains(&named) && error.contains("basaltd --recover-log"), "{error}");
         assert_eq!(std::fs::read(done.backup.join(path.file_name().unwrap())).unwrap(), bytes, "it is kept as it was");
         let again = RaftCluster::recover_log(&options).unwrap_err();

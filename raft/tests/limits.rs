@@ -33,7 +33,7 @@ fn the_manual_has_the_present_limits() {
     let log = Options::new("raft", "identity");
     let mib = |bytes: u64| bytes >> 20;
     for shown in [
-        format!("at {} MiB or {} changes", mib(log.snapshot_bytes), log.snapshot_every),
+        format!("at {} MiB or {} changes", mib(log.snapshot_bytes), log.snapshot_entries),
         format!("{} MiB or {} changes stay", mib(log.keep_bytes), log.keep_entries),
         format!(
             "at {} MiB, changes wait, and get a 503 after {} s",

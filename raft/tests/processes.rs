@@ -92,7 +92,7 @@ fn member() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async move {
         let mut options = options(std::path::Path::new(&dir));
-        options.snapshot_every = 2000;
+        options.snapshot_entries = 2000;
         options.segment_bytes = 8 << 20;
         let cluster = open(options).await.unwrap();
         let listener = TcpListener::bind(address).await.unwrap();
@@ -122,7 +122,7 @@ async fn answer(cluster: &Arc<basalt_raft::RaftCluster>, question: &str) -> Stri
             Ok(view) => view.projects.contains_key(&ProjectName::new(name).unwrap()).to_string(),
             Err(error) => error.to_string(),
         },
-        ("leads", _) => cluster.leadership().borrow().mine.to_string(),
+        ("leads", _) => cluster.leadership().borrow().is_mine.to_string(),
         other => format!("what is {other:?}"),
     }
 }

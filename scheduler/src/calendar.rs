@@ -8,15 +8,15 @@ use basalt_model::schedule::{Minute, Schedule};
 use time::OffsetDateTime;
 
 /// One minute in microseconds, the clock's unit.
-pub const MINUTE: u64 = 60_000_000;
+pub const MINUTE_MICROS: u64 = 60_000_000;
 
 /// Returns the last time at which a schedule was due within `minutes`, which count from the Unix epoch.
 pub fn last_due(schedule: &Schedule, minutes: RangeInclusive<u64>) -> Option<Timestamp> {
-    minutes.rev().map(|number| Timestamp(number * MINUTE)).find(|at| schedule.names(minute(*at)))
+    minutes.rev().map(|number| Timestamp(number * MINUTE_MICROS)).find(|at| schedule.matches(minute(*at)))
 }
 
 /// Adds a calendar span to `at`. Days past the end of a month run over into the next one, as in Go.
-pub fn after(at: Timestamp, span: &Span) -> Timestamp {
+pub fn add_span(at: Timestamp, span: &Span) -> Timestamp {
     let Some(from) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).ok() else {
         return Timestamp::NEVER;
     };
@@ -69,7 +69,7 @@ mod tests {
     fn the_last_due_time_is_within_the_minutes() {
         let hourly = Schedule::parse("0 * * * *").unwrap();
         for (minutes, expected) in [(0..=150, Some(120)), (60..=60, Some(60)), (61..=119, None)] {
-            assert_eq!(last_due(&hourly, minutes), expected.map(|number| Timestamp(number * MINUTE)));
+            assert_eq!(last_due(&hourly, minutes), expected.map(|number| Timestamp(number * MINUTE_MICROS)));
         }
     }
 
@@ -85,7 +85,7 @@ mod tests {
             ("2024-01-01T00:00:00Z", "90S", "2024-01-01T00:01:30Z"),
             ("2024-01-01T00:00:00Z", "9999y", "0001-01-01T00:00:00Z"),
         ] {
-            assert_eq!(after(at(from), &span(add)), at(to), "{from} + {add}");
+            assert_eq!(add_span(at(from), &span(add)), at(to), "{from} + {add}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Candidate<'a> {
     /// The part of `memory` that is in huge pages.
     pub(crate) huge_pages: u64,
     /// Number of instances without `limits.memory`.
-    pub(crate) unlimited: u64,
+    pub(crate) unlimited_instances: u64,
     /// Total size of root disks, by pool. Storage volumes reserve nothing: they only reduce the measured free space.
     pub(crate) disk: BTreeMap<PoolName, u64>,
     /// The parts of `memory` and `disk` that were committed in this batch, which the measured load does not include
@@ -50,7 +50,7 @@ impl Candidate<'_> {
     fn commit_memory(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
         let bytes = self.memory_of(wanted);
         self.instances += 1;
-        self.unlimited += u64::from(wanted.is_none());
+        self.unlimited_instances += u64::from(wanted.is_none());
         self.memory = self.memory.saturating_add(bytes);
         if in_huge_pages {
             self.huge_pages = self.huge_pages.saturating_add(bytes);
@@ -63,7 +63,7 @@ impl Candidate<'_> {
 #[derive(Clone, Default)]
 pub(crate) struct Domain {
     /// Number of members that accept instances.
-    pub(crate) open: u64,
+    pub(crate) open_members: u64,
     /// Number of instances in the domain, for each family in the requests. A family is the instances of a project whose
     /// names have the same stem, such as `web-1` and `web-2`.
     families: BTreeMap<ProjectName, BTreeMap<String, u64>>,
@@ -71,7 +71,7 @@ pub(crate) struct Domain {
 
 impl Domain {
     pub(crate) fn siblings(&self, request: &Request) -> u64 {
-        self.families.get(&request.project).and_then(|stems| stems.get(request.stem())).copied().unwrap_or(0)
+        self.families.get(&request.project).and_then(|stems| stems.get(request.name_stem())).copied().unwrap_or(0)
     }
 
     fn add(&mut self, project: &ProjectName, stem: &str, count: u64) {
@@ -100,11 +100,16 @@ impl<'a> ClusterCapacity<'a> {
     /// Computes the sums over `view` that `requests` need.
     pub(crate) fn new(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request]) -> Self {
         let families = families(requests);
-        Self::with(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
+        Self::from_sums(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
     }
 
     /// Like [`Self::new`], with sums that are already computed.
-    pub(crate) fn with(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request], sums: &Sums) -> Self {
+    pub(crate) fn from_sums(
+        view: &'a ClusterState,
+        liveness: &dyn Liveness,
+        requests: &[Request],
+        sums: &Sums,
+    ) -> Self {
         let mut capacity = ClusterCapacity { view, candidates: Vec::new(), domains: Vec::new() };
         capacity.add_members(liveness);
         capacity.add_sums(sums, requests);
@@ -122,7 +127,7 @@ impl<'a> ClusterCapacity<'a> {
                 self.domains.push(Domain::default());
             }
             let open = member.duty == Duty::Active && member.health == Health::Online;
-            self.domains[domain].open += u64::from(open);
+            self.domains[domain].open_members += u64::from(open);
             self.candidates.push(Candidate {
                 member,
                 load: liveness.load(member.id),
@@ -131,7 +136,7 @@ impl<'a> ClusterCapacity<'a> {
                 instances: 0,
                 memory: 0,
                 huge_pages: 0,
-                unlimited: 0,
+                unlimited_instances: 0,
                 disk: BTreeMap::new(),
                 batch_memory: 0,
                 batch_disk: BTreeMap::new(),
@@ -147,10 +152,10 @@ impl<'a> ClusterCapacity<'a> {
             candidate.instances = narrow(committed.instances);
             candidate.memory = narrow(committed.memory);
             candidate.huge_pages = narrow(committed.huge_pages);
-            candidate.unlimited = narrow(committed.unlimited);
+            candidate.unlimited_instances = narrow(committed.unlimited);
             candidate.disk = committed.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
             for (project, stem) in &families {
-                self.domains[candidate.domain].add(project, stem, narrow(committed.family(project, stem)));
+                self.domains[candidate.domain].add(project, stem, narrow(committed.family_size(project, stem)));
             }
         }
     }
@@ -167,19 +172,19 @@ impl<'a> ClusterCapacity<'a> {
                 commit_disk(sums, pool, size);
             }
         }
-        self.domains[candidate.domain].add(&request.project, request.stem(), 1);
+        self.domains[candidate.domain].add(&request.project, request.name_stem(), 1);
     }
 
     /// Removes the instance of `request` from the count of its family in the member's failure domain. Its resources
     /// stay committed, because the measured load does not show them as free yet.
-    pub(crate) fn leave(&mut self, at: usize, request: &Request) {
+    pub(crate) fn remove_from_family(&mut self, at: usize, request: &Request) {
         let domain = self.candidates[at].domain;
-        self.domains[domain].remove(&request.project, request.stem());
+        self.domains[domain].remove(&request.project, request.name_stem());
     }
 }
 
 fn families(requests: &[Request]) -> BTreeSet<(&ProjectName, &str)> {
-    requests.iter().map(|request| (&request.project, request.stem())).collect()
+    requests.iter().map(|request| (&request.project, request.name_stem())).collect()
 }
 
 fn commit_disk(sums: &mut BTreeMap<PoolName, u64>, pool: &PoolName, size: u64) {

@@ -22,8 +22,8 @@ use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 use self::action::{paused_blocker, request_elsewhere};
 pub(crate) use self::action::{stays_running, target_elsewhere};
 pub use self::capacity::Destinations;
-pub use self::forecast::{Forecast, Guest, forecast, forecast_return};
-use crate::place::fits;
+pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_return};
+use crate::place::check_member;
 
 /// Returns the next steps for all members. `destinations` are those of the last call.
 pub fn evacuations(
@@ -34,10 +34,10 @@ pub fn evacuations(
 ) -> Vec<Command> {
     destinations.update(view, liveness);
     let planner = Planner { view, liveness, destinations, now };
-    let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.migration(i)).collect();
+    let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.next_step(i)).collect();
     for member in view.members.values() {
         if let Some(order) = member.order {
-            commands.extend(planner.execute(member, order));
+            commands.extend(planner.batch_commands(member, order));
         }
     }
     commands
@@ -68,7 +68,7 @@ enum StopProgress {
 
 impl Planner<'_> {
     /// Returns the next step for an instance that is being evacuated or restored.
-    fn migration(&self, instance: &Instance) -> Option<Command> {
+    fn next_step(&self, instance: &Instance) -> Option<Command> {
         let evacuation = instance.pending.evacuation.as_ref()?;
         let Placement::On { node, .. } = instance.placement else { return self.abort_move(instance, evacuation) };
         if instance.run.intent == Intent::Deleted {
@@ -76,28 +76,32 @@ impl Planner<'_> {
         }
         let open = self.accepts_instances(evacuation.origin);
         match evacuation.stage {
-            Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => Some(self.step(instance, None)),
+            Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => {
+                Some(self.step_command(instance, None))
+            }
             Stage::Idle => None,
             // The guest is starting again on the source, so that the next attempt can be a live migration, too.
             Stage::Leaving { .. } | Stage::Returning
-                if was_interrupted(instance) && !instance.settled() && self.view.online(node) =>
+                if was_interrupted(instance) && !instance.is_settled() && self.view.is_online(node) =>
             {
                 None
             }
-            Stage::Leaving { from, moves: true } if node == from && evacuation.starts && has_ended(instance) => {
-                Some(self.stay_down(instance, evacuation))
+            Stage::Leaving { from, moves: true }
+                if node == from && evacuation.starts && has_shut_down_by_itself(instance) =>
+            {
+                Some(self.cancel_start_command(instance, evacuation))
             }
             // The instance has left its member, or the member was restored before the instance could leave.
             Stage::Leaving { from, .. } if node != from || self.accepts_instances(from) => {
-                Some(self.arrive(instance, evacuation, None))
+                Some(self.arrival_command(instance, evacuation, None))
             }
             // The evacuation resumes when the member is online again.
-            Stage::Leaving { .. } if !self.view.online(node) => None,
+            Stage::Leaving { .. } if !self.view.is_online(node) => None,
             // An instance whose live migration has failed is not stopped for another attempt.
             Stage::Leaving { from, moves: true }
                 if stays_running(self.view, instance) || instance.pending.move_failed.is_some() =>
             {
-                Some(self.depart(instance, evacuation, self.destination(instance, from)))
+                Some(self.move_command(instance, evacuation, self.destination(instance, from)))
             }
             // The guest was paused after its evacuation had begun.
             Stage::Leaving { moves: true, .. } if let Some(why) = paused_blocker(self.view, instance) => {
@@ -106,32 +110,36 @@ impl Planner<'_> {
             Stage::Leaving { from, moves } => match self.stop_progress(instance) {
                 StopProgress::Stopped if moves => self.depart_stopped(instance, evacuation, from),
                 StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
-                other => self.wait(instance, evacuation, other),
+                other => self.stop_command(instance, evacuation, other),
             },
-            Stage::Returning if node == evacuation.origin && open => Some(self.arrive(instance, evacuation, None)),
+            Stage::Returning if node == evacuation.origin && open => {
+                Some(self.arrival_command(instance, evacuation, None))
+            }
             // The member is being evacuated again.
             Stage::Returning if node == evacuation.origin => Some(self.set_idle(instance, evacuation, None)),
             Stage::Returning if !open => {
-                Some(self.arrive(instance, evacuation, Some("its member was evacuated again, or removed")))
+                Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
-            Stage::Returning if !self.view.online(node) => Some(self.leave_behind(instance, evacuation, node)),
-            Stage::Returning if evacuation.starts && has_ended(instance) => Some(self.stay_down(instance, evacuation)),
+            Stage::Returning if !self.view.is_online(node) => Some(self.leave_behind(instance, evacuation, node)),
+            Stage::Returning if evacuation.starts && has_shut_down_by_itself(instance) => {
+                Some(self.cancel_start_command(instance, evacuation))
+            }
             Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failed.is_some() => {
-                Some(self.depart(instance, evacuation, Some(evacuation.origin)))
+                Some(self.move_command(instance, evacuation, Some(evacuation.origin)))
             }
             Stage::Returning if let Some(why) = paused_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &why, self.now))
             }
             Stage::Returning => match self.stop_progress(instance) {
                 StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin),
-                other => self.wait(instance, evacuation, other),
+                other => self.stop_command(instance, evacuation, other),
             },
             // The target went offline before the guest started there. The guest starts when the target is back.
-            Stage::Arrived if !instance.settled() && node != evacuation.origin && !self.view.online(node) => {
+            Stage::Arrived if !instance.is_settled() && node != evacuation.origin && !self.view.is_online(node) => {
                 Some(self.leave_behind(instance, evacuation, node))
             }
-            Stage::Arrived if !instance.settled() => None,
-            Stage::Arrived => Some(self.arrived(instance, evacuation, open)),
+            Stage::Arrived if !instance.is_settled() => None,
+            Stage::Arrived => Some(self.finish_command(instance, evacuation, open)),
         }
     }
 
@@ -149,7 +157,7 @@ impl Planner<'_> {
             Stage::Leaving { from, .. } if self.accepts_instances(from) => {
                 "its member accepts instances again".to_owned()
             }
-            Stage::Returning if !self.view.online(moving.from) => offline_reason(self.view, moving.from),
+            Stage::Returning if !self.view.is_online(moving.from) => offline_reason(self.view, moving.from),
             Stage::Leaving { .. } | Stage::Returning | Stage::Arrived | Stage::Idle => return None,
         };
         let id = instance.id;
@@ -160,15 +168,15 @@ impl Planner<'_> {
     /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
     /// back.
     fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
-        let starts = evacuation.under_way() && evacuation.starts && instance.run.intent == Intent::Stopped;
+        let starts = evacuation.is_in_progress() && evacuation.starts && instance.run.intent == Intent::Stopped;
         let failed = Some(offline_reason(self.view, node));
         let rest = Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() };
-        command(instance, Some(rest), starts.then(|| (Intent::Running, StopMode::default())), self.now)
+        evacuate_command(instance, Some(rest), starts.then(|| (Intent::Running, StopMode::default())), self.now)
     }
 
     /// Records that the guest must not be started after its move.
-    fn stay_down(&self, instance: &Instance, evacuation: &Evacuation) -> Command {
-        self.step(instance, Some(Evacuation { starts: false, ..evacuation.clone() }))
+    fn cancel_start_command(&self, instance: &Instance, evacuation: &Evacuation) -> Command {
+        self.step_command(instance, Some(Evacuation { starts: false, ..evacuation.clone() }))
     }
 
     /// Returns the target that was chosen for an instance when the evacuation of `from` began, if it still fits. With
@@ -176,11 +184,11 @@ impl Planner<'_> {
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
         let chosen = self.destinations.of(from, instance.id)?;
         let request = request_elsewhere(self.view, instance).ok()?;
-        fits(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)
+        check_member(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)
     }
 
     /// Handles an instance whose guest has started, or failed to.
-    fn arrived(&self, instance: &Instance, evacuation: &Evacuation, open: bool) -> Command {
+    fn finish_command(&self, instance: &Instance, evacuation: &Evacuation, open: bool) -> Command {
         let report = instance.current_report();
         let is_down = match instance.run.intent {
             Intent::Running => instance.phase() != Some(Phase::Running),
@@ -198,12 +206,14 @@ impl Planner<'_> {
         let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
         let moved_on = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
         match (&failed, (owner || moved_on) && open) {
-            (None, true) => self.step(instance, None),
-            (_, _) => self.step(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() })),
+            (None, true) => self.step_command(instance, None),
+            (_, _) => {
+                self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
+            }
         }
     }
 
-    fn wait(&self, instance: &Instance, evacuation: &Evacuation, down: StopProgress) -> Option<Command> {
+    fn stop_command(&self, instance: &Instance, evacuation: &Evacuation, down: StopProgress) -> Option<Command> {
         match down {
             StopProgress::Stopped | StopProgress::Stopping => None,
             StopProgress::NeedsStop(stop) => {
@@ -221,7 +231,7 @@ impl Planner<'_> {
             return StopProgress::NeedsStop(self.stop_mode(instance, false));
         }
         match instance.phase() {
-            Some(_) | None if !instance.settled() => StopProgress::Stopping,
+            Some(_) | None if !instance.is_settled() => StopProgress::Stopping,
             Some(Phase::Stopped | Phase::Failed) => StopProgress::Stopped,
             Some(Phase::Running | Phase::Frozen) if instance.run.stop.force => {
                 let reason = instance.current_report().and_then(Report::reason_text);
@@ -240,7 +250,7 @@ impl Planner<'_> {
     }
 
     /// Begins the move, unless it has already failed for a reason that would recur.
-    fn depart(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
+    fn move_command(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
         let retries = was_interrupted(instance) && stays_running(self.view, instance);
         if let Some(why) = &instance.pending.move_failed
             && !retries
@@ -269,16 +279,16 @@ impl Planner<'_> {
 
     /// Handles an instance that is at its destination, or as close as it can get: starts its guest if it is meant to
     /// run.
-    fn arrive(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<&str>) -> Command {
-        arrive(instance, evacuation, failed, self.now)
+    fn arrival_command(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<&str>) -> Command {
+        arrival_command(instance, evacuation, failed, self.now)
     }
 
     fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failed: Option<String>) -> Command {
-        self.step(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
+        self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() }))
     }
 
-    fn step(&self, instance: &Instance, to: Option<Evacuation>) -> Command {
-        command(instance, to, None, self.now)
+    fn step_command(&self, instance: &Instance, to: Option<Evacuation>) -> Command {
+        evacuate_command(instance, to, None, self.now)
     }
 }
 
@@ -289,8 +299,8 @@ fn offline_reason(view: &ClusterState, node: NodeId) -> String {
 
 /// Whether a guest that should run has shut down by itself. After a failed move this is `false`: the guest may only
 /// have failed to start again.
-fn has_ended(instance: &Instance) -> bool {
-    let is_to_run = instance.run.intent == Intent::Running && instance.settled();
+fn has_shut_down_by_itself(instance: &Instance) -> bool {
+    let is_to_run = instance.run.intent == Intent::Running && instance.is_settled();
     if !is_to_run || instance.pending.move_failed.is_some() {
         return false;
     }
@@ -299,34 +309,43 @@ fn has_ended(instance: &Instance) -> bool {
 
 /// Whether the last move was aborted only because the agent of its target restarted.
 fn was_interrupted(instance: &Instance) -> bool {
-    instance.pending.move_failed.as_ref().is_some_and(|reason| reason.has(Cause::TargetRestarted))
+    instance.pending.move_failed.as_ref().is_some_and(|reason| reason.has_cause(Cause::TargetRestarted))
 }
 
 /// Whether a guest runs, or is about to.
-fn runs(instance: &Instance) -> bool {
-    if instance.settled() { instance.runs() } else { matches!(instance.run.intent, Intent::Running | Intent::Frozen) }
+fn runs_or_will_run(instance: &Instance) -> bool {
+    if instance.is_settled() {
+        instance.runs()
+    } else {
+        matches!(instance.run.intent, Intent::Running | Intent::Frozen)
+    }
 }
 
-fn command(instance: &Instance, to: Option<Evacuation>, run: Option<(Intent, StopMode)>, at: Timestamp) -> Command {
+fn evacuate_command(
+    instance: &Instance,
+    to: Option<Evacuation>,
+    run: Option<(Intent, StopMode)>,
+    at: Timestamp,
+) -> Command {
     let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to, run, at };
     Command::Instance(InstanceCommand::Evacuate { id: instance.id, step: Box::new(step) })
 }
 
-fn arrive(instance: &Instance, evacuation: &Evacuation, failed: Option<&str>, at: Timestamp) -> Command {
+fn arrival_command(instance: &Instance, evacuation: &Evacuation, failed: Option<&str>, at: Timestamp) -> Command {
     // A guest that could not be moved may be down because its host has rebooted since.
-    let is_down = instance.run.intent == Intent::Stopped || instance.settled() && !instance.runs();
+    let is_down = instance.run.intent == Intent::Stopped || instance.is_settled() && !instance.runs();
     let run = evacuation.starts && is_down;
     let evacuation = Evacuation { stage: Stage::Arrived, failed: failed.map(str::to_owned), ..evacuation.clone() };
-    command(instance, Some(evacuation), run.then(|| (Intent::Running, StopMode::default())), at)
+    evacuate_command(instance, Some(evacuation), run.then(|| (Intent::Running, StopMode::default())), at)
 }
 
 /// Handles an instance that cannot be moved: it stays, and keeps running if its member is not being evacuated.
 fn abandon_move(instance: &Instance, evacuation: &Evacuation, why: &str, at: Timestamp) -> Command {
     match evacuation.stage {
-        Stage::Returning => arrive(instance, evacuation, Some(why), at),
+        Stage::Returning => arrival_command(instance, evacuation, Some(why), at),
         Stage::Leaving { .. } | Stage::Arrived | Stage::Idle => {
             let rest = Evacuation { stage: Stage::Idle, failed: Some(why.to_owned()), ..evacuation.clone() };
-            command(instance, Some(rest), None, at)
+            evacuate_command(instance, Some(rest), None, at)
         }
     }
 }

@@ -11,7 +11,7 @@ pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String 
     if reasons.is_empty() {
         format!("no member can take instance {name}: the cluster has none")
     } else {
-        format!("no member can take instance {name}: {}", listed(reasons))
+        format!("no member can take instance {name}: {}", format_reasons(reasons))
     }
 }
 
@@ -26,7 +26,7 @@ pub fn without_load(message: &str) -> String {
 }
 
 /// Lists members with their reasons; those with the same reason are listed together.
-pub(crate) fn listed(reasons: &[(MemberName, Reason)]) -> String {
+pub(crate) fn format_reasons(reasons: &[(MemberName, Reason)]) -> String {
     let mut seen: BTreeMap<&Reason, usize> = BTreeMap::new();
     let mut groups: Vec<(&Reason, Vec<&str>)> = Vec::new();
     for (member, reason) in reasons {
@@ -69,7 +69,7 @@ mod tests {
             Reason::Offline,
         ];
         assert_eq!(
-            without_load(&listed(&reasons.map(|reason| (MemberName::new("n").unwrap(), reason)))),
+            without_load(&format_reasons(&reasons.map(|reason| (MemberName::new("n").unwrap(), reason)))),
             "n: not enough memory; n: not enough huge pages (vm.nr_hugepages); n: not enough space in storage pool p; n: offline"
         );
     }

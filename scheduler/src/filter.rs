@@ -19,7 +19,7 @@ pub enum Reason {
     #[error("not the target")]
     NotTarget,
     #[error("it is already there")]
-    There,
+    AlreadyThere,
     #[error("not in cluster group {0}")]
     NotInGroup(GroupName),
     #[error(
@@ -94,7 +94,7 @@ impl Reason {
             Reason::Silent { .. } | Reason::PoolPending(_) => true,
             Reason::VolumePool { why, .. } => why.passing(),
             Reason::NotTarget
-            | Reason::There
+            | Reason::AlreadyThere
             | Reason::NotInGroup(_)
             | Reason::ClosedToProject
             | Reason::Offline
@@ -138,7 +138,7 @@ pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Re
     if let Some(load) = candidate.load.as_ref().filter(|load| load.age > MAX_LOAD_AGE) {
         return Err(Reason::Silent { secs: load.age.as_secs() });
     }
-    check_vm(candidate.member, request)?;
+    check_engine(candidate.member, request)?;
     request.pool.as_ref().map_or(Ok(()), |name| check_pool(view, candidate, name, request.disk.unwrap_or(0)))?;
     check_volumes(view, candidate, request)?;
     if let Some(missing) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
@@ -150,8 +150,8 @@ pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Re
 }
 
 fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
-    if request.not == Some(member.id) {
-        return Err(Reason::There);
+    if request.excluded_member == Some(member.id) {
+        return Err(Reason::AlreadyThere);
     }
     match &request.target {
         Target::Any => {}
@@ -176,12 +176,12 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
     }
 }
 
-fn check_vm(member: &Member, request: &Request) -> Result<(), Reason> {
+fn check_engine(member: &Member, request: &Request) -> Result<(), Reason> {
     let has = &member.announced.architecture;
     if !request.architecture.is_empty() && *has != request.architecture {
         return Err(Reason::Architecture { has: has.clone(), wants: request.architecture.clone() });
     }
-    if request.micro {
+    if request.is_microvm {
         return member.announced.drivers.get(Engine::Vmm.as_str()).map(drop).ok_or(Reason::NoMicro);
     }
     let engine = member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
@@ -207,7 +207,7 @@ pub(crate) fn check_vm_can_resume(member: &Member, request: &Request) -> Result<
         (Some(_) | None, _) => {}
     }
     let cpus = request.cpu_model.as_ref().zip(member.announced.cpu.as_ref());
-    cpus.and_then(|(own, host)| own.missing(host)).map_or(Ok(()), |why| Err(Reason::CpuModel(why)))
+    cpus.and_then(|(own, host)| own.incompatibility_with(host)).map_or(Ok(()), |why| Err(Reason::CpuModel(why)))
 }
 
 /// Whether a machine type such as `pc-q35-9.1` came with a later QEMU than this one.
@@ -249,7 +249,9 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
     let member = candidate.member;
     for (pool, name) in &request.volumes {
         let mut named = view.volumes_named(pool, &request.project, name);
-        if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.owner != member.id) {
+        if let Some(volume) =
+            named.find(|volume| request.moving_volumes.contains(&volume.id) && volume.owner != member.id)
+        {
             check_volume_can_move(view, candidate, volume)?;
             continue;
         }
@@ -274,7 +276,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
 
 /// Checks that a volume can move to the member. Only its owner knows its usage, which the move itself queries.
 fn check_volume_can_move(view: &ClusterState, candidate: &Candidate<'_>, volume: &CustomVolume) -> Result<(), Reason> {
-    if view.has_namesake(candidate.member.id, volume) {
+    if view.has_volume_of_same_name(candidate.member.id, volume) {
         return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
     }
     let refused = |why| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(why) };

@@ -33,7 +33,7 @@ impl<'a> Profiles<'a> {
     pub(crate) fn layers<'b>(&'b self, instance: &'b Instance) -> Layers<'b> {
         let wanted = instance.spec.profiles.iter().rev();
         let profiles = wanted.filter_map(|name| self.0.get(&(&instance.project, name))).collect();
-        Layers { instance, own: roots(&instance.spec.devices).collect(), profiles }
+        Layers { instance, own_roots: roots(&instance.spec.devices).collect(), profiles }
     }
 }
 
@@ -46,7 +46,7 @@ fn roots(devices: &Devices) -> impl Iterator<Item = (&str, Root)> {
 pub(crate) struct Layers<'a> {
     instance: &'a Instance,
     /// The root disks among the instance's own devices.
-    own: Vec<(&'a str, Root)>,
+    own_roots: Vec<(&'a str, Root)>,
     profiles: Vec<&'a Layer<'a>>,
 }
 
@@ -61,15 +61,14 @@ impl<'a> Layers<'a> {
     /// Returns the devices that no higher layer hides, with their properties.
     pub(crate) fn devices(&self) -> impl Iterator<Item = (&'a str, &'a BTreeMap<String, String>)> {
         let own: &'a Devices = &self.instance.spec.devices;
-        let below =
-            self.profiles.iter().enumerate().flat_map(move |(at, layer)| {
-                layer.profile.devices.iter().filter(move |(name, _)| !self.hidden(at, name))
-            });
+        let below = self.profiles.iter().enumerate().flat_map(move |(at, layer)| {
+            layer.profile.devices.iter().filter(move |(name, _)| !self.is_overridden(at, name))
+        });
         own.iter().chain(below).map(|(name, properties)| (name.as_str(), properties))
     }
 
     /// Whether a device of the profile at `at` is hidden by one of the same name.
-    fn hidden(&self, at: usize, name: &str) -> bool {
+    fn is_overridden(&self, at: usize, name: &str) -> bool {
         let above = self.profiles[..at].iter().any(|layer| layer.profile.devices.contains_key(name));
         above || self.instance.spec.devices.contains_key(name)
     }
@@ -80,7 +79,7 @@ impl<'a> Layers<'a> {
             .profiles
             .iter()
             .enumerate()
-            .flat_map(move |(at, layer)| layer.roots.iter().filter(move |(name, _)| !self.hidden(at, name)));
-        self.own.iter().chain(below).min_by_key(|(name, _)| *name).map(|(_, root)| root)
+            .flat_map(move |(at, layer)| layer.roots.iter().filter(move |(name, _)| !self.is_overridden(at, name)));
+        self.own_roots.iter().chain(below).min_by_key(|(name, _)| *name).map(|(_, root)| root)
     }
 }

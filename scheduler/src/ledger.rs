@@ -9,20 +9,20 @@ use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
 
 use crate::layers::Profiles;
-use crate::request::{is_enabled_for_vm, memory, stem, with_retained};
+use crate::request::{is_enabled_for_vm, memory, name_stem, with_retained};
 
 /// A cache of the sums between calls. It only saves time, and is correct for any sequence of states.
 #[derive(Debug, Default)]
 pub struct Ledger {
     /// The state for which `sums` were computed.
-    seen: ClusterState,
+    last_state: ClusterState,
     sums: Sums,
 }
 
 impl Ledger {
     /// Returns the sums of `view`.
     pub(crate) fn update(&mut self, view: &ClusterState) -> &Sums {
-        let seen = std::mem::replace(&mut self.seen, view.clone());
+        let seen = std::mem::replace(&mut self.last_state, view.clone());
         let changed = match view.instances.changed_since(&seen.instances) {
             Some(changed) if have_same_inputs(&seen, view) => changed,
             Some(_) | None => {
@@ -33,7 +33,7 @@ impl Ledger {
         let profiles = Profiles::of(view);
         for (state, sign) in [(&seen, -1), (view, 1)] {
             for instance in changed.iter().filter_map(|id| state.instances.get(id)) {
-                self.sums.count(view, &profiles, instance, sign, true);
+                self.sums.add_instance(view, &profiles, instance, sign, true);
             }
         }
         &self.sums
@@ -66,7 +66,7 @@ pub(crate) struct Committed {
 }
 
 impl Committed {
-    pub(crate) fn family(&self, project: &ProjectName, stem: &str) -> i128 {
+    pub(crate) fn family_size(&self, project: &ProjectName, stem: &str) -> i128 {
         self.families.get(project).and_then(|stems| stems.get(stem)).copied().unwrap_or(0)
     }
 }
@@ -77,7 +77,7 @@ impl Sums {
         let mut sums = Sums::default();
         let profiles = Profiles::of(view);
         for instance in view.instances.values() {
-            sums.count(view, &profiles, instance, 1, wanted(&instance.project, stem(&instance.name)));
+            sums.add_instance(view, &profiles, instance, 1, wanted(&instance.project, name_stem(&instance.name)));
         }
         sums
     }
@@ -87,7 +87,7 @@ impl Sums {
     }
 
     /// Adds an instance to the sums, or subtracts it if `sign` is -1.
-    fn count(
+    fn add_instance(
         &mut self,
         view: &ClusterState,
         profiles: &Profiles<'_>,
@@ -121,7 +121,7 @@ impl Sums {
                 None => committed.unlimited += sign,
             }
             if count_family {
-                add(committed.families.entry(instance.project.clone()).or_default(), stem(&instance.name), sign);
+                add(committed.families.entry(instance.project.clone()).or_default(), name_stem(&instance.name), sign);
             }
         }
     }

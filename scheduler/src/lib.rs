@@ -41,17 +41,17 @@ pub mod snapshot_schedule;
 mod standby;
 mod takeover;
 
-pub use evacuate::{Destinations, Forecast, Guest, evacuations, forecast, forecast_return, give_up_move};
+pub use evacuate::{Destinations, Forecast, GuestEffect, evacuations, forecast, forecast_return, give_up_move};
 pub use explain::{explain, without_load};
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
-    Choice, Decision, Unplaceable, choice, first_choice, fits, move_request, next_owner, next_placements,
-    next_placements_with, only_member, place,
+    Choice, Decision, Unplaceable, check_member, explained_choice, initial_choice, move_request, next_owner,
+    next_placements, next_placements_with, only_eligible_member, place,
 };
 pub use rebalance::{Step, Usage, rebalance};
 pub use request::Request;
-pub use reserve::shortages;
+pub use reserve::memory_shortages;
 pub use score::Score;
-pub use standby::{Standbys, standbys};
-pub use takeover::{shared_copies, successors};
+pub use standby::{Standbys, plan_standbys};
+pub use takeover::{choose_successors, shared_copies};

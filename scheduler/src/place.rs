@@ -6,7 +6,7 @@ use basalt_model::target::Target;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
 use crate::capacity::ClusterCapacity;
-use crate::explain::{explain, listed};
+use crate::explain::{explain, format_reasons};
 use crate::filter::{self, Reason};
 use crate::layers::Profiles;
 use crate::ledger::{Ledger, Sums};
@@ -62,7 +62,12 @@ pub fn place(view: &ClusterState, liveness: &dyn Liveness, request: &Request) ->
 }
 
 /// Checks whether a member can take `request`.
-pub fn fits(view: &ClusterState, liveness: &dyn Liveness, request: &Request, node: NodeId) -> Result<(), Reason> {
+pub fn check_member(
+    view: &ClusterState,
+    liveness: &dyn Liveness,
+    request: &Request,
+    node: NodeId,
+) -> Result<(), Reason> {
     let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
     match capacity.candidates.iter().find(|candidate| candidate.member.id == node) {
         Some(candidate) => filter::check(view, candidate, request),
@@ -71,15 +76,27 @@ pub fn fits(view: &ClusterState, liveness: &dyn Liveness, request: &Request, nod
 }
 
 /// Like [`place`], and says why it is that member.
-pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<Choice, Unplaceable> {
+pub fn explained_choice(
+    view: &ClusterState,
+    liveness: &dyn Liveness,
+    request: &Request,
+) -> Result<Choice, Unplaceable> {
     let capacity = ClusterCapacity::new(view, liveness, std::slice::from_ref(request));
     let ranking = Ranking::of(&capacity, request)?;
-    Ok(Choice { node: capacity.candidates[ranking.best].member.id, why: ranking.why(request) })
+    Ok(Choice { node: capacity.candidates[ranking.best].member.id, why: ranking.explain(request) })
 }
 
-/// Like [`choice`], for an instance without an owner.
-pub fn first_choice(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Result<Choice, Unplaceable> {
-    choice(view, liveness, &Request { near: near(view, instance), ..Request::of(view, instance) })
+/// Like [`explained_choice`], for an instance without an owner.
+pub fn initial_choice(
+    view: &ClusterState,
+    liveness: &dyn Liveness,
+    instance: &Instance,
+) -> Result<Choice, Unplaceable> {
+    explained_choice(
+        view,
+        liveness,
+        &Request { preferred_member: preferred_member(view, instance), ..Request::of(view, instance) },
+    )
 }
 
 /// The best candidate for a request, and the data that explains the choice.
@@ -87,7 +104,7 @@ struct Ranking {
     best: usize,
     score: Score,
     /// Score of the second best.
-    next: Option<Score>,
+    runner_up: Option<Score>,
     /// Members that cannot take the request.
     refusals: Vec<(MemberName, Reason)>,
 }
@@ -111,26 +128,26 @@ impl Ranking {
             }
         }
         match first {
-            Some((score, best)) => Ok(Ranking { best, score, next, refusals }),
+            Some((score, best)) => Ok(Ranking { best, score, runner_up: next, refusals }),
             None => Err(Unplaceable { name: request.name.clone(), reasons: refusals }),
         }
     }
 
     /// Explains why the best candidate was chosen.
-    fn why(self, request: &Request) -> String {
-        let merit = match (&request.target, self.next) {
+    fn explain(self, request: &Request) -> String {
+        let merit = match (&request.target, self.runner_up) {
             (Target::Member(_), _) => "it is the target",
-            (Target::Any | Target::Group(_), Some(next)) => self.score.merit(&next),
+            (Target::Any | Target::Group(_), Some(next)) => self.score.advantage_over(&next),
             (Target::Any | Target::Group(_), None) => "no other member can take it",
         };
         let mut others = self.refusals;
-        others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::There));
+        others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::AlreadyThere));
         match others.len() {
             0 => merit.to_owned(),
-            1..=MAX_LISTED_MEMBERS => format!("{merit} ({})", listed(&others)),
+            1..=MAX_LISTED_MEMBERS => format!("{merit} ({})", format_reasons(&others)),
             all => format!(
                 "{merit} ({}; {} more cannot take it)",
-                listed(&others[..MAX_LISTED_MEMBERS]),
+                format_reasons(&others[..MAX_LISTED_MEMBERS]),
                 all - MAX_LISTED_MEMBERS
             ),
         }
@@ -164,16 +181,19 @@ pub fn next_placements_with(
     waiting.sort_by_key(|i| (i.created_at, i.id));
     waiting.truncate(max);
     let profiles = Profiles::of(view);
-    let request = |i: &&Instance| Request { near: near(view, i), ..Request::from_layers(view, i, &profiles.layers(i)) };
+    let request = |i: &&Instance| Request {
+        preferred_member: preferred_member(view, i),
+        ..Request::from_layers(view, i, &profiles.layers(i))
+    };
     let requests: Vec<Request> = waiting.iter().map(request).collect();
-    let mut capacity = ClusterCapacity::with(view, liveness, &requests, ledger.update(view));
+    let mut capacity = ClusterCapacity::from_sums(view, liveness, &requests, ledger.update(view));
     let decide = |(instance, request): (&&Instance, &Request)| match Ranking::of(&capacity, request) {
         Ok(ranking) => {
             capacity.allocate(ranking.best, request);
             Decision::Place {
                 id: instance.id,
                 node: capacity.candidates[ranking.best].member.id,
-                why: ranking.why(request),
+                why: ranking.explain(request),
             }
         }
         Err(unplaceable) => {
@@ -185,12 +205,12 @@ pub fn next_placements_with(
 
 /// Returns the owner of a new instance if it does not depend on other instances, even those placed concurrently: only
 /// one member is eligible, and no memory or disk space has to be reserved.
-pub fn only_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
+pub fn only_eligible_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
     let request = Request::of(view, instance);
     if request.memory.is_some() || request.disk.is_some() {
         return None;
     }
-    let capacity = ClusterCapacity::with(view, liveness, &[], &Sums::default());
+    let capacity = ClusterCapacity::from_sums(view, liveness, &[], &Sums::default());
     let mut eligible = capacity.candidates.iter().filter(|candidate| filter::check(view, candidate, &request).is_ok());
     let candidate = eligible.next()?;
     if eligible.next().is_some() {
@@ -201,7 +221,7 @@ pub fn only_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Inst
 }
 
 /// Returns the preferred member for a copy: the owner of its source, where no data has to be transferred.
-fn near(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
+fn preferred_member(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
     match &instance.spec.origin {
         Origin::Copy(copy) => view.instances.get(&copy.source)?.placement.owner().map(|(owner, _)| owner),
         Origin::Empty | Origin::Image(_) | Origin::External => None,
@@ -232,12 +252,12 @@ pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request>
     };
     let named = matches!(plan.target, Target::Member(_));
     // Much less has to be sent to a member that keeps a copy.
-    let near = view.standbys_of(instance.id).find(|node| view.online(*node));
+    let near = view.standbys_of(instance.id).find(|node| view.is_online(*node));
     let not = if named { None } else { Some(migration.from) };
-    let request =
-        Request { near, not, ..Request::of(view, &planned) }.with_volumes(&view.volumes_moving_with(instance.id));
+    let request = Request { preferred_member: near, excluded_member: not, ..Request::of(view, &planned) }
+        .with_volumes(&view.volumes_moving_with(instance.id));
     Some(match migration.live {
-        Some(live) => request.live(view, instance, live.may_restart),
+        Some(live) => request.for_live_migration(view, instance, live.may_restart),
         None => request,
     })
 }

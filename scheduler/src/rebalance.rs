@@ -55,10 +55,13 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
             return None;
         }
         let (owner, _) = instance.placement.owner()?;
-        let request = Request { not: Some(owner), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
-        let request = request.live(view, instance, false);
+        let request = Request {
+            excluded_member: Some(owner),
+            ..Request::from_layers(view, instance, &profiles.layers(instance))
+        };
+        let request = request.for_live_migration(view, instance, false);
         let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
-        let can_leave = view.cannot_move(instance, &carried, None).is_none();
+        let can_leave = view.volume_move_blocker(instance, &carried, None).is_none();
         can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&carried) })
     };
     let guests: Vec<Guest> = view.instances.values().filter_map(guest).collect();
@@ -74,7 +77,7 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
     let utilisations =
         capacity.candidates.iter().map(|candidate| Utilisation::of(candidate, cpus(candidate))).collect();
     let mut plan = Plan { capacity, utilisations, guests };
-    std::iter::from_fn(|| plan.step()).take(MAX_STEPS).collect()
+    std::iter::from_fn(|| plan.next_step()).take(MAX_STEPS).collect()
 }
 
 /// Whether the guest can be migrated live, is not being moved or evacuated, and `cluster.evacuate` lets it move.
@@ -124,12 +127,12 @@ impl Utilisation {
         (self.used.memory as f64 / self.total.memory as f64).max(self.used.cpus / self.total.cpus)
     }
 
-    fn with(self, guest: Usage) -> Self {
+    fn with_guest(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_add(guest.memory);
         Utilisation { used: Usage { memory, cpus: self.used.cpus + guest.cpus }, ..self }
     }
 
-    fn without(self, guest: Usage) -> Self {
+    fn without_guest(self, guest: Usage) -> Self {
         let memory = self.used.memory.saturating_sub(guest.memory);
         Utilisation { used: Usage { memory, cpus: (self.used.cpus - guest.cpus).max(0.0) }, ..self }
     }
@@ -146,7 +149,7 @@ struct Plan<'a> {
 impl Plan<'_> {
     /// Takes the step that relieves one of the fullest members the most, and returns it; `None` if the members are even, or
     /// nothing can be moved.
-    fn step(&mut self) -> Option<Step> {
+    fn next_step(&mut self) -> Option<Step> {
         let known = self.utilisations.iter().enumerate().filter_map(|(at, utilisation)| Some((at, (*utilisation)?)));
         let mut candidates: Vec<(usize, Utilisation)> = known.collect();
         candidates.sort_by(|(_, one), (_, other)| other.share().total_cmp(&one.share()));
@@ -156,9 +159,9 @@ impl Plan<'_> {
         let (from, guest, to) =
             full.find_map(|&(from, utilisation)| self.best_move_from(from, utilisation, &candidates))?;
         let Guest { id, owner, usage, request } = self.guests.remove(guest);
-        self.utilisations[from] = self.utilisations[from].map(|utilisation| utilisation.without(usage));
-        self.utilisations[to] = self.utilisations[to].map(|utilisation| utilisation.with(usage));
-        self.capacity.leave(from, &request);
+        self.utilisations[from] = self.utilisations[from].map(|utilisation| utilisation.without_guest(usage));
+        self.utilisations[to] = self.utilisations[to].map(|utilisation| utilisation.with_guest(usage));
+        self.capacity.remove_from_family(from, &request);
         self.capacity.allocate(to, &request);
         Some(Step { id, from: owner, to: self.capacity.candidates[to].member.id })
     }
@@ -173,9 +176,9 @@ impl Plan<'_> {
         let owner = self.capacity.candidates[from].member.id;
         let mut best: Option<(f64, usize, usize)> = None;
         for (guest, Guest { usage, request, .. }) in self.guests.iter().enumerate().filter(|(_, g)| g.owner == owner) {
-            let left = full.without(*usage).share();
+            let left = full.without_guest(*usage).share();
             for (to, utilisation) in candidates {
-                let after = left.max(utilisation.with(*usage).share());
+                let after = left.max(utilisation.with_guest(*usage).share());
                 let evens = left > utilisation.share() && after < full.share() - MIN_RELIEF;
                 if evens && best.is_none_or(|(least, ..)| after < least) && self.can_move(request, from, *to) {
                     best = Some((after, guest, *to));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::cpu::CpuModel;
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Config, Engine, Instance, Kind, VM_MEMORY};
+use basalt_model::instance::{Config, DEFAULT_VM_MEMORY, Engine, Instance, Kind};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::target::Target;
@@ -34,7 +34,7 @@ pub struct Request {
     /// Storage volumes, each in its pool.
     pub volumes: BTreeSet<(PoolName, VolumeName)>,
     /// The storage volumes that move with the instance.
-    pub carried: BTreeSet<VolumeId>,
+    pub moving_volumes: BTreeSet<VolumeId>,
     /// `limits.memory`.
     pub memory: Option<Memory>,
     /// Whether the memory is in huge pages.
@@ -42,7 +42,7 @@ pub struct Request {
     /// Whether a virtual machine needs nested virtualisation.
     pub nested: bool,
     /// Whether it is a microVM.
-    pub micro: bool,
+    pub is_microvm: bool,
     /// `limits.cpu`.
     pub cpu: Option<Cpu>,
     /// Machine type that a virtual machine keeps.
@@ -57,9 +57,9 @@ pub struct Request {
     /// The current owner of the instance. If it has a volume of a requested name, those of other members are ignored.
     pub owner: Option<NodeId>,
     /// The member that is preferred over all others that fit.
-    pub near: Option<NodeId>,
+    pub preferred_member: Option<NodeId>,
     /// The member that must not be chosen.
-    pub not: Option<NodeId>,
+    pub excluded_member: Option<NodeId>,
 }
 
 impl Request {
@@ -80,47 +80,47 @@ impl Request {
             kind: instance.spec.kind,
             architecture: instance.spec.architecture.clone(),
             target: instance.target.clone(),
-            groups: view.projects.get(&instance.project).and_then(restriction::groups),
+            groups: view.projects.get(&instance.project).and_then(restriction::allowed_groups),
             pool,
             disk,
             networks: networks.map(|name| view.resolve_network_name(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
-            carried: BTreeSet::new(),
+            moving_volumes: BTreeSet::new(),
             memory: memory(instance.spec.kind, layers),
             huge_pages: is_enabled_for_vm(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
             nested: is_enabled_for_vm(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
-            micro: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
+            is_microvm: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
             emulated: None,
             cpu_model: None,
             may_restart: false,
             owner: instance.placement.owner().map(|(owner, _)| owner),
-            near: None,
-            not: None,
+            preferred_member: None,
+            excluded_member: None,
         }
     }
 
     /// Adds what a VM needs of a target to keep running.
-    pub(crate) fn live(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
+    pub(crate) fn for_live_migration(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
         let memory = with_retained(self.memory, instance);
-        if self.kind != Kind::VirtualMachine || self.micro {
+        if self.kind != Kind::VirtualMachine || self.is_microvm {
             return Request { memory, ..self };
         }
         let owner = instance.placement.moving().map(|moving| moving.from).or(self.owner);
         let emulated = owner.and_then(|owner| view.members.get(&owner)).map(|owner| owner.announced.emulates);
-        let cpu_model = CpuModel::recorded(&instance.spec.config);
+        let cpu_model = CpuModel::from_volatile_key(&instance.spec.config);
         Request { emulated, cpu_model, may_restart, memory, ..self }
     }
 
     /// Adds the storage volumes that the instance takes along.
     pub(crate) fn with_volumes(self, volumes: &[&CustomVolume]) -> Request {
-        Request { carried: volumes.iter().map(|volume| volume.id).collect(), ..self }
+        Request { moving_volumes: volumes.iter().map(|volume| volume.id).collect(), ..self }
     }
 
     /// Returns the part of the name that siblings share: `web` for `web-1` and `web2`.
-    pub(crate) fn stem(&self) -> &str {
-        stem(&self.name)
+    pub(crate) fn name_stem(&self) -> &str {
+        name_stem(&self.name)
     }
 }
 
@@ -128,7 +128,7 @@ impl Request {
 pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
     let usual = match kind {
         Kind::Container => None,
-        Kind::VirtualMachine => Some(Memory::Bytes(VM_MEMORY)),
+        Kind::VirtualMachine => Some(Memory::Bytes(DEFAULT_VM_MEMORY)),
     };
     instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(usual)
 }
@@ -153,7 +153,7 @@ fn machine_type(config: &Config, version: Option<&str>) -> Option<String> {
     (kept == instance::vm_definition(machine_type, version)).then(|| machine_type.to_owned())
 }
 
-pub(crate) fn stem(name: &InstanceName) -> &str {
+pub(crate) fn name_stem(name: &InstanceName) -> &str {
     let stem = name.as_str().trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches('-');
     if stem.is_empty() { name.as_str() } else { stem }
 }

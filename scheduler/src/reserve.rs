@@ -10,7 +10,7 @@ use basalt_model::port::{Liveness, Load};
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
 use crate::capacity::ClusterCapacity;
-use crate::takeover::{requests, successor};
+use crate::takeover::{choose_successor, takeover_requests};
 use crate::{Reason, Request, filter};
 
 /// A [`Liveness`] that reports no load, so that only committed resources count.
@@ -24,11 +24,11 @@ impl Liveness for NoLoad {
 
 /// Returns the members whose loss would leave instances down due to insufficient memory elsewhere, with those
 /// instances. Only instances with automatic failover count, and only one member is lost at a time.
-pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
+pub fn memory_shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     let is_covered = |instance: &&Instance| match instance.placement {
         Placement::On { node, .. } => {
             let is_to_run = matches!(instance.run.intent, Intent::Running | Intent::Frozen);
-            instance.is_guarded() && is_to_run && view.online(node)
+            instance.is_guarded() && is_to_run && view.is_online(node)
         }
         Placement::Unplaced { .. } | Placement::Moving(_) => false,
     };
@@ -36,7 +36,7 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     if covered.is_empty() {
         return BTreeMap::new();
     }
-    let (ids, requests) = requests(view, &covered);
+    let (ids, requests) = takeover_requests(view, &covered);
     let all = ClusterCapacity::new(view, &NoLoad, &requests);
     let mut owners: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
     for (id, request) in ids.into_iter().zip(requests) {
@@ -46,17 +46,18 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     }
     let short = owners.into_iter().map(|(owner, lost)| {
         let mut capacity = all.clone();
-        let stays = |(id, request): (InstanceId, Request)| stays_down(&mut capacity, id, &request).then_some(id);
+        let stays =
+            |(id, request): (InstanceId, Request)| lacks_failover_memory(&mut capacity, id, &request).then_some(id);
         (owner, lost.into_iter().filter_map(stays).collect::<Vec<_>>())
     });
     short.filter(|(_, instances)| !instances.is_empty()).collect()
 }
 
 /// Simulates the failover of an instance. Returns whether it fails because a possible successor lacks the memory.
-fn stays_down(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
-    let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.successors_of(instance));
+fn lacks_failover_memory(capacity: &mut ClusterCapacity<'_>, id: InstanceId, request: &Request) -> bool {
+    let successors = capacity.view.instances.get(&id).map(|instance| capacity.view.takeover_candidates(instance));
     let kept: Vec<(NodeId, u64)> = successors.into_iter().flatten().map(|keeper| (keeper, 0)).collect();
-    if successor(capacity, request, &kept).is_ok() {
+    if choose_successor(capacity, request, &kept).is_ok() {
         return false;
     }
     let mut keepers =
@@ -106,7 +107,7 @@ mod tests {
 
     fn names(state: &ClusterState) -> Vec<(u64, Vec<String>)> {
         let name = |id: &InstanceId| state.instances.get(id).unwrap().name.to_string();
-        shortages(state).iter().map(|(node, ids)| (node.0, ids.iter().map(name).collect())).collect()
+        memory_shortages(state).iter().map(|(node, ids)| (node.0, ids.iter().map(name).collect())).collect()
     }
 
     #[test]

@@ -13,17 +13,17 @@ const ASSUMED_MEMORY: u64 = 256 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Score {
     /// Whether a running VM would have to be restarted.
-    pub restarts: bool,
+    pub needs_restart: bool,
     /// Whether the request prefers another member.
-    pub far: bool,
+    pub is_not_preferred: bool,
     /// Whether the request is for a virtual machine, which would be emulated.
-    pub slow: bool,
+    pub is_emulated: bool,
     /// Instances of the same family (`web-1`, `web-2`) in the failure domain, per thousand of its open members; 0 if
     /// there is only one domain.
     pub siblings: u64,
     /// CPU load in coarse steps. A heartbeat is too old and too noisy to show small differences, and a finer scale
     /// would send a whole burst of requests to one member.
-    pub busy: u8,
+    pub load_step: u8,
     /// Committed memory including this request, in millionths of what the member may commit.
     pub memory: u64,
     pub instances: u64,
@@ -35,19 +35,19 @@ impl Score {
     pub(crate) fn of(capacity: &ClusterCapacity<'_>, candidate: &Candidate<'_>, request: &Request) -> Score {
         let domain = &capacity.domains[candidate.domain];
         let siblings =
-            if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open.max(1) } else { 0 };
-        let unlimited = candidate.unlimited + u64::from(request.memory.is_none());
+            if capacity.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open_members.max(1) } else { 0 };
+        let unlimited = candidate.unlimited_instances + u64::from(request.memory.is_none());
         let committed = u128::from(candidate.memory)
             + u128::from(candidate.memory_of(request.memory))
             + u128::from(unlimited) * u128::from(ASSUMED_MEMORY);
         let memory = candidate.overcommitted(candidate.member.announced.memory);
         let per_million = committed * 1_000_000 / u128::from(memory.max(1));
         Score {
-            restarts: filter::check_vm_can_resume(candidate.member, request).is_err(),
-            far: request.near.is_some_and(|near| near != candidate.member.id),
-            slow: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates,
+            needs_restart: filter::check_vm_can_resume(candidate.member, request).is_err(),
+            is_not_preferred: request.preferred_member.is_some_and(|near| near != candidate.member.id),
+            is_emulated: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates,
             siblings,
-            busy: busy(candidate),
+            load_step: load_step(candidate),
             memory: u64::try_from(per_million).unwrap_or(u64::MAX),
             instances: candidate.instances,
             node: candidate.member.id,
@@ -55,16 +55,16 @@ impl Score {
     }
 
     /// Explains in which way this score is better than `next`, the second best.
-    pub(crate) fn merit(&self, next: &Score) -> &'static str {
-        if self.restarts != next.restarts {
+    pub(crate) fn advantage_over(&self, next: &Score) -> &'static str {
+        if self.needs_restart != next.needs_restart {
             "the VM can keep running there"
-        } else if self.far != next.far {
+        } else if self.is_not_preferred != next.is_not_preferred {
             "it already has the data"
-        } else if self.slow != next.slow {
+        } else if self.is_emulated != next.is_emulated {
             "it has KVM"
         } else if self.siblings != next.siblings {
             "it is separate from instances with similar names"
-        } else if self.busy != next.busy {
+        } else if self.load_step != next.load_step {
             "its CPUs are less busy"
         } else if self.memory != next.memory {
             "it has committed less of its memory"
@@ -76,7 +76,7 @@ impl Score {
     }
 }
 
-fn busy(candidate: &Candidate<'_>) -> u8 {
+fn load_step(candidate: &Candidate<'_>) -> u8 {
     let Some(load) = &candidate.load else { return 0 };
     let each = load.load1 / f64::from(candidate.member.announced.cpus.max(1));
     match each {

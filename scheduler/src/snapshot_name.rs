@@ -20,7 +20,7 @@ pub fn name(volume: Volume<'_>, at: Timestamp) -> Result<SnapshotName, String> {
     let pattern = instance::SNAPSHOTS_PATTERN.of(&volume.config());
     let taken = volume.state.snapshots_of_any(volume.id).filter(|snapshot| snapshot.holds_name());
     let taken: Vec<String> = taken.map(|snapshot| snapshot.name.to_string()).collect();
-    SnapshotName::new(next(&pattern, at, &taken)?).map_err(|e| e.to_string())
+    SnapshotName::new(next_free_name(&pattern, at, &taken)?).map_err(|e| e.to_string())
 }
 
 /// Returns when a snapshot taken at `at` expires.
@@ -30,13 +30,13 @@ pub fn name(volume: Volume<'_>, at: Timestamp) -> Result<SnapshotName, String> {
 pub fn expiry(volume: Volume<'_>, at: Timestamp) -> Result<Timestamp, String> {
     match instance::SNAPSHOTS_EXPIRY.text(&volume.config()) {
         None => Ok(Timestamp::NEVER),
-        Some(text) => Ok(calendar::after(at, &parse_span(text)?)),
+        Some(text) => Ok(calendar::add_span(at, &parse_span(text)?)),
     }
 }
 
 /// Returns the next name by `pattern` that is not in `taken`.
-fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String> {
-    let mut name = fill_dates(pattern, |layout| date(layout, at))?;
+fn next_free_name(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String> {
+    let mut name = fill_dates(pattern, |layout| format_date(layout, at))?;
     if !name.contains("%d") {
         if !taken.contains(&name) {
             return Ok(name);
@@ -49,7 +49,7 @@ fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String
     Ok(format!("{before}{next}{after}"))
 }
 
-fn date(layout: &str, at: Timestamp) -> String {
+fn format_date(layout: &str, at: Timestamp) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let month = time.month().to_string();
     let weekday = time.weekday().to_string();
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn numbers_go_on_after_the_highest() {
         let next = |pattern: &str, taken: &[&str]| {
-            next(pattern, Timestamp(0), &taken.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
+            next_free_name(pattern, Timestamp(0), &taken.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
         };
         assert_eq!(next(instance::SNAPSHOTS_PATTERN.entry.default, &[]), "snap0");
         assert_eq!(next(instance::SNAPSHOTS_PATTERN.entry.default, &["snap0", "snap7", "snapx", "other9"]), "snap8");
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn dates_are_written_as_the_layout_says() {
         let at = Timestamp(1_700_000_000_000_000);
-        let next = |pattern: &str| next(pattern, at, &[]);
+        let next = |pattern: &str| next_free_name(pattern, at, &[]);
         assert_eq!(next("{{ creation_date }}").unwrap(), "2023-11-14_22-13-20");
         assert_eq!(next("at-{{ creation_date|date:'20060102T1504' }}-%d").unwrap(), "at-20231114T2213-0");
         for (layout, expected) in [

@@ -11,21 +11,21 @@ use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, Command, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, restriction};
 use sha2::{Digest, Sha256};
 
-use crate::calendar::{self, MINUTE};
+use crate::calendar::{self, MINUTE_MICROS};
 use crate::snapshot_name;
 
 /// Returns the snapshots to take in the minute that begins at `at`, each with its volume.
-pub fn due(view: &StateView, at: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
-    let minute = at.0 / MINUTE;
+pub fn due_snapshots(view: &StateView, at: Timestamp, postponed: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
+    let minute = at.0 / MINUTE_MICROS;
     let is_due = |id: VolumeId, schedule: &Schedule| {
         postponed.contains(&id) || calendar::last_due(schedule, minute..=minute).is_some()
     };
     let due = view.ready_volumes().filter(|volume| {
         schedule(*volume).is_some_and(|schedule| is_due(volume.id, &schedule))
             && is_active(*volume)
-            && volume.owner().is_some_and(|(owner, _)| view.online(owner))
+            && volume.owner().is_some_and(|(owner, _)| view.is_online(owner))
     });
-    due.filter_map(|volume| Some((volume.id, create(volume, at)?))).collect()
+    due.filter_map(|volume| Some((volume.id, create_command(volume, at)?))).collect()
 }
 
 /// Whether the schedule applies now. By default, that of a stopped instance does not.
@@ -52,18 +52,20 @@ pub fn is_at_limit(view: &StateView, project: &ProjectName) -> bool {
 }
 
 /// Returns the snapshot that the schedule requires at each start of the instance. Its owner takes it.
-pub fn at_start(view: &StateView, instance: &Instance, at: Timestamp) -> Option<Command> {
+pub fn startup_snapshot(view: &StateView, instance: &Instance, at: Timestamp) -> Option<Command> {
     let root = Volume::root(view, instance);
     let last = instance.current_report().filter(|report| report.made)?.at;
     // The owner reports every start. A snapshot since then has the same files: the start failed and is being retried.
     let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > last);
     let wanted = has_run && schedule(root).is_some_and(|schedule| schedule.at_start);
-    (wanted && !is_at_limit(view, &instance.project)).then(|| create(root, at)).flatten()
+    (wanted && !is_at_limit(view, &instance.project)).then(|| create_command(root, at)).flatten()
 }
 
-fn create(volume: Volume<'_>, at: Timestamp) -> Option<Command> {
+fn create_command(volume: Volume<'_>, at: Timestamp) -> Option<Command> {
     match (snapshot_name::name(volume, at), snapshot_name::expiry(volume, at)) {
-        (Ok(name), Ok(expires_at)) => Some(volume.take_snapshot(id(volume.id, at), name, at, expires_at)),
+        (Ok(name), Ok(expires_at)) => {
+            Some(volume.take_snapshot_command(snapshot_id(volume.id, at), name, at, expires_at))
+        }
         (Err(why), _) | (_, Err(why)) => {
             tracing::warn!(of = %volume, why, "scheduled snapshot skipped: bad name pattern or expiry");
             None
@@ -72,7 +74,7 @@ fn create(volume: Volume<'_>, at: Timestamp) -> Option<Command> {
 }
 
 /// Returns the id of an object's scheduled snapshot: a version 7 UUID, so it begins with the time.
-pub fn id(of: impl Display, at: Timestamp) -> SnapshotId {
+pub fn snapshot_id(of: impl Display, at: Timestamp) -> SnapshotId {
     let digest = Sha256::digest(format!("{of}/{}", at.0));
     let mut random = [0u8; 10];
     random.copy_from_slice(&digest[..10]);
@@ -88,10 +90,10 @@ mod tests {
     #[test]
     fn one_id_for_one_instance_and_minute() {
         let instance = InstanceId(uuid::Uuid::from_u128(1));
-        let first = id(instance, Timestamp(60_000_000));
-        let later = id(instance, Timestamp(120_000_000));
-        assert_eq!(first, id(instance, Timestamp(60_000_000)));
+        let first = snapshot_id(instance, Timestamp(60_000_000));
+        let later = snapshot_id(instance, Timestamp(120_000_000));
+        assert_eq!(first, snapshot_id(instance, Timestamp(60_000_000)));
         assert!(first < later && first.0.get_version_num() == 7);
-        assert_ne!(first, id(InstanceId(uuid::Uuid::from_u128(2)), Timestamp(60_000_000)));
+        assert_ne!(first, snapshot_id(InstanceId(uuid::Uuid::from_u128(2)), Timestamp(60_000_000)));
     }
 }

@@ -35,11 +35,11 @@ pub struct Standbys {
 }
 
 /// Returns the instances whose copies are not where they should be, or that have too few.
-pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) -> Vec<Standbys> {
+pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) -> Vec<Standbys> {
     let profiles = Profiles::of(view);
     let wanted = |instance: &Instance| {
         let Placement::On { node, .. } = instance.placement else { return None };
-        if !view.online(node) {
+        if !view.is_online(node) {
             return None;
         }
         let targets = REPLICATION_TARGETS.read(profiles.layers(instance).value(REPLICATION_TARGETS.name()));
@@ -64,7 +64,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         let group = view.group_of(instance);
         let mut request = Request {
             target: target_elsewhere(&instance.target),
-            not: Some(owner),
+            excluded_member: Some(owner),
             // A standby copy needs no memory.
             memory: None,
             ..Request::from_layers(view, instance, &profiles.layers(instance))
@@ -112,7 +112,7 @@ impl Planner<'_> {
         available.sort_by_key(|node| (!shared.contains(node), self.domain(*node) == self.domain(owner), *node));
         let mut nodes: BTreeSet<NodeId> = available.into_iter().take(targets).collect();
         while nodes.len() < targets {
-            let Some(node) = self.best(owner, &nodes, request) else { break };
+            let Some(node) = self.best_member(owner, &nodes, request) else { break };
             *self.copies.entry(node).or_default() += 1;
             nodes.insert(node);
         }
@@ -134,7 +134,7 @@ impl Planner<'_> {
     }
 
     /// Returns the best member for another copy: in a failure domain of its own, and with few other copies.
-    fn best(&self, owner: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
+    fn best_member(&self, owner: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
         let used: BTreeSet<_> = nodes.iter().chain([&owner]).filter_map(|node| self.domain(*node)).collect();
         let fits = |candidate: &&Candidate<'_>| {
             !nodes.contains(&candidate.member.id) && filter::check(self.capacity.view, candidate, request).is_ok()
@@ -208,7 +208,7 @@ mod tests {
 
     /// Returns where copies should be, if that changes, and whether any are missing.
     fn planned(state: &ClusterState, at: u64) -> Option<(Vec<u64>, bool)> {
-        let plan = standbys(state, &Unheard, Timestamp::default().plus_secs(at)).pop()?;
+        let plan = plan_standbys(state, &Unheard, Timestamp::default().plus_secs(at)).pop()?;
         Some((plan.nodes.iter().map(|node| node.0).collect(), plan.refused.is_some()))
     }
 

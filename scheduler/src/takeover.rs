@@ -19,49 +19,51 @@ use crate::{Request, filter, group};
 /// Ages of copies are compared in steps of this many seconds.
 const AGE_STEP_SECONDS: u64 = 30;
 
-/// Returns the `copies` argument of [`successors`] for instances on shared storage: every possible successor, with age
+/// Returns the `copies` argument of [`choose_successors`] for instances on shared storage: every possible successor, with age
 /// 0.
 pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-    let shared = lost.iter().filter(|lost| view.needs_no_copy(lost)).flat_map(|lost| view.group_of(lost).instances);
-    let copies = |instance| view.successors_of(instance).into_iter().map(|node| (node, 0)).collect();
+    let shared =
+        lost.iter().filter(|lost| view.has_only_shared_volumes(lost)).flat_map(|lost| view.group_of(lost).instances);
+    let copies = |instance| view.takeover_candidates(instance).into_iter().map(|node| (node, 0)).collect();
     shared.map(|instance| (instance.id, copies(instance))).collect()
 }
 
 /// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first,
 /// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds. The member
 /// of a confirmed plan is preferred.
-pub fn successors(
+pub fn choose_successors(
     view: &ClusterState,
     liveness: &dyn Liveness,
     lost: &[&Instance],
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Vec<(InstanceId, Result<NodeId, String>)> {
-    let (ids, requests) = requests(view, lost);
+    let (ids, requests) = takeover_requests(view, lost);
     let mut capacity = ClusterCapacity::new(view, liveness, &requests);
     let mut groups = BTreeMap::new();
     let choose = |(id, request): (InstanceId, Request)| {
         let group = view.instances.get(&id).map(|instance| view.group_of(instance));
-        if let Some(why) = group.as_ref().and_then(|group| view.cannot_copy(group)) {
+        if let Some(why) = group.as_ref().and_then(|group| view.standby_copy_blocker(group)) {
             return (id, Err(why));
         }
-        if let Some(group) = group.filter(InstanceGroup::is_shared) {
-            let chosen = groups.entry(group.first().id).or_insert_with(|| of_group(&mut capacity, &group, copies));
+        if let Some(group) = group.filter(InstanceGroup::has_several_instances) {
+            let chosen =
+                groups.entry(group.first().id).or_insert_with(|| choose_group_successor(&mut capacity, &group, copies));
             return (id, chosen.clone());
         }
-        let kept = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
+        let copy_ages = copies.get(&id).map(Vec::as_slice).unwrap_or_default();
         let planned = view.instances.get(&id).and_then(|instance| view.planned_member(instance));
-        if let Some(copy) = kept.iter().find(|(keeper, _)| Some(*keeper) == planned)
-            && let Ok(node) = successor(&mut capacity, &request, &[*copy])
+        if let Some(copy) = copy_ages.iter().find(|(keeper, _)| Some(*keeper) == planned)
+            && let Ok(node) = choose_successor(&mut capacity, &request, &[*copy])
         {
             return (id, Ok(node));
         }
-        (id, successor(&mut capacity, &request, kept))
+        (id, choose_successor(&mut capacity, &request, copy_ages))
     };
     ids.into_iter().zip(requests).map(choose).collect()
 }
 
 /// Returns the member that takes over all instances of a group, the stopped ones included.
-fn of_group(
+fn choose_group_successor(
     capacity: &mut ClusterCapacity<'_>,
     group: &InstanceGroup<'_>,
     copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
@@ -72,7 +74,7 @@ fn of_group(
             Some(oldest.max(age / AGE_STEP_SECONDS))
         })
     };
-    let (_, requests) = requests(capacity.view, &group.instances);
+    let (_, requests) = takeover_requests(capacity.view, &group.instances);
     let planned = capacity.view.planned_member(group.first());
     let rank = |node: NodeId| age(node).map(|age| if Some(node) == planned { 0 } else { age + 1 });
     group::allocate(capacity, &requests, rank).map_err(|reasons| match reasons.is_empty() {
@@ -82,14 +84,14 @@ fn of_group(
 }
 
 /// Returns what the instances need, in the order in which they are taken over.
-pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<InstanceId>, Vec<Request>) {
+pub(crate) fn takeover_requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<InstanceId>, Vec<Request>) {
     let profiles = Profiles::of(view);
     let request = |instance: &&Instance| {
         let layers = profiles.layers(instance);
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
             target: target_elsewhere(&instance.target),
-            not: instance.placement.owner().map(|(owner, _)| owner),
+            excluded_member: instance.placement.owner().map(|(owner, _)| owner),
             // The standby copy already occupies its disk space.
             disk: None,
             ..Request::from_layers(view, instance, &layers)
@@ -102,25 +104,28 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
     requests.into_iter().map(|(_, id, request)| (id, request)).unzip()
 }
 
-/// Returns the member that takes over, or why there is none. `kept` has the members with copies, and how old these are.
-pub(crate) fn successor(
+/// Returns the member that takes over, or why there is none. `copy_ages` has the members with copies, and how old these are.
+pub(crate) fn choose_successor(
     capacity: &mut ClusterCapacity<'_>,
     request: &Request,
-    kept: &[(NodeId, u64)],
+    copy_ages: &[(NodeId, u64)],
 ) -> Result<NodeId, String> {
-    let age = |node: NodeId| kept.iter().find(|(keeper, _)| *keeper == node).map(|(_, age)| *age / AGE_STEP_SECONDS);
+    let age =
+        |node: NodeId| copy_ages.iter().find(|(keeper, _)| *keeper == node).map(|(_, age)| *age / AGE_STEP_SECONDS);
     let candidates =
         (0..capacity.candidates.len()).filter_map(|at| Some((at, age(capacity.candidates[at].member.id)?)));
     let fits = candidates.filter(|(at, _)| filter::check(capacity.view, &capacity.candidates[*at], request).is_ok());
     let best = fits.min_by_key(|(at, age)| (*age, Score::of(capacity, &capacity.candidates[*at], request)));
-    let Some((at, _)) = best else { return Err(refusal(capacity, request, kept)) };
+    let Some((at, _)) = best else { return Err(refusal(capacity, request, copy_ages)) };
     capacity.allocate(at, request);
     Ok(capacity.candidates[at].member.id)
 }
 
-fn refusal(capacity: &ClusterCapacity<'_>, request: &Request, kept: &[(NodeId, u64)]) -> String {
-    let reasons =
-        capacity.candidates.iter().filter(|candidate| kept.iter().any(|(keeper, _)| *keeper == candidate.member.id));
+fn refusal(capacity: &ClusterCapacity<'_>, request: &Request, copy_ages: &[(NodeId, u64)]) -> String {
+    let reasons = capacity
+        .candidates
+        .iter()
+        .filter(|candidate| copy_ages.iter().any(|(keeper, _)| *keeper == candidate.member.id));
     let reasons = reasons.filter_map(|candidate| {
         let reason = filter::check(capacity.view, candidate, request).err()?;
         Some(format!("{}: {reason}", candidate.member.name))
@@ -189,7 +194,7 @@ mod tests {
             (c, vec![(three, 600), (two, 5)]),
         ]);
         let lost: Vec<&Instance> = lost.iter().collect();
-        let chosen: BTreeMap<_, _> = successors(&state, &Unheard, &lost, &copies).into_iter().collect();
+        let chosen: BTreeMap<_, _> = choose_successors(&state, &Unheard, &lost, &copies).into_iter().collect();
         assert_eq!(chosen[&b], Ok(two), "it has the higher priority");
         assert_eq!(chosen[&a], Ok(three), "there is no room on the other member any more");
         assert_eq!(chosen[&c], Ok(two));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basalt_model::cpu::CpuModel;
 use basalt_model::instance::{Instance, Kind, Live, Move, MovePlan, Placement};
-use basalt_model::member::{Duty, Health, Member, Offer};
+use basalt_model::member::{Duty, Health, Member, VmCapabilities};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -22,7 +22,7 @@ use basalt_model::{
     ClusterState, Epoch, GroupName, InstanceId, MemberName, NetworkName, NodeId, PoolName, ProfileName, ProjectName,
     Timestamp, VolumeId,
 };
-use basalt_scheduler::{Decision, Request, choice, next_owner, next_placements, only_member, place};
+use basalt_scheduler::{Decision, Request, explained_choice, next_owner, next_placements, only_eligible_member, place};
 
 const GIB: u64 = 1 << 30;
 
@@ -94,16 +94,16 @@ fn an_owner_is_known_in_advance_only_if_other_instances_do_not_matter() {
     let alone = cluster([member(1)]);
     let pair = cluster([member(1), member(2)]);
     let plain = instance(1, "a");
-    assert_eq!(only_member(&alone, &heard, &plain), Some(NodeId(1)));
-    assert_eq!(only_member(&alone, &Heard::default(), &plain), None);
-    assert_eq!(only_member(&pair, &heard, &plain), None);
+    assert_eq!(only_eligible_member(&alone, &heard, &plain), Some(NodeId(1)));
+    assert_eq!(only_eligible_member(&alone, &Heard::default(), &plain), None);
+    assert_eq!(only_eligible_member(&pair, &heard, &plain), None);
     let aimed = Instance { target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
-    assert_eq!(only_member(&pair, &heard, &aimed), Some(NodeId(2)));
+    assert_eq!(only_eligible_member(&pair, &heard, &aimed), Some(NodeId(2)));
     let [mut memory, mut disk, mut cpus] = [plain.clone(), plain.clone(), plain];
     set(&mut memory, "limits.memory", "1MiB");
     root_of(&mut disk, "1GiB");
     set(&mut cpus, "limits.cpu", "5");
-    assert_eq!([memory, disk, cpus].map(|wanted| only_member(&alone, &heard, &wanted)), [None; 3]);
+    assert_eq!([memory, disk, cpus].map(|wanted| only_eligible_member(&alone, &heard, &wanted)), [None; 3]);
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_volume_of_the_same_name_is_another_one() {
     let device = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
     web.spec.devices.insert("data".to_owned(), map(&device));
     web.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
-    let away = Request { not: Some(NodeId(1)), ..Request::of(&state, &web) };
+    let away = Request { excluded_member: Some(NodeId(1)), ..Request::of(&state, &web) };
     let refused = place(&state, &Heard::default(), &away).unwrap_err().to_string();
     assert!(refused.contains("storage volume data is on member node1"), "{refused}");
 }
@@ -294,11 +294,12 @@ fn a_choice_is_explained() {
     add(&mut state, big);
     state.members.get_mut(&NodeId(4)).unwrap().duty = Duty::Evacuated;
     let web = instance(1, "web");
-    let explained = |request: Request| choice(&state, &Heard::default(), &request).map(|c| (c.node.0, c.why)).unwrap();
+    let explained =
+        |request: Request| explained_choice(&state, &Heard::default(), &request).map(|c| (c.node.0, c.why)).unwrap();
     let any = Request::of(&state, &web);
     assert_eq!(explained(any.clone()), (1, "it is as good as any (node4: evacuated)".to_owned()));
     // The member where the instance is now is no alternative.
-    let away = Request { not: Some(NodeId(1)), ..any.clone() };
+    let away = Request { excluded_member: Some(NodeId(1)), ..any.clone() };
     assert_eq!(explained(away), (3, "it has committed less of its memory (node4: evacuated)".to_owned()));
     let named = Request { target: Target::Member(MemberName::new("node2").unwrap()), ..any };
     assert_eq!(explained(named), (2, "it is the target".to_owned()));
@@ -370,7 +371,7 @@ fn vms_go_where_they_can_run_well() {
     let mut vm = instance(1, "v1");
     vm.spec.kind = Kind::VirtualMachine;
     let explained = |state: &ClusterState, vm: &Instance| {
-        let found = choice(state, &Heard::default(), &Request::of(state, vm)).unwrap();
+        let found = explained_choice(state, &Heard::default(), &Request::of(state, vm)).unwrap();
         (found.node.0, found.why)
     };
     assert_eq!(explained(&state, &vm), (2, "it has KVM".to_owned()));
@@ -390,7 +391,7 @@ fn vms_go_where_they_can_run_well() {
     let Instance { target, project, name, spec, .. } = vm.clone();
     let plan = MovePlan { target, project, name, spec };
     let from = NodeId(3);
-    let live = Some(Live::begun(None, false));
+    let live = Some(Live::new(None, false));
     let epoch = Epoch(1);
     let target_epoch = Epoch(2);
     vm.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
@@ -426,12 +427,12 @@ fn vms_go_where_they_are_offered_what_they_need() {
         set(&mut vm, key, "true");
         vm
     };
-    let rich = Offer { nested: true, huge_pages: GIB };
-    let mut state = cluster([offering(1, Some(Offer::default())), offering(2, Some(rich))]);
+    let rich = VmCapabilities { nested: true, huge_pages: GIB };
+    let mut state = cluster([offering(1, Some(VmCapabilities::default())), offering(2, Some(rich))]);
     // What is set aside in huge pages is not available for anything else.
     let heard = Heard([(NodeId(2), Load { memory_available: GIB / 2, ..Load::default() })].into());
     let chosen = |state: &ClusterState, heard: &Heard, vm: &Instance| {
-        let found = choice(state, heard, &Request::of(state, vm));
+        let found = explained_choice(state, heard, &Request::of(state, vm));
         found.map(|found| (found.node.0, found.why)).map_err(|refusal| refusal.to_string())
     };
     let lacks = "no other member can take it (node1: has no nested virtualisation (hardware.nested))";
@@ -445,7 +446,7 @@ fn vms_go_where_they_are_offered_what_they_need() {
     assert!(refused.ends_with(full), "{refused}");
 
     // A member of an earlier release announces nothing.
-    let state = cluster([offering(1, Some(Offer::default())), offering(3, None)]);
+    let state = cluster([offering(1, Some(VmCapabilities::default())), offering(3, None)]);
     assert_eq!(chosen(&state, &heard, &second).unwrap().0, 3);
     assert_eq!(chosen(&state, &heard, &vm(1, "hardware.nested")).unwrap().0, 3);
 

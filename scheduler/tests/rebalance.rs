@@ -13,7 +13,7 @@ use basalt_model::port::{Liveness, Load};
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, Generation, InstanceId, MemberName, NodeId, Timestamp};
-use basalt_scheduler::{Reason, Request, Step, Usage, fits, rebalance};
+use basalt_scheduler::{Reason, Request, Step, Usage, check_member, rebalance};
 use proptest::prelude::*;
 
 const GIB: u64 = 1 << 30;
@@ -209,7 +209,7 @@ fn what_is_planned_can_become_impossible() {
     let id = world.add("a", 1, 40, 0.1);
     let can_come = |world: &World| {
         let request = Request::of(&world.state, world.state.instances.get(&id).unwrap());
-        fits(&world.state, world, &request, NodeId(2))
+        check_member(&world.state, world, &request, NodeId(2))
     };
     assert_eq!(can_come(&world), Ok(()));
     world.state.members.get_mut(&NodeId(2)).unwrap().config = map(&[("scheduler.instance", "manual")]);

@@ -23,5 +23,5 @@ pub mod stream;
 mod subvolumes;
 
 use crate::btrfs_kernel::call;
-pub(crate) use open::{grow, open, probe, remove, take, update};
-pub(crate) use source::in_files;
+pub(crate) use open::{grow, open, probe, remove, take_over, update};
+pub(crate) use source::pools_in_default_files;

@@ -16,7 +16,7 @@ use crate::{Attached, Error, Guid};
 
 /// The result of starting to build a volume.
 #[derive(Debug)]
-pub enum Built {
+pub enum BuildStart {
     /// The volume is complete already, and nothing has to be read.
     Already(Attached),
     /// The volume has to be built.
@@ -34,7 +34,7 @@ pub trait Build: Send + Debug {
     /// it is empty. Owner ids in it are unshifted. `size` is the size of the state's disk or ISO image and may be
     /// smaller than before; it is ignored for files. Without `size`, a kept disk keeps its size, and a new one grows as
     /// it is written. The returned paths are valid until the next call.
-    async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error>;
+    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error>;
 
     /// Makes the current state the volume's newest snapshot. `guid` identifies the state across pools. Returns
     /// [`Error::Invalid`] if the volume already has a snapshot `id`, or if the content is of the wrong type.
@@ -42,7 +42,7 @@ pub trait Build: Send + Debug {
 
     /// The directory of the snapshot that was just made, if the pool has one before the volume is complete. It can be
     /// read while the next state is filled.
-    fn last_snapshot(&self) -> Option<PathBuf> {
+    fn last_snapshot_directory(&self) -> Option<PathBuf> {
         None
     }
 

@@ -29,12 +29,12 @@ impl Cancellation {
     }
 
     /// Makes a short final change, unless the step was cancelled.
-    pub(crate) fn commit<T>(&self, act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn commit<T>(&self, change: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let cancelled = self.cancelled.lock();
         if *cancelled {
             Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
         } else {
-            act()
+            change()
         }
     }
 }

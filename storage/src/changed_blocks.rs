@@ -5,55 +5,55 @@ use std::ops::Range;
 use sha2::{Digest, Sha256};
 
 /// Files are compared, sent and described in pieces of this size.
-pub(crate) const PIECE: usize = 256 << 10;
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// A hash that names the state of a disk.
-type Name = [u8; 16];
+type StateHash = [u8; 16];
 
 /// Identifies the disk of a snapshot, and says how it differs from that of an earlier one, if that is known.
 #[derive(Debug)]
 pub struct ChangedBlocks {
-    pub(crate) state: Name,
-    since: Option<(Name, Touched)>,
+    pub(crate) state: StateHash,
+    since: Option<(StateHash, ChangedPieces)>,
 }
 
 /// The parts of a disk that may have changed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Touched {
-    pub(crate) written: Pieces,
+pub(crate) struct ChangedPieces {
+    pub(crate) written: PieceRanges,
     /// These are zeros now, and may have been before.
-    pub(crate) freed: Pieces,
+    pub(crate) freed: PieceRanges,
 }
 
 impl ChangedBlocks {
     /// A state is identified by three numbers, which must be equal only for disks of equal size and content.
-    pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], Touched)>) -> Self {
-        let name = |state: [u64; 3]| -> Name {
+    pub(crate) fn new(state: [u64; 3], since: Option<([u64; 3], ChangedPieces)>) -> Self {
+        let hash_state = |state: [u64; 3]| -> StateHash {
             let digest = Sha256::digest(state.map(u64::to_le_bytes).as_flattened());
             std::array::from_fn(|at| digest[at])
         };
-        let since = since.map(|(base, Touched { written, freed })| {
-            (name(base), Touched { written: written.sorted(), freed: freed.sorted() })
+        let since = since.map(|(base, ChangedPieces { written, freed })| {
+            (hash_state(base), ChangedPieces { written: written.sorted(), freed: freed.sorted() })
         });
-        ChangedBlocks { state: name(state), since }
+        ChangedBlocks { state: hash_state(state), since }
     }
 
-    /// Whether the piece at this offset still has the content that it had in state `former`.
-    pub(crate) fn is_unchanged(&self, offset: u64, former: Name, was_zeros: bool) -> bool {
-        self.since.as_ref().is_some_and(|(base, Touched { written, freed })| {
-            *base == former && !written.contains(offset) && (was_zeros || !freed.contains(offset))
+    /// Whether the piece at this offset still has the content that it had in state `old_state`.
+    pub(crate) fn is_unchanged(&self, offset: u64, old_state: StateHash, was_zeros: bool) -> bool {
+        self.since.as_ref().is_some_and(|(base, ChangedPieces { written, freed })| {
+            *base == old_state && !written.contains(offset) && (was_zeros || !freed.contains(offset))
         })
     }
 }
 
 /// Ranges of piece numbers. Unlike ranges of bytes, they take little memory however scattered the writes are.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pieces(Vec<Range<u64>>);
+pub(crate) struct PieceRanges(Vec<Range<u64>>);
 
-impl Pieces {
+impl PieceRanges {
     /// Adds the pieces that these bytes are in.
     pub(crate) fn add(&mut self, offset: u64, length: u64) {
-        self.push(offset / PIECE as u64..offset.saturating_add(length).div_ceil(PIECE as u64));
+        self.push(offset / PIECE_BYTES as u64..offset.saturating_add(length).div_ceil(PIECE_BYTES as u64));
     }
 
     fn push(&mut self, range: Range<u64>) {
@@ -65,7 +65,7 @@ impl Pieces {
 
     fn sorted(mut self) -> Self {
         self.0.sort_unstable_by_key(|range| range.start);
-        let mut sorted = Pieces::default();
+        let mut sorted = PieceRanges::default();
         for range in self.0 {
             sorted.push(range);
         }
@@ -74,7 +74,7 @@ impl Pieces {
 
     /// The ranges must be [sorted](Self::sorted).
     fn contains(&self, offset: u64) -> bool {
-        let piece = offset / PIECE as u64;
+        let piece = offset / PIECE_BYTES as u64;
         self.0.get(self.0.partition_point(|range| range.end <= piece)).is_some_and(|range| range.contains(&piece))
     }
 }
@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn only_untouched_pieces_of_the_base_are_unchanged() {
-        let piece = PIECE as u64;
-        let mut touched = Touched::default();
+        let piece = PIECE_BYTES as u64;
+        let mut touched = ChangedPieces::default();
         touched.freed.add(6 * piece + 1, u64::MAX);
         touched.freed.add(0, 1);
         touched.written.add(3 * piece - 1, 2);
@@ -98,6 +98,6 @@ mod tests {
         };
         assert_eq!(unchanged(base.state, false), [1, 4, 5]);
         assert_eq!(unchanged(base.state, true), [0, 1, 4, 5, 6, 8]);
-        assert!(unchanged(Name::default(), true).is_empty(), "the map of another state proves nothing");
+        assert!(unchanged(StateHash::default(), true).is_empty(), "the map of another state proves nothing");
     }
 }

@@ -34,14 +34,14 @@ const RESOLVE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_XDEV);
 
 /// Longest path that the kernel resolves in one call.
-const MAX_PIECE: usize = 4095;
+const MAX_PATH_PIECE_BYTES: usize = 4095;
 
 /// A directory tree that no operation leaves.
 #[derive(Debug)]
 pub struct Tree {
     root: OwnedFd,
-    /// See [`Tree::forced`].
-    forced: bool,
+    /// See [`Tree::clears_protection`].
+    clears_protection: bool,
 }
 
 /// The parent directory of an entry, and the entry's name.
@@ -68,19 +68,19 @@ impl Tree {
     /// Opens `root`, a path that only we control: symbolic links in it are followed.
     pub fn open(root: &Path) -> io::Result<Self> {
         let root = fs::open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Tree { root, forced: false })
+        Ok(Tree { root, clears_protection: false })
     }
 
     /// Makes removals clear the immutable and append-only flags that a privileged guest can set. This is not the
     /// default: elsewhere, such as in a backup repository, the flags are an administrator's protection.
-    pub fn forced(self) -> Self {
-        Tree { forced: true, ..self }
+    pub fn clearing_protection(self) -> Self {
+        Tree { clears_protection: true, ..self }
     }
 
     /// Opens a directory of this tree as a tree of its own.
     pub fn subtree(&self, path: impl AsRef<Path>) -> io::Result<Tree> {
         let root = self.resolve(path.as_ref(), OFlags::PATH | OFlags::DIRECTORY)?;
-        Ok(Tree { root, forced: self.forced })
+        Ok(Tree { root, clears_protection: self.clears_protection })
     }
 
     /// Opens a regular file for reading. Anything else (a pipe, a device) is refused without being opened.
@@ -108,7 +108,7 @@ impl Tree {
     pub fn replace(&self, path: impl AsRef<Path>, bytes: &[u8], mode: u32) -> io::Result<()> {
         let path = path.as_ref();
         let mut name = OsString::from(".basalt-");
-        name.push(path.file_name().ok_or_else(|| invalid_path("names no file"))?);
+        name.push(path.file_name().ok_or_else(|| invalid_path_error("names no file"))?);
         let temp = path.with_file_name(name);
         ignore_missing(self.remove(&temp))?;
         let mut file = self.create(&temp, mode)?;
@@ -150,7 +150,7 @@ impl Tree {
             NodeKind::CharDevice => fs::FileType::CharacterDevice,
             NodeKind::BlockDevice => fs::FileType::BlockDevice,
             NodeKind::File | NodeKind::Dir | NodeKind::Symlink => {
-                return Err(invalid_path("would not refer to a special file"));
+                return Err(invalid_path_error("would not refer to a special file"));
             }
         };
         let location = self.locate(path.as_ref())?;
@@ -231,7 +231,7 @@ impl Tree {
     /// directory nor its parent is protected.
     fn unlink(&self, parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
         match fs::unlinkat(parent, name, AtFlags::empty()) {
-            Err(rustix::io::Errno::PERM) if self.forced => {
+            Err(rustix::io::Errno::PERM) if self.clears_protection => {
                 for path in [Path::new(""), Path::new(name)] {
                     Node::open(resolve_at(parent, path, OFlags::PATH)?)?.unprotect()?;
                 }
@@ -243,13 +243,13 @@ impl Tree {
 
     fn open_regular(&self, path: &Path, flags: OFlags) -> io::Result<File> {
         // Check the type first, without opening: opening a device or a pipe already has effects.
-        let seen = Node::open(self.lookup(path)?)?;
-        if seen.attributes().kind != NodeKind::File {
-            return Err(invalid_path("is not a regular file"));
+        let node = Node::open(self.lookup(path)?)?;
+        if node.attributes().kind != NodeKind::File {
+            return Err(invalid_path_error("is not a regular file"));
         }
         let file = File::from(self.resolve(path, flags | OFlags::NONBLOCK | OFlags::NOCTTY)?);
         if !file.metadata()?.is_file() {
-            return Err(invalid_path("is not a regular file"));
+            return Err(invalid_path_error("is not a regular file"));
         }
         Ok(file)
     }
@@ -261,12 +261,12 @@ impl Tree {
     }
 
     fn resolve(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-        resolve_at(self.root.as_fd(), normal(path)?, flags)
+        resolve_at(self.root.as_fd(), check_relative(path)?, flags)
     }
 
     fn locate<'a>(&'a self, path: &'a Path) -> io::Result<Location<'a>> {
-        let path = normal(path)?;
-        let name = path.file_name().ok_or_else(|| invalid_path("names no entry"))?;
+        let path = check_relative(path)?;
+        let name = path.file_name().ok_or_else(|| invalid_path_error("names no entry"))?;
         let parent = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => {
                 Parent::Inner(self.resolve(parent, OFlags::PATH | OFlags::DIRECTORY)?)
@@ -280,8 +280,11 @@ impl Tree {
 fn resolve_at(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
     let mut parent = Parent::Root(root);
     let mut rest = path.as_os_str().as_bytes();
-    while rest.len() > MAX_PIECE {
-        let cut = rest[..MAX_PIECE].iter().rposition(|byte| *byte == b'/').ok_or(rustix::io::Errno::NAMETOOLONG)?;
+    while rest.len() > MAX_PATH_PIECE_BYTES {
+        let cut = rest[..MAX_PATH_PIECE_BYTES]
+            .iter()
+            .rposition(|byte| *byte == b'/')
+            .ok_or(rustix::io::Errno::NAMETOOLONG)?;
         // Without `O_NOFOLLOW`, a link at the end of a piece is `ELOOP`, like one in its middle.
         parent = Parent::Inner(resolve_piece(parent.as_fd(), &rest[..=cut], OFlags::PATH | OFlags::DIRECTORY)?);
         rest = &rest[cut..];
@@ -304,21 +307,21 @@ fn resolve_piece(root: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> io::Result
 }
 
 /// Accepts relative paths of plain names only.
-fn normal(path: &Path) -> io::Result<&Path> {
+fn check_relative(path: &Path) -> io::Result<&Path> {
     for part in path.components() {
         match part {
             Component::Normal(_) | Component::CurDir => {}
-            Component::ParentDir => return Err(invalid_path("contains ..")),
-            Component::RootDir | Component::Prefix(_) => return Err(invalid_path("is absolute")),
+            Component::ParentDir => return Err(invalid_path_error("contains ..")),
+            Component::RootDir | Component::Prefix(_) => return Err(invalid_path_error("is absolute")),
         }
     }
     if path.as_os_str().as_bytes().contains(&0) {
-        return Err(invalid_path("contains a zero byte"));
+        return Err(invalid_path_error("contains a zero byte"));
     }
     Ok(path)
 }
 
-fn invalid_path(why: &str) -> io::Error {
+fn invalid_path_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, format!("the path {why}"))
 }
 

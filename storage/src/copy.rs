@@ -21,18 +21,18 @@ use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, flags};
 pub(crate) const SELINUX_LABEL: &str = "security.selinux";
 
 /// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id
-/// map of the tree. Entries of the root directory that `exclude` names are left out. `copied` is called with the size
+/// map of the tree. Entries of the root directory that `exclude` names are left out. `on_copied` is called with the size
 /// of each file. Blocks.
-pub fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+pub fn volume(source: &Path, target: &Path, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let source = Tree::open(source)?;
     let target = Tree::open(target)?;
-    tree(&source, &target, exclude, copied)?;
+    tree(&source, &target, exclude, on_copied)?;
     copy_root(&source, &target)
 }
 
 /// Copies the entries of a tree into an empty one.
-pub(crate) fn tree(source: &Tree, target: &Tree, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
-    Copy { source, target, linked: HashMap::new(), reflink: true, exclude }.run(copied)
+pub(crate) fn tree(source: &Tree, target: &Tree, exclude: &[&str], on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+    TreeCopy { source, target, first_links: HashMap::new(), can_reflink: true, exclude }.run(on_copied)
 }
 
 fn copy_root(source: &Tree, target: &Tree) -> io::Result<()> {
@@ -42,29 +42,29 @@ fn copy_root(source: &Tree, target: &Tree) -> io::Result<()> {
     to.chmod(from.attributes().mode)
 }
 
-struct Copy<'a> {
+struct TreeCopy<'a> {
     source: &'a Tree,
     target: &'a Tree,
     /// The first copied name of each file with several hard links.
-    linked: HashMap<(u64, u64), PathBuf>,
+    first_links: HashMap<(u64, u64), PathBuf>,
     /// Cleared once the file system has refused to share blocks.
-    reflink: bool,
+    can_reflink: bool,
     /// Names in the root directory that are left out; none of them is a directory.
     exclude: &'a [&'a str],
 }
 
-impl Copy<'_> {
-    fn run(&mut self, copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+impl TreeCopy<'_> {
+    fn run(&mut self, on_copied: &mut dyn FnMut(u64)) -> io::Result<()> {
         let source = self.source;
         source.walk(&mut |path, node, visit| {
             if path.as_os_str().is_empty() || self.exclude.iter().any(|name| path.as_os_str() == OsStr::new(name)) {
                 return Ok(());
             }
-            match self.entry(path, node, visit) {
+            match self.copy_entry(path, node, visit) {
                 // The source entry was removed after it was listed. The target is private, so it cannot be the cause.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !source.exists(path)? => Ok(()),
                 Ok(()) if node.attributes().kind == NodeKind::File => {
-                    copied(node.attributes().size);
+                    on_copied(node.attributes().size);
                     Ok(())
                 }
                 other => other,
@@ -72,54 +72,54 @@ impl Copy<'_> {
         })
     }
 
-    fn entry(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
-        let found = node.attributes();
-        if found.kind == NodeKind::Dir {
+    fn copy_entry(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
+        let attributes = node.attributes();
+        if attributes.kind == NodeKind::Dir {
             return match visit {
                 Visit::Enter => self.target.mkdir(path, 0o700),
                 // Last, because each new entry changes the times.
                 Visit::Leave => copy_attributes(node, &self.target.node(path)?),
             };
         }
-        if found.links > 1
-            && let Some(first) = self.linked.get(&found.identity)
+        if attributes.links > 1
+            && let Some(first) = self.first_links.get(&attributes.identity)
         {
             let copy = self.target.node(first)?;
-            copy.force(|| self.target.hard_link(first, path))?;
+            copy.with_protection_cleared(|| self.target.hard_link(first, path))?;
             return copy.set_flags(node.flags()?).map(drop);
         }
-        match found.kind {
-            NodeKind::File => self.file(path, node)?,
-            NodeKind::Symlink => self.target.symlink(node.target()?, path)?,
+        match attributes.kind {
+            NodeKind::File => self.copy_file(path, node)?,
+            NodeKind::Symlink => self.target.symlink(node.link_target()?, path)?,
             NodeKind::Fifo | NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => {
-                self.target.mknod(path, found.kind, 0o600, found.device)?;
+                self.target.mknod(path, attributes.kind, 0o600, attributes.device)?;
             }
             NodeKind::Dir => {}
         }
-        if found.kind != NodeKind::File {
+        if attributes.kind != NodeKind::File {
             copy_attributes(node, &self.target.node(path)?)?;
         }
-        if found.links > 1 {
-            self.linked.insert(found.identity, path.to_owned());
+        if attributes.links > 1 {
+            self.first_links.insert(attributes.identity, path.to_owned());
         }
         Ok(())
     }
 
-    fn file(&mut self, path: &Path, node: &Node) -> io::Result<()> {
+    fn copy_file(&mut self, path: &Path, node: &Node) -> io::Result<()> {
         let from = node.reopen(true, false, false)?;
         let to = self.target.create(path, 0o600)?;
-        let found = node.attributes();
-        if found.size > 0 {
-            self.content(&from, &to, found.size)?;
+        let attributes = node.attributes();
+        if attributes.size > 0 {
+            self.copy_content(&from, &to, attributes.size)?;
         }
-        fs::fchown(&to, Some(Uid::from_raw(found.uid)), Some(Gid::from_raw(found.gid)))?;
+        fs::fchown(&to, Some(Uid::from_raw(attributes.uid)), Some(Gid::from_raw(attributes.gid)))?;
         for name in node.xattrs()? {
             if let Some(value) = node.xattr(&name)? {
                 fs::fsetxattr(&to, &name, &value, XattrFlags::empty())?;
             }
         }
-        fs::fchmod(&to, Mode::from_raw_mode(found.mode))?;
-        fs::futimens(&to, &times(found))?;
+        fs::fchmod(&to, Mode::from_raw_mode(attributes.mode))?;
+        fs::futimens(&to, &timestamps(attributes))?;
         let flags = flags::read(&from)?;
         if !flags.is_empty() {
             flags::write(&to, flags)?;
@@ -127,21 +127,21 @@ impl Copy<'_> {
         Ok(())
     }
 
-    fn content(&mut self, from: &File, to: &File, size: u64) -> io::Result<()> {
+    fn copy_content(&mut self, from: &File, to: &File, size: u64) -> io::Result<()> {
         use rustix::io::Errno;
-        if self.reflink {
+        if self.can_reflink {
             match fs::ioctl_ficlone(to, from) {
                 Ok(()) => return Ok(()),
                 Err(Errno::OPNOTSUPP | Errno::XDEV | Errno::INVAL | Errno::NOTTY | Errno::NOSYS) => {
-                    self.reflink = false
+                    self.can_reflink = false
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         to.set_len(size)?;
         let mut at = 0;
-        while let Some((start, end)) = next_data(from, at, size)? {
-            copy_run(from, to, start, end)?;
+        while let Some((start, end)) = next_data_extent(from, at, size)? {
+            copy_extent(from, to, start, end)?;
             at = end;
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Copy<'_> {
 }
 
 /// The next run of data at or after `at`.
-pub(crate) fn next_data(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
+pub(crate) fn next_data_extent(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
     use rustix::io::Errno;
     if at >= size {
         return Ok(None);
@@ -170,13 +170,13 @@ pub(crate) fn next_data(file: &File, at: u64, size: u64) -> io::Result<Option<(u
 }
 
 /// Copies a part of a file to the same place in another one.
-pub(crate) fn copy_run(from: &File, to: &File, start: u64, end: u64) -> io::Result<()> {
+pub(crate) fn copy_extent(from: &File, to: &File, start: u64, end: u64) -> io::Result<()> {
     use rustix::io::Errno;
     let mut read_at = start;
     let mut write_at = start;
     while read_at < end {
-        let want = usize::try_from(end - read_at).unwrap_or(usize::MAX).min(1 << 30);
-        match fs::copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), want) {
+        let wanted_bytes = usize::try_from(end - read_at).unwrap_or(usize::MAX).min(1 << 30);
+        match fs::copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), wanted_bytes) {
             // The guest has truncated the file meanwhile; the missing part reads as zeros.
             Ok(0) => return Ok(()),
             Ok(_) => {}
@@ -193,8 +193,8 @@ fn copy_buffered(from: &File, to: &File, mut at: u64, end: u64) -> io::Result<()
     use std::os::unix::fs::FileExt;
     let mut buffer = vec![0u8; 256 << 10];
     while at < end {
-        let want = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-        let got = from.read_at(&mut buffer[..want], at)?;
+        let wanted_bytes = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
+        let got = from.read_at(&mut buffer[..wanted_bytes], at)?;
         if got == 0 {
             return Ok(());
         }
@@ -207,17 +207,17 @@ fn copy_buffered(from: &File, to: &File, mut at: u64, end: u64) -> io::Result<()
 /// Copies the attributes of an entry. The owner is set first, because changing it clears set-uid bits and capabilities.
 /// The flags are set last, because they may forbid changes.
 pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
-    let found = from.attributes();
-    to.chown(found.uid, found.gid)?;
+    let attributes = from.attributes();
+    to.chown(attributes.uid, attributes.gid)?;
     for name in from.xattrs()? {
         if let Some(value) = from.xattr(&name)? {
             to.set_xattr(&name, &value)?;
         }
     }
-    if found.kind != NodeKind::Symlink {
-        to.chmod(found.mode)?;
+    if attributes.kind != NodeKind::Symlink {
+        to.chmod(attributes.mode)?;
     }
-    to.set_modified(found.modified)?;
+    to.set_modified(attributes.modified)?;
     let flags = from.flags()?;
     if !flags.is_empty() {
         to.set_flags(flags)?;
@@ -225,8 +225,8 @@ pub(crate) fn copy_attributes(from: &Node, to: &Node) -> io::Result<()> {
     Ok(())
 }
 
-fn times(found: &Attributes) -> Timestamps {
-    let time = Timespec { tv_sec: found.modified.0, tv_nsec: found.modified.1.into() };
+fn timestamps(attributes: &Attributes) -> Timestamps {
+    let time = Timespec { tv_sec: attributes.modified.0, tv_nsec: attributes.modified.1.into() };
     Timestamps { last_access: time, last_modification: time }
 }
 

@@ -64,25 +64,25 @@ const DIRECTORIES: [(&str, u32); 4] = [("instances", 0o711), ("snapshots", 0o700
 
 /// The directory that holds a pool.
 #[derive(Debug, Clone)]
-pub(crate) struct Base {
+pub(crate) struct PoolBase {
     pub(crate) path: PathBuf,
     /// Whether the pool is in the state directory, or on a loop file there.
-    pub(crate) own: bool,
+    pub(crate) is_in_state_dir: bool,
     /// The loop file or device with the pool's file system, if that is mounted only for this pool.
     pub(crate) disk: Option<PathBuf>,
     /// Detects the capabilities of the file system at a path.
-    pub(crate) find: fn(&Path) -> io::Result<Capabilities>,
+    pub(crate) detect_capabilities: fn(&Path) -> io::Result<Capabilities>,
 }
 
-impl Base {
+impl PoolBase {
     /// Where the pool's data is.
-    pub(crate) fn place(&self) -> &Path {
+    pub(crate) fn data_path(&self) -> &Path {
         self.disk.as_deref().unwrap_or(&self.path)
     }
 
     /// The file that agents lock while they use the pool. An open file on a mounted disk would keep it from being
     /// unmounted.
-    fn lock(&self) -> PathBuf {
+    fn lock_file(&self) -> PathBuf {
         self.disk.clone().unwrap_or_else(|| PoolStamp::path(&self.path))
     }
 }
@@ -93,19 +93,19 @@ pub(crate) async fn open(
     name: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<DirStore, Error> {
-    open_in(host, name, base(host, name, config)?).await
+    open_in(host, name, configured_base(host, name, config)?).await
 }
 
 /// Opens the pool in this directory; creates it if it does not exist.
-pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
+pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let pool = name.clone();
-    let location = LocationRecord::new(host, name, base.place());
+    let location = LocationRecord::new(host, name, base.data_path());
     let host = host.clone();
     spawn_blocking("open pool", move || {
         prepare(&base, &stamp, &location)?;
         let store = DirStore::open(pool, &base, host)?;
-        location.keep().map(|()| store)
+        location.save().map(|()| store)
     })
     .await?
 }
@@ -116,8 +116,8 @@ pub(crate) async fn remove(
     name: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
-    let base = base(host, name, config)?;
-    let directory = base.own.then(|| base.path.clone());
+    let base = configured_base(host, name, config)?;
+    let directory = base.is_in_state_dir.then(|| base.path.clone());
     match (remove_from(host, name, base).await?, directory) {
         (true, Some(directory)) => {
             fs::remove_dir(directory).map_err(|error| Error::io(format!("pool {name}"), "remove", error))
@@ -127,18 +127,20 @@ pub(crate) async fn remove(
 }
 
 /// Removes the pool from this directory unless it holds volumes. Returns whether it was there.
-pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<bool, Error> {
+pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<bool, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    let location = LocationRecord::new(host, name, base.place());
+    let location = LocationRecord::new(host, name, base.data_path());
     spawn_blocking("remove pool", move || remove_directories(&base, &stamp, &location)).await?
 }
 
-fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Base, Error> {
-    let find = PlainDirectories::find;
+fn configured_base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<PoolBase, Error> {
+    let find = PlainDirectories::capabilities;
     match keys::pool::SOURCE.text(config) {
-        None => Ok(Base { path: host.pool_dir(name), own: true, disk: None, find }),
+        None => {
+            Ok(PoolBase { path: host.pool_dir(name), is_in_state_dir: true, disk: None, detect_capabilities: find })
+        }
         Some(source) if Path::new(source).is_absolute() && Path::new(source) != Path::new("/") => {
-            Ok(Base { path: source.into(), own: false, disk: None, find })
+            Ok(PoolBase { path: source.into(), is_in_state_dir: false, disk: None, detect_capabilities: find })
         }
         Some(source) => Err(Error::invalid(
             format!("pool {name}"),
@@ -148,63 +150,69 @@ fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) 
 }
 
 /// The pools in a state directory, each with the name of the member under which it was created.
-pub(crate) fn found(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>> {
+pub(crate) fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>> {
     let pools = match fs::read_dir(state_dir.join("storage-pools")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let mut found = Vec::new();
     for pool in pools {
-        found.extend(PoolStamp::find(&pool?.path())?.map(|stamp| (stamp.pool, stamp.member)));
+        found.extend(PoolStamp::read_if_valid(&pool?.path())?.map(|stamp| (stamp.pool, stamp.member)));
     }
     Ok(found)
 }
 
 /// Transfers the pool to this state directory, unless its current owner still uses it.
-pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
-    take_from(host, name, base(host, name, config)?).await
+pub(crate) async fn take_over(
+    host: &StorageHost,
+    name: &PoolName,
+    config: &BTreeMap<String, String>,
+) -> Result<(), Error> {
+    take_over_from(host, name, configured_base(host, name, config)?).await
 }
 
-/// Like [`take`], for the pool in `base`.
-pub(crate) async fn take_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<(), Error> {
+/// Like [`take_over`], for the pool in `base`.
+pub(crate) async fn take_over_from(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<(), Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    spawn_blocking("take over pool", move || take_directory(&base, &stamp)).await?
+    spawn_blocking("take over pool", move || take_over_directory(&base, &stamp)).await?
 }
 
-fn take_directory(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
-    let lock = base.lock();
+fn take_over_directory(base: &PoolBase, stamp: &PoolStamp) -> Result<(), Error> {
+    let lock = base.lock_file();
     let base = &base.path;
-    let place = format!("pool {}", stamp.pool);
-    let failed = |error: io::Error| Error::io(place.clone(), "take over", error);
-    let found = match PoolStamp::read(base).map_err(failed)? {
-        Some(found) if found == *stamp => return Ok(()),
-        Some(found) if found.pool == stamp.pool => found,
-        Some(found) => {
-            return Err(Error::invalid(place, format!("{} holds pool {}", base.display(), found.pool)));
+    let error_context = format!("pool {}", stamp.pool);
+    let failed = |error: io::Error| Error::io(error_context.clone(), "take over", error);
+    let existing = match PoolStamp::read(base).map_err(failed)? {
+        Some(existing) if existing == *stamp => return Ok(()),
+        Some(existing) if existing.pool == stamp.pool => existing,
+        Some(existing) => {
+            return Err(Error::invalid(error_context, format!("{} holds pool {}", base.display(), existing.pool)));
         }
         None => return Err(Error::not_found(format!("a Basalt pool in {}", base.display()))),
     };
     match stamp::is_locked(&lock).map_err(failed)? {
-        true => Err(Error::Busy { what: place, why: format!("member {} uses {}", found.member, base.display()) }),
+        true => {
+            Err(Error::Busy { what: error_context, why: format!("member {} uses {}", existing.member, base.display()) })
+        }
         false => stamp.write(base).map_err(failed),
     }
 }
 
-fn prepare(base: &Base, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
+fn prepare(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
-    let own = base.own;
+    let own = base.is_in_state_dir;
     let base = &base.path;
-    let found = PoolStamp::read(base).map_err(failed)?;
-    if found.is_none() {
+    let existing = PoolStamp::read(base).map_err(failed)?;
+    if existing.is_none() {
         location.check_not_lost()?;
     }
     make_directory(base, 0o711).map_err(failed)?;
-    match found {
-        Some(found) if found == *stamp => {}
+    match existing {
+        Some(existing) if existing == *stamp => {}
         // A pool in the state directory belongs to it, whatever the directory was called.
-        Some(found) if own && found.pool == stamp.pool => stamp.write(base).map_err(failed)?,
-        Some(found) => {
-            let why = format!("belongs to pool {} of member {}", found.pool, found.member);
+        Some(existing) if own && existing.pool == stamp.pool => stamp.write(base).map_err(failed)?,
+        Some(existing) => {
+            let why = format!("belongs to pool {} of member {}", existing.pool, existing.member);
             return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {why}", base.display())));
         }
         // The stamp is written before the directories are created: a crash can only leave half a stamp.
@@ -236,33 +244,33 @@ fn unexpected_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::
 }
 
 /// Whether a name in the pool's directory belongs to the pool's layout.
-fn is_ours(name: &OsStr) -> bool {
+fn is_layout_entry(name: &OsStr) -> bool {
     DIRECTORIES.iter().any(|(directory, _)| name == *directory) || PoolStamp::is_stamp_file(name)
 }
 
-fn remove_directories(base: &Base, stamp: &PoolStamp, location: &LocationRecord) -> Result<bool, Error> {
-    let Base { path: base, own, find, .. } = base;
-    let place = format!("pool {}", stamp.pool);
-    let failed = |error: io::Error| Error::io(place.clone(), "remove", error);
-    let found = PoolStamp::read(base).map_err(failed)?;
-    if found.as_ref().is_some_and(|found| found != stamp && !(*own && found.pool == stamp.pool)) {
-        return Err(Error::invalid(place, format!("{} belongs to another pool", base.display())));
+fn remove_directories(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<bool, Error> {
+    let PoolBase { path: base, is_in_state_dir: own, detect_capabilities: find, .. } = base;
+    let error_context = format!("pool {}", stamp.pool);
+    let failed = |error: io::Error| Error::io(error_context.clone(), "remove", error);
+    let existing = PoolStamp::read(base).map_err(failed)?;
+    if existing.as_ref().is_some_and(|existing| existing != stamp && !(*own && existing.pool == stamp.pool)) {
+        return Err(Error::invalid(error_context, format!("{} belongs to another pool", base.display())));
     }
     // Check for volumes even if there is no stamp, as somebody may have removed the stamp.
     let volumes = match fs::read_dir(base.join("instances")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         volumes => volumes.map_err(failed)?.next().is_some(),
     };
-    if volumes && (*own || found.is_some()) {
-        return Err(Error::Busy { what: place, why: "it holds volumes".into() });
+    if volumes && (*own || existing.is_some()) {
+        return Err(Error::Busy { what: error_context, why: "it holds volumes".into() });
     }
     // A pool in the state directory is removed entirely, so it must contain no foreign files.
-    if *own && let Some(name) = unexpected_entry(base, is_ours).map_err(failed)? {
+    if *own && let Some(name) = unexpected_entry(base, is_layout_entry).map_err(failed)? {
         let why = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
-        return Err(Error::Busy { what: place, why });
+        return Err(Error::Busy { what: error_context, why });
     }
     location.forget()?;
-    if found.is_none() {
+    if existing.is_none() {
         return Ok(false);
     }
     let trees = find(base).map_err(failed)?.trees;
@@ -302,8 +310,8 @@ struct Inner {
     engine: Option<Arc<dyn Engine>>,
     chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.
-    temps: AtomicU64,
-    unused: UnusedDirectories,
+    next_temp_number: AtomicU64,
+    unused_directories: UnusedDirectories,
     regular_drafts: RegularDrafts,
     capabilities: Capabilities,
 }

@@ -20,44 +20,45 @@ use std::path::{Path, PathBuf};
 use basalt_runtime::{block_in_place, fs};
 use rustix::fs::FlockOperation;
 
-use crate::copy::next_data;
+use crate::copy::next_data_extent;
 use crate::volume::ROOTFS;
 use crate::{Attached, Content, Error, Root, TreeView};
 
 /// The disk, in the directory of its volume or image.
-pub const DISK: &str = "root.img";
-const ISO: &str = "root.iso";
+pub const DISK_FILE: &str = "root.img";
+const ISO_FILE: &str = "root.iso";
 /// The directory for the engine's small files.
-pub const STATE: &str = "state";
+pub const STATE_DIRECTORY: &str = "state";
 /// Entries of a volume that the host opens by their paths, and whether they are directories.
-const HOST_OPENED_ENTRIES: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
+const HOST_OPENED_ENTRIES: [(&str, bool); 4] =
+    [(ROOTFS, true), (STATE_DIRECTORY, true), (DISK_FILE, false), (ISO_FILE, false)];
 /// Size of a disk if none is requested.
 pub const DEFAULT_SIZE: u64 = 10 << 30;
 /// Disk sizes are rounded up to a multiple of this, which is a multiple of every sector and device block size. All
 /// pools round alike, so that a disk still fits its configured size after a move to another pool.
-pub(crate) const BLOCK: u64 = 128 << 10;
+pub(crate) const SIZE_ALIGNMENT: u64 = 128 << 10;
 /// Size of the pieces in which a disk is searched for zeros.
-const PIECE: usize = 128 << 10;
+const ZERO_SCAN_BYTES: usize = 128 << 10;
 
 /// Describes a mounted volume: a directory or a disk.
 pub fn attach(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
-    let (content, size) = find(directory)?;
-    let Some(name) = file_of(content) else {
+    let (content, size) = detect_content(directory)?;
+    let Some(name) = content_file_name(content) else {
         return Ok(Attached::Directory(Root { path: directory.join(ROOTFS), idmap_mounts }));
     };
-    Ok(Attached::Device { disk: directory.join(name), state: state(directory)?, size })
+    Ok(Attached::Device { disk: directory.join(name), state: ensure_state_directory(directory)?, size })
 }
 
 /// Describes a mounted volume whose disk is a device.
 pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Attached> {
     let size = length(&device)?;
-    Ok(Attached::Device { disk: device, state: state(directory)?, size })
+    Ok(Attached::Device { disk: device, state: ensure_state_directory(directory)?, size })
 }
 
 /// The directory for the engine's small files.
-pub fn state(directory: &Path) -> io::Result<PathBuf> {
+pub fn ensure_state_directory(directory: &Path) -> io::Result<PathBuf> {
     block_in_place(|| {
-        let state = directory.join(STATE);
+        let state = directory.join(STATE_DIRECTORY);
         match std::fs::DirBuilder::new().mode(0o700).create(&state) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             Ok(()) | Err(_) => Ok(state),
@@ -67,7 +68,7 @@ pub fn state(directory: &Path) -> io::Result<PathBuf> {
 
 /// Whether the volume's disk is an external device: its directory holds neither a disk file nor `rootfs`.
 pub fn has_external_disk(directory: &Path) -> io::Result<bool> {
-    Ok(find(directory)?.0 == Content::Files && !fs::try_exists(directory.join(ROOTFS))?)
+    Ok(detect_content(directory)?.0 == Content::Files && !fs::try_exists(directory.join(ROOTFS))?)
 }
 
 /// The raw disk or ISO image of a volume: a file, or a block device, whose length is only found by seeking to its end.
@@ -75,7 +76,7 @@ pub fn has_external_disk(directory: &Path) -> io::Result<bool> {
 pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
     match view.device() {
         Some(device) => Ok(Some(device.to_owned())),
-        None => Ok(file_of(find(view.volume())?.0).map(|name| view.volume().join(name))),
+        None => Ok(content_file_name(detect_content(view.volume())?.0).map(|name| view.volume().join(name))),
     }
 }
 
@@ -100,12 +101,12 @@ pub(crate) fn length(disk: &Path) -> io::Result<u64> {
 
 /// Copies what is not zero from a disk to an empty one of at least this size.
 pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; ZERO_SCAN_BYTES];
     let mut at = 0;
-    while let Some((start, end)) = next_data(from, at, size)? {
+    while let Some((start, end)) = next_data_extent(from, at, size)? {
         at = start;
         while at < end {
-            let want = PIECE.min(usize::try_from(end - at).unwrap_or(PIECE));
+            let want = ZERO_SCAN_BYTES.min(usize::try_from(end - at).unwrap_or(ZERO_SCAN_BYTES));
             from.read_exact_at(&mut piece[..want], at)?;
             if piece[..want].iter().any(|byte| *byte != 0) {
                 to.write_all_at(&piece[..want], at)?;
@@ -117,20 +118,20 @@ pub fn copy_data(from: &File, to: &File, size: u64) -> io::Result<()> {
 }
 
 /// Returns the name of the file that stores this type of content; `None` for a volume of files.
-fn file_of(content: Content) -> Option<&'static str> {
+fn content_file_name(content: Content) -> Option<&'static str> {
     match content {
         Content::Files => None,
-        Content::Block => Some(DISK),
-        Content::Iso => Some(ISO),
+        Content::Block => Some(DISK_FILE),
+        Content::Iso => Some(ISO_FILE),
     }
 }
 
 /// Names of disks and ISO images.
-pub(crate) const IMAGES: [&str; 2] = [DISK, ISO];
+pub(crate) const IMAGE_FILES: [&str; 2] = [DISK_FILE, ISO_FILE];
 
 /// What a directory holds, and the size of its disk or ISO image.
-fn find(directory: &Path) -> io::Result<(Content, u64)> {
-    for (content, name) in [(Content::Block, DISK), (Content::Iso, ISO)] {
+fn detect_content(directory: &Path) -> io::Result<(Content, u64)> {
+    for (content, name) in [(Content::Block, DISK_FILE), (Content::Iso, ISO_FILE)] {
         match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => return Ok((content, found?.len())),
@@ -141,15 +142,15 @@ fn find(directory: &Path) -> io::Result<(Content, u64)> {
 
 /// Creates an empty disk or ISO image of size 0.
 pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
-    let Some(name) = file_of(content) else { return Ok(()) };
+    let Some(name) = content_file_name(content) else { return Ok(()) };
     File::options().write(true).create_new(true).mode(0o600).open(directory.join(name)).map(drop)
 }
 
 /// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in
 /// errors.
-pub fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
+pub fn check_directory(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
     refuse_links(directory, origin)?;
-    let (found, size) = find(directory).map_err(|error| failed(directory, error))?;
+    let (found, size) = detect_content(directory).map_err(|error| prepare_error(directory, error))?;
     check_content(found, content, origin).map(|()| size)
 }
 
@@ -158,7 +159,7 @@ pub fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
     for (name, is_directory) in HOST_OPENED_ENTRIES {
         match fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(directory, error)),
+            Err(error) => return Err(prepare_error(directory, error)),
             Ok(found) if (is_directory && found.is_dir()) || (!is_directory && found.is_file()) => {}
             // A symbolic link could lead to files of the host.
             Ok(_) => return Err(Error::invalid(origin, format!("its {name} is of the wrong type"))),
@@ -183,29 +184,35 @@ pub fn check_content(found: Content, wanted: Content, origin: &str) -> Result<()
 
 /// Refuses a new volume whose origin is of another kind, and sets the size of a disk: the requested one, or else at
 /// least `min_size`. `origin` is named in errors.
-pub fn fit(directory: &Path, content: Content, size: Option<u64>, min_size: u64, origin: &str) -> Result<(), Error> {
-    let found = check(directory, content, origin)?;
+pub fn check_and_resize(
+    directory: &Path,
+    content: Content,
+    size: Option<u64>,
+    min_size: u64,
+    origin: &str,
+) -> Result<(), Error> {
+    let current_size = check_directory(directory, content, origin)?;
     match (content, size) {
         (Content::Files, _) | (Content::Iso, None) => Ok(()),
         // The file was just created, and is still empty.
-        (Content::Iso, Some(_)) if found == 0 => set_size(directory, size),
-        (Content::Iso, Some(size)) if size == found => Ok(()),
+        (Content::Iso, Some(_)) if current_size == 0 => set_size(directory, size),
+        (Content::Iso, Some(size)) if size == current_size => Ok(()),
         (Content::Iso, Some(size)) => {
-            Err(Error::invalid(origin, format!("its ISO image has {found} bytes, and {size} were requested")))
+            Err(Error::invalid(origin, format!("its ISO image has {current_size} bytes, and {size} were requested")))
         }
-        (Content::Block, _) => grow(directory, new_size(found, size, min_size, origin)?),
+        (Content::Block, _) => grow(directory, new_size(current_size, size, min_size, origin)?),
     }
 }
 
-/// Size of a new disk whose origin has `found` bytes: the requested one, or else at least `min_size`.
-pub fn new_size(found: u64, size: Option<u64>, min_size: u64, origin: &str) -> Result<u64, Error> {
+/// Size of a new disk whose origin has `origin_size` bytes: the requested one, or else at least `min_size`.
+pub fn new_size(origin_size: u64, size: Option<u64>, min_size: u64, origin: &str) -> Result<u64, Error> {
     match size {
-        Some(size) if rounded(size) < found => {
-            let why = format!("its disk of {found} bytes is larger than the requested size of {size} bytes");
+        Some(size) if aligned_size(size) < origin_size => {
+            let why = format!("its disk of {origin_size} bytes is larger than the requested size of {size} bytes");
             Err(Error::invalid(origin, why))
         }
-        Some(size) => Ok(rounded(size)),
-        None => Ok(rounded(found.max(min_size))),
+        Some(size) => Ok(aligned_size(size)),
+        None => Ok(aligned_size(origin_size.max(min_size))),
     }
 }
 
@@ -213,36 +220,38 @@ pub fn new_size(found: u64, size: Option<u64>, min_size: u64, origin: &str) -> R
 pub fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
     block_in_place(|| {
         let work = || -> io::Result<()> {
-            let (content, _) = find(directory)?;
-            let (Some(name), Some(size)) = (file_of(content), size) else { return Ok(()) };
-            let size = if content == Content::Block { rounded(size) } else { size };
+            let (content, _) = detect_content(directory)?;
+            let (Some(name), Some(size)) = (content_file_name(content), size) else { return Ok(()) };
+            let size = if content == Content::Block { aligned_size(size) } else { size };
             File::options().write(true).open(directory.join(name))?.set_len(size)
         };
-        work().map_err(|error| failed(directory, error))
+        work().map_err(|error| prepare_error(directory, error))
     })
 }
 
 /// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
 pub fn grow(directory: &Path, size: u64) -> Result<(), Error> {
     block_in_place(|| {
-        if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
-            let why = format!("an ISO image has a fixed size of {found} bytes");
-            return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
+        if let (Content::Iso, current_size) =
+            detect_content(directory).map_err(|error| prepare_error(directory, error))?
+        {
+            let why = format!("an ISO image has a fixed size of {current_size} bytes");
+            return if size == current_size { Ok(()) } else { Err(Error::invalid("size", why)) };
         }
-        let size = rounded(size);
+        let size = aligned_size(size);
         let work = || -> io::Result<Option<u64>> {
-            let disk = File::options().read(true).write(true).open(directory.join(DISK))?;
-            let found = disk.metadata()?.len();
-            if size < found {
-                return Ok(Some(found));
+            let disk = File::options().read(true).write(true).open(directory.join(DISK_FILE))?;
+            let current_size = disk.metadata()?.len();
+            if size < current_size {
+                return Ok(Some(current_size));
             }
             disk.set_len(size)?;
             extend_partition_table(&disk, size)?;
             Ok(None)
         };
-        match work().map_err(|error| failed(directory, error))? {
+        match work().map_err(|error| prepare_error(directory, error))? {
             None => Ok(()),
-            Some(found) => Err(cannot_shrink(found, size)),
+            Some(current_size) => Err(cannot_shrink_error(current_size, size)),
         }
     })
 }
@@ -258,17 +267,17 @@ pub fn extend_partition_table(disk: &File, size: u64) -> io::Result<()> {
     disk.sync_all()
 }
 
-pub fn cannot_shrink(found: u64, size: u64) -> Error {
-    let [found, size] = [found, size].map(|bytes| bytes >> 20);
-    Error::invalid("size", format!("a disk cannot shrink: it is {found} MiB, and {size} MiB were requested"))
+pub fn cannot_shrink_error(current_size: u64, size: u64) -> Error {
+    let [current_size, size] = [current_size, size].map(|bytes| bytes >> 20);
+    Error::invalid("size", format!("a disk cannot shrink: it is {current_size} MiB, and {size} MiB were requested"))
 }
 
 /// The size that a disk gets if this one is requested.
-pub fn rounded(size: u64) -> u64 {
-    size.max(1).checked_next_multiple_of(BLOCK).unwrap_or(u64::MAX - u64::MAX % BLOCK)
+pub fn aligned_size(size: u64) -> u64 {
+    size.max(1).checked_next_multiple_of(SIZE_ALIGNMENT).unwrap_or(u64::MAX - u64::MAX % SIZE_ALIGNMENT)
 }
 
-fn failed(directory: &Path, error: io::Error) -> Error {
+fn prepare_error(directory: &Path, error: io::Error) -> Error {
     Error::io(directory.display().to_string(), "prepare disk", error)
 }
 
@@ -281,26 +290,26 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path();
         let block = Content::Block;
-        assert!(fit(directory, Content::Files, None, 0, "it").is_ok());
-        assert!(fit(directory, block, None, 0, "it").is_err(), "there is no disk");
+        assert!(check_and_resize(directory, Content::Files, None, 0, "it").is_ok());
+        assert!(check_and_resize(directory, block, None, 0, "it").is_err(), "there is no disk");
         create(directory, block).unwrap();
-        assert!(fit(directory, Content::Files, None, 0, "it").is_err());
-        fit(directory, block, None, DEFAULT_SIZE, "it").unwrap();
-        assert_eq!(find(directory).unwrap(), (block, 10 << 30));
-        fit(directory, block, Some((10 << 30) + 1), 0, "it").unwrap();
-        assert_eq!(find(directory).unwrap(), (block, (10 << 30) + BLOCK), "rounded up");
-        let refused = fit(directory, block, Some(1 << 30), 0, "image x").unwrap_err();
+        assert!(check_and_resize(directory, Content::Files, None, 0, "it").is_err());
+        check_and_resize(directory, block, None, DEFAULT_SIZE, "it").unwrap();
+        assert_eq!(detect_content(directory).unwrap(), (block, 10 << 30));
+        check_and_resize(directory, block, Some((10 << 30) + 1), 0, "it").unwrap();
+        assert_eq!(detect_content(directory).unwrap(), (block, (10 << 30) + SIZE_ALIGNMENT), "rounded up");
+        let refused = check_and_resize(directory, block, Some(1 << 30), 0, "image x").unwrap_err();
         assert!(refused.to_string().starts_with("image x: its disk of "), "{refused}");
         let refused = grow(directory, 1 << 30).unwrap_err();
         assert!(refused.to_string().starts_with("size: a disk cannot shrink"), "{refused}");
         assert!(
-            std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(directory.join(DISK)).unwrap()) < 64,
+            std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(directory.join(DISK_FILE)).unwrap()) < 64,
             "sparse"
         );
         set_size(directory, Some(1 << 20)).unwrap();
-        assert_eq!(find(directory).unwrap(), (block, 1 << 20), "a state may have a smaller disk");
+        assert_eq!(detect_content(directory).unwrap(), (block, 1 << 20), "a state may have a smaller disk");
         assert!(!has_external_disk(directory).unwrap());
-        std::fs::remove_file(directory.join(DISK)).unwrap();
+        std::fs::remove_file(directory.join(DISK_FILE)).unwrap();
         assert!(has_external_disk(directory).unwrap());
         std::fs::create_dir(directory.join(ROOTFS)).unwrap();
         assert!(!has_external_disk(directory).unwrap());
@@ -326,10 +335,13 @@ mod tests {
 
     #[test]
     fn nothing_leads_to_files_of_the_host() {
-        for (name, target) in [(DISK, "/etc/passwd"), (ISO, "/etc/passwd"), (ROOTFS, "/etc"), (STATE, "/etc")] {
+        for (name, target) in
+            [(DISK_FILE, "/etc/passwd"), (ISO_FILE, "/etc/passwd"), (ROOTFS, "/etc"), (STATE_DIRECTORY, "/etc")]
+        {
             let dir = tempfile::tempdir().unwrap();
             std::os::unix::fs::symlink(target, dir.path().join(name)).unwrap();
-            let refused = [Content::Files, Content::Block, Content::Iso].map(|kind| check(dir.path(), kind, "it"));
+            let refused =
+                [Content::Files, Content::Block, Content::Iso].map(|kind| check_directory(dir.path(), kind, "it"));
             for refused in refused {
                 assert_eq!(refused.unwrap_err().to_string(), format!("it: its {name} is of the wrong type"));
             }
@@ -342,14 +354,14 @@ mod tests {
         let directory = dir.path();
         let iso = Content::Iso;
         create(directory, iso).unwrap();
-        fit(directory, iso, Some(4_321), DEFAULT_SIZE, "it").unwrap();
-        fit(directory, iso, None, DEFAULT_SIZE, "it").unwrap();
+        check_and_resize(directory, iso, Some(4_321), DEFAULT_SIZE, "it").unwrap();
+        check_and_resize(directory, iso, None, DEFAULT_SIZE, "it").unwrap();
         grow(directory, 4_321).unwrap();
-        assert_eq!(find(directory).unwrap(), (iso, 4_321));
+        assert_eq!(detect_content(directory).unwrap(), (iso, 4_321));
         assert!(grow(directory, 8_192).is_err());
-        let refused = fit(directory, iso, Some(8_192), 0, "the upload").unwrap_err();
+        let refused = check_and_resize(directory, iso, Some(8_192), 0, "the upload").unwrap_err();
         assert_eq!(refused.to_string(), "the upload: its ISO image has 4321 bytes, and 8192 were requested");
-        let refused = fit(directory, Content::Block, None, 0, "the upload").unwrap_err();
+        let refused = check_and_resize(directory, Content::Block, None, 0, "the upload").unwrap_err();
         assert_eq!(refused.to_string(), "the upload: holds an ISO image, not the disk of a virtual machine");
     }
 }

@@ -116,27 +116,27 @@ impl Error {
     }
 
     /// Classifies a system error: a full disk and a busy object have their own variants.
-    pub fn io(place: impl Into<String>, step: impl Into<String>, source: impl Into<io::Error>) -> Self {
-        let place = place.into();
+    pub fn io(context: impl Into<String>, step: impl Into<String>, source: impl Into<io::Error>) -> Self {
+        let context = context.into();
         let step = step.into();
         let source = source.into();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Error::NoSpace { place, step, source: source.into() }
+                Error::NoSpace { place: context, step, source: source.into() }
             }
-            io::ErrorKind::ResourceBusy => Error::Busy { what: format!("{place} ({step})"), why: source.to_string() },
-            _ => Error::Host { place, step, source: source.into() },
+            io::ErrorKind::ResourceBusy => Error::Busy { what: format!("{context} ({step})"), why: source.to_string() },
+            _ => Error::Host { place: context, step, source: source.into() },
         }
     }
 
     /// Classifies the failure of a host command by its output.
-    pub fn exec(place: impl Into<String>, step: impl Into<String>, source: ExecError) -> Self {
-        let place = place.into();
+    pub fn exec(context: impl Into<String>, step: impl Into<String>, source: ExecError) -> Self {
+        let context = context.into();
         let step = step.into();
         let stderr = source.stderr().to_ascii_lowercase();
         let contains = |words: &[&str]| words.iter().any(|word| stderr.contains(word));
         if let ExecError::NotFound { program } = &source {
-            return Error::unsupported(place, format!("program {program} is not installed"));
+            return Error::unsupported(context, format!("program {program} is not installed"));
         }
         if contains(&[
             "out of space",
@@ -145,12 +145,12 @@ impl Error {
             "write failed because no space",
             "greater than available space",
         ]) {
-            return Error::NoSpace { place, step, source: source.into() };
+            return Error::NoSpace { place: context, step, source: source.into() };
         }
         if contains(&["is busy", "device busy", "resource busy"]) {
-            return Error::Busy { what: format!("{place} ({step})"), why: source.stderr().trim().to_owned() };
+            return Error::Busy { what: format!("{context} ({step})"), why: source.stderr().trim().to_owned() };
         }
-        Error::Host { place, step, source: source.into() }
+        Error::Host { place: context, step, source: source.into() }
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Size of the pool in bytes.
-const TOTAL: u64 = 10 << 30;
+const POOL_BYTES: u64 = 10 << 30;
 
 /// The fake pool. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -67,12 +67,12 @@ impl FakeStore {
         self.state.lock().faults.push_back((method, kind));
     }
 
-    fn enter(&self, method: &'static str) -> Result<MutexGuard<'_, State>, Error> {
+    fn lock_or_inject_fault(&self, method: &'static str) -> Result<MutexGuard<'_, State>, Error> {
         let mut state = self.state.lock();
-        let planted = state.faults.iter().position(|(name, _)| *name == method).and_then(|at| state.faults.remove(at));
-        match planted {
+        let injected = state.faults.iter().position(|(name, _)| *name == method).and_then(|at| state.faults.remove(at));
+        match injected {
             None => Ok(state),
-            Some((_, kind)) => Err(fault(method, kind)),
+            Some((_, kind)) => Err(injected_error(method, kind)),
         }
     }
 
@@ -81,24 +81,24 @@ impl FakeStore {
     }
 
     fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
-        disk::attach(&self.path(id), true).map_err(host)
+        disk::attach(&self.path(id), true).map_err(host_error)
     }
 
     /// The volume if it is complete; one with another epoch is an error, unless it will be replaced.
-    fn existing(&self, state: &State, wanted: &NewVolume) -> Result<Option<Attached>, Error> {
-        if wanted.content == Content::Files {
-            self.limited(wanted.size)?;
+    fn attach_existing(&self, state: &State, new_volume: &NewVolume) -> Result<Option<Attached>, Error> {
+        if new_volume.content == Content::Files {
+            self.check_size_supported(new_volume.size)?;
         }
-        match state.volumes.get(&wanted.id) {
-            Some(volume) if volume.epoch == wanted.epoch => self.attach(wanted.id).map(Some),
-            Some(volume) if !(wanted.replaces && volume.epoch < wanted.epoch) => {
-                Err(Error::Epoch { id: wanted.id, found: volume.epoch, wanted: wanted.epoch })
+        match state.volumes.get(&new_volume.id) {
+            Some(volume) if volume.epoch == new_volume.epoch => self.attach(new_volume.id).map(Some),
+            Some(volume) if !(new_volume.may_replace && volume.epoch < new_volume.epoch) => {
+                Err(Error::Epoch { id: new_volume.id, found: volume.epoch, wanted: new_volume.epoch })
             }
             Some(_) | None => Ok(None),
         }
     }
 
-    fn limited(&self, size: Option<u64>) -> Result<(), Error> {
+    fn check_size_supported(&self, size: Option<u64>) -> Result<(), Error> {
         if self.kind == PoolKind::Dir && size.is_some() {
             Err(Error::unsupported("fake pool", "cannot limit the size of a volume"))
         } else {
@@ -107,11 +107,11 @@ impl FakeStore {
     }
 }
 
-fn complete(state: &State, id: VolumeId) -> Result<&Volume, Error> {
+fn require_volume(state: &State, id: VolumeId) -> Result<&Volume, Error> {
     state.volumes.get(&id).ok_or_else(|| Error::not_found(format!("volume {id}")))
 }
 
-fn fault(method: &'static str, kind: ErrorKind) -> Error {
+fn injected_error(method: &'static str, kind: ErrorKind) -> Error {
     let what = "fake pool".to_owned();
     let why = format!("injected fault in {method}");
     match kind {
@@ -125,21 +125,21 @@ fn fault(method: &'static str, kind: ErrorKind) -> Error {
 }
 
 /// Removes a directory; a missing one is a success.
-fn clear(directory: &Path) -> Result<(), Error> {
+fn remove_directory(directory: &Path) -> Result<(), Error> {
     match std::fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(host(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(host_error(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-fn host(error: std::io::Error) -> Error {
+fn host_error(error: std::io::Error) -> Error {
     Error::io("fake pool", "make directory", error)
 }
 
 #[async_trait]
 impl Volumes for FakeStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        let state = self.enter("list")?;
+        let state = self.lock_or_inject_fault("list")?;
         let found = |(id, volume): (&VolumeId, &Volume)| FoundVolume {
             id: *id,
             owner: volume.owner,
@@ -151,78 +151,78 @@ impl Volumes for FakeStore {
     }
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
-        let mut state = self.enter("ensure")?;
-        if let Some(attached) = self.existing(&state, volume)? {
+        let mut state = self.lock_or_inject_fault("ensure")?;
+        if let Some(attached) = self.attach_existing(&state, volume)? {
             return Ok(attached);
         }
-        if let Origin::Image(fp) = origin
-            && !state.images.contains(fp)
+        if let Origin::Image(fingerprint) = origin
+            && !state.images.contains(fingerprint)
         {
-            return Err(Error::not_found(format!("image {fp} in the fake pool")));
+            return Err(Error::not_found(format!("image {fingerprint} in the fake pool")));
         }
         let directory = self.path(volume.id);
-        clear(&self.snapshots_directory(volume.id))?;
-        clear(&directory)?;
-        std::fs::create_dir_all(&directory).and_then(|()| make_empty(&directory, volume)).map_err(host)?;
-        disk::fit(&directory, volume.content, volume.size, disk::DEFAULT_SIZE, "fake pool")?;
+        remove_directory(&self.snapshots_directory(volume.id))?;
+        remove_directory(&directory)?;
+        std::fs::create_dir_all(&directory).and_then(|()| make_empty(&directory, volume)).map_err(host_error)?;
+        disk::check_and_resize(&directory, volume.content, volume.size, disk::DEFAULT_SIZE, "fake pool")?;
         state.volumes.insert(volume.id, Volume::new(volume));
         self.attach(volume.id)
     }
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
-        let state = self.enter("open")?;
+        let state = self.lock_or_inject_fault("open")?;
         if state.volumes.contains_key(&id) { self.attach(id).map(Some) } else { Ok(None) }
     }
 
-    fn limits_files(&self) -> bool {
+    fn can_limit_files(&self) -> bool {
         self.kind != PoolKind::Dir
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
-        let state = self.enter("resize")?;
-        complete(&state, id)?;
+        let state = self.lock_or_inject_fault("resize")?;
+        require_volume(&state, id)?;
         match (self.attach(id)?, size) {
-            (Attached::Directory(_), size) => self.limited(size),
+            (Attached::Directory(_), size) => self.check_size_supported(size),
             (Attached::Device { .. }, Some(size)) => disk::grow(&self.path(id), size),
             (Attached::Device { .. }, None) => Ok(()),
         }
     }
 
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
-        let mut state = self.enter("destroy")?;
+        let mut state = self.lock_or_inject_fault("destroy")?;
         state.volumes.remove(&id);
-        clear(&self.snapshots_directory(id))?;
-        clear(&self.path(id))
+        remove_directory(&self.snapshots_directory(id))?;
+        remove_directory(&self.path(id))
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let state = self.enter("usage")?;
-        complete(&state, id).map(|_| 4096)
+        let state = self.lock_or_inject_fault("usage")?;
+        require_volume(&state, id).map(|_| 4096)
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        let state = self.enter("space")?;
-        Ok(Space { total: TOTAL, used: (4096 * state.volumes.len() as u64).min(TOTAL) })
+        let state = self.lock_or_inject_fault("space")?;
+        Ok(Space { total: POOL_BYTES, used: (4096 * state.volumes.len() as u64).min(POOL_BYTES) })
     }
 }
 
 #[async_trait]
 impl Images for FakeStore {
-    async fn has(&self, fp: &Fingerprint) -> Result<bool, Error> {
-        Ok(self.enter("has_image")?.images.contains(fp))
+    async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
+        Ok(self.lock_or_inject_fault("has_image")?.images.contains(fingerprint))
     }
 
-    async fn ensure(&self, fp: &Fingerprint, _files: &ImageFiles, _progress: &Progress) -> Result<(), Error> {
-        self.enter("ensure_image")?.images.insert(fp.clone());
+    async fn ensure(&self, fingerprint: &Fingerprint, _files: &ImageFiles, _progress: &Progress) -> Result<(), Error> {
+        self.lock_or_inject_fault("ensure_image")?.images.insert(fingerprint.clone());
         Ok(())
     }
 
-    async fn destroy(&self, fp: &Fingerprint) -> Result<(), Error> {
-        self.enter("destroy_image")?.images.remove(fp);
+    async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        self.lock_or_inject_fault("destroy_image")?.images.remove(fingerprint);
         Ok(())
     }
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
-        Ok(self.enter("list_images")?.images.iter().cloned().collect())
+        Ok(self.lock_or_inject_fault("list_images")?.images.iter().cloned().collect())
     }
 }

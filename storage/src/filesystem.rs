@@ -30,11 +30,11 @@ pub fn idmap_mounts(path: &Path) -> io::Result<bool> {
     let magic = magic(path)?;
     if magic == ZFS_MAGIC {
         let version = basalt_runtime::fs::read_to_string("/sys/module/zfs/version").unwrap_or_default();
-        return Ok(leading_version(&version).is_some_and(|found| found >= (2, 2)) && kernel()? >= (5, 12));
+        return Ok(leading_version(&version).is_some_and(|found| found >= (2, 2)) && kernel_version()? >= (5, 12));
     }
     let since = IDMAP_SINCE.iter().find(|(known, _)| *known == magic).map(|(_, since)| *since);
     match since {
-        Some(since) => Ok(kernel()? >= since),
+        Some(since) => Ok(kernel_version()? >= since),
         None => Ok(false),
     }
 }
@@ -60,7 +60,7 @@ fn magic(path: &Path) -> io::Result<u64> {
 }
 
 /// Version of the kernel.
-pub(crate) fn kernel() -> io::Result<(u32, u32)> {
+pub(crate) fn kernel_version() -> io::Result<(u32, u32)> {
     let release = basalt_runtime::fs::read_to_string("/proc/sys/kernel/osrelease")?;
     leading_version(&release).ok_or_else(|| io::Error::other(format!("kernel release {release:?} is not a version")))
 }
@@ -82,7 +82,7 @@ pub fn space(path: &Path) -> io::Result<Space> {
 }
 
 /// Bytes that can still be written.
-pub(crate) fn free(path: &Path) -> io::Result<u64> {
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let space = space(path)?;
     Ok(space.total.saturating_sub(space.used))
 }
@@ -98,7 +98,7 @@ pub fn sync(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the current time in seconds since the Unix epoch, for comparison with file timestamps.
-pub fn now() -> i64 {
+pub fn unix_time() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.ok().and_then(|since| i64::try_from(since.as_secs()).ok()).unwrap_or(0)
 }

@@ -40,7 +40,7 @@ use std::path::PathBuf;
 pub use self::scan::inspect;
 pub use limits::Limits;
 pub use metadata::ImageMetadata;
-pub use squashfs::readable as squashfs_readable;
+pub use squashfs::is_supported as squashfs_readable;
 pub use store::{ImageInfo, ImageStore, Import};
 
 pub use publish::Publication;
@@ -56,12 +56,12 @@ pub struct ImageFiles {
 
 /// An image to unpack, and its target.
 #[derive(Debug, Clone, Copy)]
-pub struct Job<'a> {
+pub struct UnpackJob<'a> {
     /// The pool, for errors.
-    pub place: &'a str,
+    pub error_context: &'a str,
     pub files: &'a ImageFiles,
     /// An empty directory that nobody else knows.
-    pub into: &'a Path,
+    pub target: &'a Path,
     pub limits: Limits,
     pub progress: &'a Progress,
 }

@@ -62,7 +62,7 @@ pub mod fake;
 #[cfg(feature = "testing")]
 pub mod testing;
 
-pub use build::{Build, Built};
+pub use build::{Build, BuildStart};
 pub use changed_blocks::ChangedBlocks;
 pub use dir::{make_directory, make_empty};
 pub use disk::disk_of;
@@ -72,7 +72,7 @@ pub use filesystem::idmap_mounts;
 pub use host::StorageHost;
 pub use loop_file::overcommitted_pools;
 pub use native::{Native, NativeBuild};
-pub use pool::{grow_pool, open_pool, pools_in_state_dir, probe, remove_pool, take_pool, update_pool};
+pub use pool::{grow_pool, open_pool, pools_in_state_dir, probe, remove_pool, take_over_pool, update_pool};
 pub use port::{Images, Snapshots, Store, Streams, Volumes};
 pub use progress::Progress;
 pub use properties::has_protected_files;
@@ -80,10 +80,10 @@ pub use space::Space;
 pub use transfer::{catalog, delta};
 pub(crate) use volume::ROOTFS;
 pub use volume::{
-    Accounting, Attached, Content, FoundVolume, Guid, Initial, NewVolume, Origin, Owner, Point, Root, Selection,
-    TreeView,
+    Accounting, Attached, Content, FoundVolume, Guid, InitialPermissions, NewVolume, Origin, Owner, Point, Root,
+    Selection, TreeView,
 };
 
 /// Name of the file, beside a volume's root or disk, in which the agent records the cluster's state of the volume. The
 /// file belongs to the pool, so streams leave it out.
-pub const RECORD: &str = "record.json";
+pub const RECORD_FILE: &str = "record.json";

@@ -25,14 +25,14 @@ pub(crate) fn configured_size(pool: &PoolName, config: &BTreeMap<String, String>
 }
 
 /// The pools that have a file of this kind in a state directory.
-pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, PathBuf)>> {
+pub(crate) fn list_files(state_dir: &Path, extension_name: &str) -> io::Result<Vec<(PoolName, PathBuf)>> {
     let files = match std::fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let paths: Vec<PathBuf> = files.map(|file| Ok(file?.path())).collect::<io::Result<_>>()?;
     let pool = |path: PathBuf| {
-        if path.extension()? != kind {
+        if path.extension()? != extension_name {
             return None;
         }
         let name = path.file_stem()?;
@@ -45,23 +45,23 @@ pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, P
 pub fn overcommitted_pools(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
     let mut unwritten = 0_u64;
-    for (pool, path) in [found(state_dir, "img")?, found(state_dir, "btrfs")?].concat() {
+    for (pool, path) in [list_files(state_dir, "img")?, list_files(state_dir, "btrfs")?].concat() {
         let file = std::fs::metadata(path)?;
         let holes = file.len().saturating_sub(file.blocks().saturating_mul(512));
         unwritten = unwritten.saturating_add(holes);
         pools.extend((holes > 0).then_some(pool));
     }
-    let fits = pools.is_empty() || unwritten <= reserve::spare_blocking(&state_dir.join("disks"))?;
+    let fits = pools.is_empty() || unwritten <= reserve::spare_bytes_blocking(&state_dir.join("disks"))?;
     Ok(if fits { Vec::new() } else { pools })
 }
 
 /// Creates a sparse file of this size, or of the default size. An existing file is truncated.
-pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
+pub(crate) fn create(path: &Path, size: Option<u64>) -> io::Result<()> {
     block_in_place(|| {
         let directory = path.parent().unwrap_or(path);
         let size = match size {
             Some(size) => size,
-            None => default_size(filesystem::free(directory)?, reserve::spare_blocking(directory)?),
+            None => default_size(filesystem::free_bytes(directory)?, reserve::spare_bytes_blocking(directory)?),
         };
         let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
         file.set_len(size)?;
@@ -90,7 +90,7 @@ pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error
 }
 
 /// The error of a pool that has no loop file, or one that its driver cannot enlarge.
-pub(crate) fn fixed(pool: &str) -> Error {
+pub(crate) fn cannot_grow_error(pool: &str) -> Error {
     Error::unsupported(pool, "basaltd cannot enlarge the storage that it was made on: use the tools of the host")
 }
 
@@ -118,7 +118,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk");
         std::fs::write(&path, "left by an earlier attempt").unwrap();
-        make(&path, Some(GIB)).unwrap();
+        create(&path, Some(GIB)).unwrap();
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!((found.len(), found.blocks()), (GIB, 0));
     }
@@ -130,9 +130,9 @@ mod tests {
         let pools = || overcommitted_pools(dir.path()).unwrap().len();
         assert_eq!(pools(), 0);
         std::fs::create_dir(&disks).unwrap();
-        let size = reserve::spare_blocking(&disks).unwrap() / 3 * 2;
+        let size = reserve::spare_bytes_blocking(&disks).unwrap() / 3 * 2;
         for (file, overcommitted) in [("a.img", 0), ("b.btrfs", 2)] {
-            make(&disks.join(file), Some(size)).unwrap();
+            create(&disks.join(file), Some(size)).unwrap();
             assert_eq!(pools(), overcommitted);
         }
     }
@@ -141,7 +141,7 @@ mod tests {
     async fn a_file_only_grows() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk");
-        make(&path, Some(GIB)).unwrap();
+        create(&path, Some(GIB)).unwrap();
         for _ in 0..2 {
             grow("pool fast", &path, 2 * GIB).await.unwrap();
         }

@@ -19,22 +19,22 @@ pub(crate) struct LocationRecord {
     directory: PathBuf,
     name: String,
     /// The directory, file, device or dataset that holds the pool.
-    place: PathBuf,
+    location: PathBuf,
     /// The location as recorded: relative to the state directory if it is inside, because that directory can be moved.
-    stored: PathBuf,
+    recorded_location: PathBuf,
     /// `pool NAME`, for errors.
-    pool: String,
+    error_context: String,
 }
 
 impl LocationRecord {
-    /// `place` is the pool's configured location.
-    pub(crate) fn new(host: &StorageHost, pool: &PoolName, place: &Path) -> Self {
+    /// `location` is the pool's configured location.
+    pub(crate) fn new(host: &StorageHost, pool: &PoolName, location: &Path) -> Self {
         LocationRecord {
             directory: host.state_dir.join(DIRECTORY),
-            name: name(pool),
-            place: place.to_owned(),
-            stored: place.strip_prefix(&host.state_dir).unwrap_or(place).to_owned(),
-            pool: format!("pool {pool}"),
+            name: record_file_name(pool),
+            location: location.to_owned(),
+            recorded_location: location.strip_prefix(&host.state_dir).unwrap_or(location).to_owned(),
+            error_context: format!("pool {pool}"),
         }
     }
 
@@ -42,7 +42,7 @@ impl LocationRecord {
     pub(crate) fn was_created(&self) -> io::Result<bool> {
         match fs::read(self.directory.join(&self.name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            found => Ok(found? == self.stored.as_os_str().as_encoded_bytes()),
+            found => Ok(found? == self.recorded_location.as_os_str().as_encoded_bytes()),
         }
     }
 
@@ -51,16 +51,16 @@ impl LocationRecord {
         match self.was_created() {
             Ok(false) => Ok(()),
             Ok(true) => Err(Error::Host {
-                place: self.pool.clone(),
-                step: format!("the pool on {} is missing", self.place.display()),
+                place: self.error_context.clone(),
+                step: format!("the pool on {} is missing", self.location.display()),
                 source: "mount or restore what was there, or delete the pool and all its contents".into(),
             }),
-            Err(error) => Err(Error::io(&self.pool, "look for its previous location", error)),
+            Err(error) => Err(Error::io(&self.error_context, "look for its previous location", error)),
         }
     }
 
     /// Records the location of a complete pool.
-    pub(crate) fn keep(&self) -> Result<(), Error> {
+    pub(crate) fn save(&self) -> Result<(), Error> {
         block_in_place(|| {
             let keep = || -> io::Result<()> {
                 if self.was_created()? {
@@ -68,29 +68,29 @@ impl LocationRecord {
                 }
                 std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
                 let directory = Tree::open(&self.directory)?;
-                directory.replace(&self.name, self.stored.as_os_str().as_encoded_bytes(), 0o600)?;
+                directory.replace(&self.name, self.recorded_location.as_os_str().as_encoded_bytes(), 0o600)?;
                 directory.sync()
             };
-            keep().map_err(|error| Error::io(&self.pool, "remember its place", error))
+            keep().map_err(|error| Error::io(&self.error_context, "remember its place", error))
         })
     }
 
     /// Forgets a pool that is about to be removed.
     pub(crate) fn forget(&self) -> Result<(), Error> {
         ignore_missing(fs::remove_file(self.directory.join(&self.name)))
-            .map_err(|error| Error::io(&self.pool, "forget its place", error))
+            .map_err(|error| Error::io(&self.error_context, "forget its place", error))
     }
 }
 
 /// Whether the pool's directory is only a mount point, for data that is recorded to be elsewhere.
 pub(crate) fn is_mount_point_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
-    match fs::read(state_dir.join(DIRECTORY).join(name(pool))) {
+    match fs::read(state_dir.join(DIRECTORY).join(record_file_name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
     }
 }
 
-fn name(pool: &PoolName) -> String {
+fn record_file_name(pool: &PoolName) -> String {
     format!("{pool}.made")
 }
 
@@ -121,7 +121,7 @@ mod tests {
         let at = |state_dir: &Path, place: &str| LocationRecord::new(&host(state_dir), &pool, &state_dir.join(place));
         at(&before, "/srv/fast").check_not_lost().unwrap();
         for place in ["/srv/fast", "storage-pools/fast"] {
-            at(&before, place).keep().unwrap();
+            at(&before, place).save().unwrap();
             assert_eq!(is_mount_point_only(&before, &pool).unwrap(), place.starts_with('/'));
             at(&before, "/srv/other").check_not_lost().unwrap();
             let lost = at(&before, place).check_not_lost().unwrap_err().to_string();

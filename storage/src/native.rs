@@ -18,7 +18,7 @@ pub trait Native: Send + Sync + Debug {
 
     /// Returns a sender for the same pool with a more compact format, which earlier releases and other servers cannot
     /// read. Its builds accept both formats.
-    fn newer(&self) -> Option<Arc<dyn Native>> {
+    fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
         None
     }
 
@@ -32,7 +32,7 @@ pub trait Native: Send + Sync + Debug {
         progress: &Progress,
     ) -> Result<(), Error>;
 
-    /// Resumes a stream that was cut off. The receiver's [token](NativeBuild::token) identifies the missing part; a
+    /// Resumes a stream that was cut off. The receiver's [token](NativeBuild::resume_token) identifies the missing part; a
     /// token for another snapshot is [`Error::Invalid`].
     async fn resume(
         &self,
@@ -66,7 +66,7 @@ pub trait NativeBuild: Build {
 
     /// After a stream was cut off, returns the token with which the sender can [resume](Native::resume) it. `receive`
     /// then reads the rest. `None` if nothing was kept, and the build can only be dropped.
-    async fn token(&mut self) -> Result<Option<String>, Error> {
+    async fn resume_token(&mut self) -> Result<Option<String>, Error> {
         Ok(None)
     }
 }

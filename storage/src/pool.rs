@@ -15,7 +15,7 @@ impl StorageHost {
     /// Creates the host for a state directory, and assigns the directory a name if it has none. Blocks.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
-        let member = state_id::identify(&state_dir)
+        let member = state_id::ensure_name(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
         Ok(StorageHost { state_dir, runner, member, engine: None })
     }
@@ -27,7 +27,7 @@ impl StorageHost {
             if pools.is_empty() {
                 state_id::store_name(state_dir, name)
             } else {
-                state_id::identify(state_dir).map(drop)
+                state_id::ensure_name(state_dir).map(drop)
             }
         });
         named.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
@@ -50,7 +50,7 @@ pub async fn open_pool(
         PoolKind::Dir => Ok(Store::new(Arc::new(dir::open(host, name, config).await?))),
         PoolKind::Zfs => zfs::open(host, name, config).await,
         PoolKind::Btrfs => btrfs::open(host, name, config).await,
-        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local_error(kind)),
     }
 }
 
@@ -76,7 +76,7 @@ pub async fn grow_pool(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => Err(loop_file::fixed(&format!("pool {name}"))),
+        PoolKind::Dir | PoolKind::Ceph | PoolKind::Shared => Err(loop_file::cannot_grow_error(&format!("pool {name}"))),
         PoolKind::Zfs => zfs::grow(host, name, config).await,
         PoolKind::Btrfs => btrfs::grow(host, name, config).await,
     }
@@ -93,36 +93,36 @@ pub async fn remove_pool(
         PoolKind::Dir => dir::remove(host, name, config).await,
         PoolKind::Zfs => zfs::remove(host, name, config).await,
         PoolKind::Btrfs => btrfs::remove(host, name, config).await,
-        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local_error(kind)),
     }
 }
 
 /// Transfers an existing pool and its content from a lost state directory to this one. Refused with [`Error::Busy`]
 /// while another agent uses the pool; [`Error::NotFound`] if there is no pool at its source.
-pub async fn take_pool(
+pub async fn take_over_pool(
     host: &StorageHost,
     name: &PoolName,
     kind: PoolKind,
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     match kind {
-        PoolKind::Dir => dir::take(host, name, config).await,
+        PoolKind::Dir => dir::take_over(host, name, config).await,
         PoolKind::Zfs => zfs::take(host, name, config).await,
-        PoolKind::Btrfs => btrfs::take(host, name, config).await,
-        PoolKind::Ceph | PoolKind::Shared => Err(not_local(kind)),
+        PoolKind::Btrfs => btrfs::take_over(host, name, config).await,
+        PoolKind::Ceph | PoolKind::Shared => Err(not_local_error(kind)),
     }
 }
 
-fn not_local(kind: PoolKind) -> Error {
+fn not_local_error(kind: PoolKind) -> Error {
     Error::unsupported(format!("driver {}", kind.as_str()), "this is only possible for local pools")
 }
 
 /// The pools in a state directory, whether the cluster knows them or not. Blocks.
 pub fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
-    let zfs = zpool::in_files(state_dir)?;
-    let btrfs = btrfs::in_files(state_dir)?;
+    let zfs = zpool::pools_in_default_files(state_dir)?;
+    let btrfs = btrfs::pools_in_default_files(state_dir)?;
     let mut found = Vec::new();
-    for (name, _) in dir::found(state_dir)? {
+    for (name, _) in dir::pools_in_state_dir(state_dir)? {
         // A mounted Btrfs pool looks like a `dir` pool.
         if !btrfs.contains(&name) && !memory::is_mount_point_only(state_dir, &name)? {
             found.push((name, PoolKind::Dir));

@@ -20,8 +20,8 @@ use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
 use crate::volume::raised_size;
 use crate::{
-    Accounting, Attached, Build, Built, Content, Draft, Error, FoundVolume, Guid, Native, NewVolume, Origin, Point,
-    Progress, Recurrence, Selection, Space, TreeView,
+    Accounting, Attached, Build, BuildStart, Content, Draft, Error, FoundVolume, Guid, Native, NewVolume, Origin,
+    Point, Progress, Recurrence, Selection, Space, TreeView,
 };
 
 /// An open pool. Clones are the same pool.
@@ -54,11 +54,11 @@ impl Store {
     }
 
     /// The smallest size that [`Volumes::resize`] accepts for a volume. `None` if it is missing, or cannot be limited.
-    pub async fn least_size(&self, id: VolumeId, accounting: Accounting) -> Result<Option<u64>, Error> {
+    pub async fn min_size(&self, id: VolumeId, accounting: Accounting) -> Result<Option<u64>, Error> {
         Ok(match self.volumes.open(id).await? {
             // Sizes are rounded up.
-            Some(Attached::Device { size, .. }) => Some(size.saturating_sub(crate::disk::BLOCK - 1)),
-            Some(Attached::Directory(_)) if self.volumes.limits_files() => {
+            Some(Attached::Device { size, .. }) => Some(size.saturating_sub(crate::disk::SIZE_ALIGNMENT - 1)),
+            Some(Attached::Directory(_)) if self.volumes.can_limit_files() => {
                 Some(self.volumes.limited_bytes(id, accounting).await?)
             }
             Some(Attached::Directory(_)) | None => None,
@@ -66,7 +66,12 @@ impl Store {
     }
 
     /// Like [`Streams::copy`], for data whose original is lost: files that exceed the size of `to` get a larger limit.
-    pub async fn recover(&self, from: VolumeId, selection: &Selection, to: &NewVolume) -> Result<Attached, Error> {
+    pub async fn copy_for_recovery(
+        &self,
+        from: VolumeId,
+        selection: &Selection,
+        to: &NewVolume,
+    ) -> Result<Attached, Error> {
         match self.streams.copy(from, selection, to, &Progress::new()).await {
             Err(Error::Invalid { what, .. }) if what == "size" && to.content == Content::Files => {
                 let size = raised_size(self.volumes.usage(from).await?.max(to.size.unwrap_or(0)));
@@ -92,7 +97,7 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Creates the volume from `origin`, stamps it, and attaches it. Idempotent: a complete volume keeps its content
     /// whatever `origin` says; an incomplete one is made again. A complete volume with another epoch is refused with
-    /// [`Error::Epoch`] and not changed, unless the new one [replaces](NewVolume::replaces) it. The image must be in
+    /// [`Error::Epoch`] and not changed, unless the new one [replaces](NewVolume::may_replace) it. The image must be in
     /// the pool, else [`Error::NotFound`], and of the volume's kind.
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error>;
 
@@ -101,15 +106,15 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// Whether the pool can limit the files of a volume. If not, setting their size is [`Error::Unsupported`]: users
     /// must be notified.
-    fn limits_files(&self) -> bool;
+    fn can_limit_files(&self) -> bool;
 
     /// Whether each volume of files has its own fixed-size file system, which is expensive to resize.
-    fn formats_files(&self) -> bool {
+    fn has_file_system_per_volume(&self) -> bool {
         false
     }
 
     /// Files: sets or removes the limit for the volume's content, including the part from its image;
-    /// [`Error::Unsupported`] if the pool does not [limit files](Self::limits_files), [`Error::Invalid`] if the volume
+    /// [`Error::Unsupported`] if the pool does not [limit files](Self::can_limit_files), [`Error::Invalid`] if the volume
     /// already holds more. Block: grows the disk, even under a running guest; a smaller size is [`Error::Invalid`], and
     /// `None` changes nothing. ISO: any other size is [`Error::Invalid`]. Insufficient pool space for the reservation
     /// is [`Error::NoSpace`]. An instance volume that already has this size is left unchanged if only the accounting is
@@ -140,7 +145,7 @@ pub trait Volumes: Send + Sync + Debug {
 
     /// The pool's directory, if it is in the file system of the state directory. Uploads and saved memory leave the
     /// [reserve](crate::image::reserve) there.
-    fn on_state_disk(&self) -> Option<&std::path::Path> {
+    fn directory_on_state_disk(&self) -> Option<&std::path::Path> {
         None
     }
 
@@ -160,7 +165,7 @@ pub trait Snapshots: Send + Sync + Debug {
 
     /// Copies the files of a complete volume while guests write to them. `None` for a disk, and where a snapshot is not
     /// taken file by file. `progress` counts the bytes of the files.
-    async fn draft(
+    async fn begin_draft_copy(
         &self,
         _id: VolumeId,
         _recurrence: Recurrence,
@@ -271,11 +276,11 @@ pub trait Streams: Send + Sync + Debug {
     /// With `base`, a snapshot of it, a complete volume with this epoch is refreshed instead: it keeps its snapshots,
     /// and gets more. If the new content has no state in common with the volume, any snapshot serves, and the first
     /// state is begun empty.
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error>;
+    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error>;
 
     /// Begins to refresh a complete volume like [`build`](Self::build), with its current content as the base. Returns
     /// `None` if snapshots are cheap in this pool: the caller then takes one and uses it as the base.
-    async fn renew(&self, _to: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
+    async fn begin_refresh(&self, _to: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
         Ok(None)
     }
 }

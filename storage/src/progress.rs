@@ -28,12 +28,12 @@ impl Progress {
     }
 
     /// Records how many Btrfs subvolumes of one state have become plain directories.
-    pub fn note_flattened(&self, subvolumes: u64) {
+    pub fn record_flattened(&self, subvolumes: u64) {
         self.flattened.fetch_max(subvolumes, Ordering::Relaxed);
     }
 
     /// Returns the largest number of subvolumes that have become plain directories in any one state.
-    pub fn flattened(&self) -> u64 {
+    pub fn flattened_subvolumes(&self) -> u64 {
         self.flattened.load(Ordering::Relaxed)
     }
 
@@ -48,7 +48,7 @@ impl Progress {
     }
 
     /// Bytes done, and the total (0 while unknown).
-    pub fn get(&self) -> (u64, u64) {
+    pub fn done_and_total(&self) -> (u64, u64) {
         (self.counters.0.load(Ordering::Relaxed), self.counters.1.load(Ordering::Relaxed))
     }
 }

@@ -15,11 +15,11 @@ use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::{TreeView, copy, filesystem};
 
 /// Prefix of the reserved names.
-pub(crate) const RESERVED: &[u8] = b"trusted.basalt.";
+pub(crate) const RESERVED_PREFIX: &[u8] = b"trusted.basalt.";
 /// Reserved attribute whose value lists the flags as `chattr` letters.
-const FLAGS: &[u8] = b"trusted.basalt.flags";
-const SUBVOLUME: &[u8] = b"trusted.basalt.subvolume";
-const LETTERS: [(u8, Flags); 6] = [
+const FLAGS_XATTR: &[u8] = b"trusted.basalt.flags";
+const SUBVOLUME_XATTR: &[u8] = b"trusted.basalt.subvolume";
+const FLAG_LETTERS: [(u8, Flags); 6] = [
     (b'A', Flags::NOATIME),
     (b'D', Flags::DIRSYNC),
     (b'S', Flags::SYNC),
@@ -46,7 +46,7 @@ pub(crate) struct Properties {
 impl Properties {
     pub(crate) fn read(node: &Node) -> io::Result<Self> {
         let subvolume = match open_subvolume(node)? {
-            Some(top) if call::subvolume(&top)?.read_only => Some(Subvolume::ReadOnly),
+            Some(top) if call::subvolume_info(&top)?.read_only => Some(Subvolume::ReadOnly),
             Some(_) => Some(Subvolume::Writable),
             None => None,
         };
@@ -57,12 +57,12 @@ impl Properties {
     pub(crate) fn encode(self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut xattrs = Vec::new();
         if !self.flags.is_empty() {
-            let letters = LETTERS.iter().filter(|(_, flag)| self.flags.contains(*flag)).map(|(letter, _)| *letter);
-            xattrs.push((FLAGS.to_vec(), letters.collect()));
+            let letters = FLAG_LETTERS.iter().filter(|(_, flag)| self.flags.contains(*flag)).map(|(letter, _)| *letter);
+            xattrs.push((FLAGS_XATTR.to_vec(), letters.collect()));
         }
         match self.subvolume {
-            Some(Subvolume::Writable) => xattrs.push((SUBVOLUME.to_vec(), b"rw".to_vec())),
-            Some(Subvolume::ReadOnly) => xattrs.push((SUBVOLUME.to_vec(), b"ro".to_vec())),
+            Some(Subvolume::Writable) => xattrs.push((SUBVOLUME_XATTR.to_vec(), b"rw".to_vec())),
+            Some(Subvolume::ReadOnly) => xattrs.push((SUBVOLUME_XATTR.to_vec(), b"ro".to_vec())),
             None => {}
         }
         xattrs
@@ -71,10 +71,10 @@ impl Properties {
     /// Decodes the properties from extended attributes. Unknown letters are ignored, as a later release may add some.
     pub(crate) fn decode(xattrs: &[(Vec<u8>, Vec<u8>)]) -> Self {
         let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_slice());
-        let letters = value(FLAGS).unwrap_or_default();
-        let flags = LETTERS.iter().filter(|(letter, _)| letters.contains(letter)).map(|(_, flag)| *flag).collect();
+        let letters = value(FLAGS_XATTR).unwrap_or_default();
+        let flags = FLAG_LETTERS.iter().filter(|(letter, _)| letters.contains(letter)).map(|(_, flag)| *flag).collect();
         let subvolume =
-            value(SUBVOLUME).map(|mode| if mode == b"ro" { Subvolume::ReadOnly } else { Subvolume::Writable });
+            value(SUBVOLUME_XATTR).map(|mode| if mode == b"ro" { Subvolume::ReadOnly } else { Subvolume::Writable });
         Properties { flags, subvolume }
     }
 
@@ -113,8 +113,8 @@ pub async fn has_protected_files(view: TreeView) -> bool {
 
 /// Opens an entry if it is the top directory of a subvolume.
 fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
-    let found = node.attributes();
-    if found.kind != NodeKind::Dir || found.identity.1 != call::TOP {
+    let attributes = node.attributes();
+    if attributes.kind != NodeKind::Dir || attributes.identity.1 != call::ROOT_INODE {
         return Ok(None);
     }
     let Some(directory) = node.descriptor()? else { return Ok(None) };
@@ -122,9 +122,9 @@ fn open_subvolume(node: &Node) -> io::Result<Option<std::os::fd::OwnedFd>> {
 }
 
 /// Allows changes in an entry, if it is a read-only subvolume.
-pub(crate) fn unlock(node: &Node) -> io::Result<()> {
+pub(crate) fn make_writable(node: &Node) -> io::Result<()> {
     match open_subvolume(node)? {
-        Some(top) if call::subvolume(&top)?.read_only => call::set_read_only(top, false),
+        Some(top) if call::subvolume_info(&top)?.read_only => call::set_read_only(top, false),
         Some(_) | None => Ok(()),
     }
 }
@@ -133,7 +133,7 @@ pub(crate) fn unlock(node: &Node) -> io::Result<()> {
 pub(crate) fn remove_all(tree: &Tree, path: impl AsRef<Path>) -> io::Result<()> {
     match tree.remove_all(&path) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::ROFS) => {
-            tree.subtree(&path)?.walk(&mut |_, node, _: Visit| unlock(node))?;
+            tree.subtree(&path)?.walk(&mut |_, node, _: Visit| make_writable(node))?;
             tree.remove_all(path)
         }
         other => other,
@@ -142,17 +142,17 @@ pub(crate) fn remove_all(tree: &Tree, path: impl AsRef<Path>) -> io::Result<()> 
 
 /// Creates the subvolumes of a volume that is being unpacked.
 #[derive(Debug)]
-pub(crate) struct NewSubvolumes {
+pub(crate) struct SubvolumeBudget {
     /// How many more subvolumes may be created: none, unless the volume is in a Btrfs pool.
     remaining: usize,
     /// How many subvolumes have become plain directories.
     pub(crate) flattened: u64,
 }
 
-impl NewSubvolumes {
+impl SubvolumeBudget {
     pub(crate) fn of(volume: &Tree) -> Self {
         let is_subvolume = matches!(volume.node("").and_then(|node| open_subvolume(&node)), Ok(Some(_)));
-        NewSubvolumes { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }
+        SubvolumeBudget { remaining: if is_subvolume { MAX_SUBVOLUMES } else { 0 }, flattened: 0 }
     }
 
     /// Whether a directory with these properties becomes a subvolume.
@@ -194,7 +194,7 @@ fn recreate(tree: &Tree, path: &Path, create: impl FnOnce(&Tree, &OsStr) -> io::
     parent.rename(name, &aside)?;
     create(&parent, name)?;
     copy::tree(&parent.subtree(&aside)?, &parent.subtree(name)?, &[], &mut |_| {})?;
-    remove_all(&parent.forced(), aside)
+    remove_all(&parent.clearing_protection(), aside)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::image::{ImageFiles, ImageStore};
 use crate::{Attached, Content, Error, NewVolume, Origin, Root, Store};
 
 /// A file in the root of [`image`]: its path and its content.
-pub const CONTENT: (&str, &[u8]) = ("etc/greeting", b"hello from the image\n");
+pub const SAMPLE_FILE: (&str, &[u8]) = ("etc/greeting", b"hello from the image\n");
 
 /// Makes a small unified image and imports it into a store in `dir`.
 pub async fn image(dir: &Path) -> Result<(Fingerprint, ImageFiles), Error> {
@@ -29,8 +29,8 @@ pub fn archive() -> Vec<u8> {
     archive_with(b"")
 }
 
-/// Like [`archive`], with an additional file of content `more`, unless that is empty.
-pub(crate) fn archive_with(more: &[u8]) -> Vec<u8> {
+/// Like [`archive`], with an additional file of content `extra_content`, unless that is empty.
+pub(crate) fn archive_with(extra_content: &[u8]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
     let metadata = b"architecture: x86_64\ncreation_date: 1700000000\nproperties:\n  os: Test\n  description: Test\n";
     let mut add = |path: &str, kind: tar::EntryType, mode: u32, content: &[u8]| {
@@ -43,34 +43,34 @@ pub(crate) fn archive_with(more: &[u8]) -> Vec<u8> {
     add("metadata.yaml", tar::EntryType::Regular, 0o644, metadata);
     add("rootfs", tar::EntryType::Directory, 0o755, b"");
     add("rootfs/etc", tar::EntryType::Directory, 0o755, b"");
-    add(&format!("rootfs/{}", CONTENT.0), tar::EntryType::Regular, 0o640, CONTENT.1);
-    if !more.is_empty() {
-        add("rootfs/more", tar::EntryType::Regular, 0o640, more);
+    add(&format!("rootfs/{}", SAMPLE_FILE.0), tar::EntryType::Regular, 0o640, SAMPLE_FILE.1);
+    if !extra_content.is_empty() {
+        add("rootfs/more", tar::EntryType::Regular, 0o640, extra_content);
     }
     tar.into_inner().expect("writing to memory cannot fail")
 }
 
 /// A new root volume for a container.
-pub fn new_files(id: VolumeId, epoch: Epoch, size: Option<u64>) -> NewVolume {
+pub fn new_container_volume(id: VolumeId, epoch: Epoch, size: Option<u64>) -> NewVolume {
     NewVolume::root(InstanceId(id.0), epoch, Content::Files, size)
 }
 
 /// Creates a root volume for a container.
-pub async fn make_files(
+pub async fn make_container_volume(
     store: &Store,
     id: VolumeId,
     epoch: Epoch,
     origin: Origin<'_>,
     size: Option<u64>,
 ) -> Result<Root, Error> {
-    store.volumes.ensure(&new_files(id, epoch, size), origin).await.map(directory)
+    store.volumes.ensure(&new_container_volume(id, epoch, size), origin).await.map(expect_directory)
 }
 
 /// The root of a container, if its volume exists.
 pub async fn open_root(store: &Store, id: VolumeId) -> Result<Option<Root>, Error> {
-    Ok(store.volumes.open(id).await?.map(directory))
+    Ok(store.volumes.open(id).await?.map(expect_directory))
 }
 
-pub(crate) fn directory(attached: Attached) -> Root {
+pub(crate) fn expect_directory(attached: Attached) -> Root {
     attached.root().expect("the volume of a container is a directory")
 }

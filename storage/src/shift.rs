@@ -13,7 +13,7 @@
 //! Guest ids beyond the map are on disk as they are, until a larger map includes them: the guest sees them as the
 //! overflow id, and the kernel ignores their set-uid bits. The guest must not run meanwhile. The state and the journal
 //! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are
-//! only made of a tree without an unfinished move ([`recover`]).
+//! only made of a tree without an unfinished move ([`finish_interrupted`]).
 
 mod capability;
 mod foreign;
@@ -25,15 +25,15 @@ use std::path::Path;
 use basalt_runtime::spawn_blocking;
 use serde::{Deserialize, Serialize};
 
-pub use foreign::{IdRange, Ids, translate};
+pub use foreign::{ForeignIdMap, IdRange, translate};
 
 use crate::Error;
 use crate::confined::{Node, NodeKind, Tree, Visit, acl};
 
-const STATE: &str = "idmap.json";
+const STATE_FILE: &str = "idmap.json";
 
 /// Files next to the root that describe the ids of this tree, and apply to no other.
-pub(crate) const FILES: [&str; 2] = [STATE, journal::FILE];
+pub(crate) const ID_MAP_FILES: [&str; 2] = [STATE_FILE, journal::FILE];
 
 /// Guest ids `0..size` are `base..base + size` on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,13 +49,13 @@ impl IdMap {
         IdMap { base: 0, size }
     }
 
-    fn holds(self, id: u32) -> bool {
+    fn contains(self, id: u32) -> bool {
         id >= self.base && id - self.base < self.size
     }
 
     /// The guest id behind one on disk; `None` for ids that are not the guest's.
     fn guest_id(self, id: u32) -> Option<u32> {
-        if self.holds(id) { Some(id - self.base) } else { (id >= self.size).then_some(id) }
+        if self.contains(id) { Some(id - self.base) } else { (id >= self.size).then_some(id) }
     }
 
     /// The id on disk for one of the guest.
@@ -84,13 +84,13 @@ enum State {
 
 /// One shift of ids from one map to another.
 #[derive(Debug, Clone, Copy)]
-struct Move {
+struct IdShift {
     from: IdMap,
     to: IdMap,
 }
 
-impl Move {
-    fn id(self, id: u32) -> u32 {
+impl IdShift {
+    fn translate(self, id: u32) -> u32 {
         self.from.guest_id(id).map_or(id, |guest| self.to.disk_id(guest))
     }
 }
@@ -100,7 +100,7 @@ impl Move {
 /// root and nobody else: without an idmapped mount, LXC walks to the root with the guest's ids.
 pub async fn shift(root: &Path, base: u32, size: u32) -> Result<(), Error> {
     let root = root.to_owned();
-    spawn_blocking("shift ids", move || run(&root, IdMap { base, size }, &mut || Ok(()))).await?
+    spawn_blocking("shift ids", move || shift_to(&root, IdMap { base, size }, &mut || Ok(()))).await?
 }
 
 /// Gives the files of the tree at `root` the guest's own ids, as [`shift`] does.
@@ -109,108 +109,113 @@ pub async fn unshift(root: &Path) -> Result<(), Error> {
 }
 
 /// The id map of the tree at `root`; `None` while a move is unfinished.
-pub async fn current(root: &Path) -> Result<Option<IdMap>, Error> {
+pub async fn current_map(root: &Path) -> Result<Option<IdMap>, Error> {
     let root = root.to_owned();
-    let read = move || match read_state(&volume(&root)?) {
+    let read = move || match read_state(&open_volume(&root)?) {
         Ok(Some(State::Done(map))) => Ok(Some(map)),
         Ok(Some(State::Moving { .. })) => Ok(None),
         Ok(None) => Ok(Some(IdMap::guest(0))),
-        Err(error) => Err(failed(&root, "read id map", error)),
+        Err(error) => Err(io_error(&root, "read id map", error)),
     };
     spawn_blocking("read id map", read).await?
 }
 
 /// Finishes a move that a crash has interrupted; returns the id map of the tree, or `None` for guest ids. Blocks.
-pub fn recover(root: &Path) -> Result<Option<IdMap>, Error> {
-    let read = || read_state(&volume(root)?).map_err(|error| failed(root, "read id map", error));
+pub fn finish_interrupted(root: &Path) -> Result<Option<IdMap>, Error> {
+    let read = || read_state(&open_volume(root)?).map_err(|error| io_error(root, "read id map", error));
     if let Some(State::Moving { to, .. }) = read()? {
-        run(root, to, &mut || Ok(()))?;
+        shift_to(root, to, &mut || Ok(()))?;
     }
     match read()? {
         Some(State::Done(map)) if map.base != 0 => Ok(Some(map)),
         Some(State::Done(_)) | None => Ok(None),
         Some(State::Moving { .. }) => {
-            Err(failed(root, "finish id map", io::Error::other("another ID shift has started")))
+            Err(io_error(root, "finish id map", io::Error::other("another ID shift has started")))
         }
     }
 }
 
 /// Translates the ids of a shifted tree into those that the guest sees.
 #[derive(Debug, Clone, Copy)]
-pub struct Unshift(Option<Move>);
+pub struct Unshift(Option<IdShift>);
 
 impl Unshift {
     /// For a tree with this id map; `None` changes nothing.
     pub fn of(map: Option<IdMap>) -> Self {
-        Unshift(map.map(|from| Move { from, to: IdMap::guest(from.size) }))
+        Unshift(map.map(|from| IdShift { from, to: IdMap::guest(from.size) }))
     }
 
-    pub(crate) fn id(self, id: u32) -> u32 {
-        self.0.map_or(id, |change| change.id(id))
+    pub(crate) fn guest_id(self, id: u32) -> u32 {
+        self.0.map_or(id, |change| change.translate(id))
     }
 
     /// Translates the ids in the value of an extended attribute.
-    pub(crate) fn xattr(self, name: &[u8], value: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn translate_xattr(self, name: &[u8], value: Vec<u8>) -> Vec<u8> {
         let Unshift(Some(change)) = self else { return value };
-        if name == capability::NAME.as_bytes() {
-            return capability::remap(&value, |id| change.id(id));
+        if name == capability::XATTR_NAME.as_bytes() {
+            return capability::remap(&value, |id| change.translate(id));
         }
-        if acl::NAMES.iter().any(|acl| acl.as_bytes() == name) {
-            acl::remap(&value, |id| change.id(id)).unwrap_or(value)
+        if acl::XATTR_NAMES.iter().any(|acl| acl.as_bytes() == name) {
+            acl::remap(&value, |id| change.translate(id)).unwrap_or(value)
         } else {
             value
         }
     }
 }
 
-fn volume(root: &Path) -> Result<Tree, Error> {
+fn open_volume(root: &Path) -> Result<Tree, Error> {
     let parent = root.parent().ok_or_else(|| Error::invalid(root.display().to_string(), "has no parent directory"))?;
-    Tree::open(parent).map_err(|error| failed(root, "open volume", error))
+    Tree::open(parent).map_err(|error| io_error(root, "open volume", error))
 }
 
 /// `step` is called before each change, for tests to interrupt the run there.
-fn run(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
+fn shift_to(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
     if target.size == 0 || target.base.checked_add(target.size).is_none() {
         return Err(Error::invalid("id map", format!("{}+{} is not an ID range", target.base, target.size)));
     }
     if target.base != 0 && target.base < target.size {
         return Err(Error::invalid("id map", format!("{}+{} overlaps the guest's ids", target.base, target.size)));
     }
-    let volume = volume(root)?;
+    let volume = open_volume(root)?;
     let name = root.file_name().ok_or_else(|| Error::invalid(root.display().to_string(), "names no directory"))?;
-    let tree = volume.subtree(name).map_err(|error| failed(root, "open root", error))?;
+    let tree = volume.subtree(name).map_err(|error| io_error(root, "open root", error))?;
     let mut advance = || -> io::Result<bool> {
         match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.size))) {
             State::Done(map) if map.is_same(target) => return Ok(false),
             State::Done(map) => {
-                let change = plan(map, target);
+                let change = next_shift(map, target);
                 journal::write(&volume, &tree)?;
                 step()?;
                 write_state(&volume, State::Moving { from: change.from, to: change.to })?;
             }
-            State::Moving { from, to } => finish(&volume, &tree, Move { from, to }, step)?,
+            State::Moving { from, to } => apply_shift(&volume, &tree, IdShift { from, to }, step)?,
         }
         Ok(true)
     };
-    while advance().map_err(|error| failed(root, "shift ids", error))? {}
+    while advance().map_err(|error| io_error(root, "shift ids", error))? {}
     Ok(())
 }
 
 /// Returns the next shift on the way to `target`. A shift to guest ids keeps the size of the old map, because members
 /// of earlier releases, which may receive the tree, accept no other size for guest ids.
-fn plan(from: IdMap, target: IdMap) -> Move {
+fn next_shift(from: IdMap, target: IdMap) -> IdShift {
     let is_guest = |map: IdMap| map.base == 0;
     let through_guest = from.base != target.base && !is_guest(from) && from.overlaps(target);
-    Move { from, to: if is_guest(target) || through_guest { IdMap::guest(from.size) } else { target } }
+    IdShift { from, to: if is_guest(target) || through_guest { IdMap::guest(from.size) } else { target } }
 }
 
-fn finish(volume: &Tree, tree: &Tree, change: Move, step: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
+fn apply_shift(
+    volume: &Tree,
+    tree: &Tree,
+    change: IdShift,
+    step: &mut dyn FnMut() -> io::Result<()>,
+) -> io::Result<()> {
     tree.walk::<io::Error>(&mut |_, node, visit| {
         if visit == Visit::Leave {
             return Ok(());
         }
         step()?;
-        entry(node, change)
+        shift_entry(node, change)
     })?;
     step()?;
     journal::apply(volume, tree, change)?;
@@ -225,24 +230,24 @@ fn finish(volume: &Tree, tree: &Tree, change: Move, step: &mut dyn FnMut() -> io
     journal::remove(volume)
 }
 
-fn entry(node: &Node, change: Move) -> io::Result<()> {
-    let found = node.attributes();
-    let uid = change.id(found.uid);
-    let gid = change.id(found.gid);
-    if found.kind != NodeKind::Symlink {
-        for name in acl::NAMES {
+fn shift_entry(node: &Node, change: IdShift) -> io::Result<()> {
+    let attributes = node.attributes();
+    let uid = change.translate(attributes.uid);
+    let gid = change.translate(attributes.gid);
+    if attributes.kind != NodeKind::Symlink {
+        for name in acl::XATTR_NAMES {
             if let Some(value) = node.xattr(name)?
-                && let Some(moved) = acl::remap(&value, |id| change.id(id))
+                && let Some(moved) = acl::remap(&value, |id| change.translate(id))
             {
                 node.set_xattr(name, &moved)?;
             }
         }
     }
-    if (uid, gid) == (found.uid, found.gid) { Ok(()) } else { node.chown(uid, gid) }
+    if (uid, gid) == (attributes.uid, attributes.gid) { Ok(()) } else { node.chown(uid, gid) }
 }
 
 fn read_state(volume: &Tree) -> io::Result<Option<State>> {
-    match volume.open_file(STATE) {
+    match volume.open_file(STATE_FILE) {
         Ok(file) => Ok(Some(serde_json::from_reader(file)?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -250,11 +255,11 @@ fn read_state(volume: &Tree) -> io::Result<Option<State>> {
 }
 
 fn write_state(volume: &Tree, state: State) -> io::Result<()> {
-    volume.replace(STATE, &serde_json::to_vec(&state)?, 0o600)?;
+    volume.replace(STATE_FILE, &serde_json::to_vec(&state)?, 0o600)?;
     volume.sync()
 }
 
-fn failed(root: &Path, step: &str, error: io::Error) -> Error {
+fn io_error(root: &Path, step: &str, error: io::Error) -> Error {
     Error::io(root.display().to_string(), step, error)
 }
 

@@ -9,10 +9,10 @@ use rustix::fs::{self, Advice, FallocateFlags, SeekFrom};
 use rustix::io::Errno;
 
 /// The smallest hole in a file.
-pub(crate) const PAGE: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 /// Writeback of large files is started in ranges of this many bytes.
 const WRITEBACK_RANGE: u64 = 8 << 20;
-static ZEROS: [u8; 16 * PAGE] = [0; 16 * PAGE];
+static ZEROS: [u8; 16 * PAGE_BYTES] = [0; 16 * PAGE_BYTES];
 
 /// Unlike `Vec::resize`, this is also fast in a debug build.
 pub(crate) fn append_zeros(bytes: &mut Vec<u8>, count: usize) {
@@ -27,7 +27,11 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 /// Splits data for offset `at` into runs, at multiples of `granularity` in the file. Returns the offset of each, its
 /// bytes, and whether these are zeros.
-pub(crate) fn runs(mut at: u64, mut data: &[u8], granularity: usize) -> impl Iterator<Item = (u64, &[u8], bool)> {
+pub(crate) fn split_at_zeros(
+    mut at: u64,
+    mut data: &[u8],
+    granularity: usize,
+) -> impl Iterator<Item = (u64, &[u8], bool)> {
     std::iter::from_fn(move || {
         let (first, rest) = data.split_at(data.len().min(granularity - (at % granularity as u64) as usize));
         let zeros = is_zero(first);
@@ -44,16 +48,16 @@ pub(crate) fn runs(mut at: u64, mut data: &[u8], granularity: usize) -> impl Ite
 /// arrives, and the final sync has little to wait for.
 pub(crate) fn write_data(file: &File, at: u64, data: &[u8]) -> io::Result<()> {
     file.write_all_at(data, at)?;
-    let stretch = at / WRITEBACK_RANGE;
-    if (at + data.len() as u64) / WRITEBACK_RANGE > stretch {
+    let range_index = at / WRITEBACK_RANGE;
+    if (at + data.len() as u64) / WRITEBACK_RANGE > range_index {
         // Errors can be ignored: the final sync reports failed writes.
-        let _ = fs::fadvise(file, stretch * WRITEBACK_RANGE, NonZeroU64::new(WRITEBACK_RANGE), Advice::DontNeed);
+        let _ = fs::fadvise(file, range_index * WRITEBACK_RANGE, NonZeroU64::new(WRITEBACK_RANGE), Advice::DontNeed);
     }
     Ok(())
 }
 
 /// Makes a part of a file or device a hole, or zeros where that is not possible. The size stays the same.
-pub(crate) fn punch(file: &File, mut at: u64, length: u64) -> io::Result<()> {
+pub(crate) fn punch_hole(file: &File, mut at: u64, length: u64) -> io::Result<()> {
     let end = at.saturating_add(length).min(fs::seek(file, SeekFrom::End(0))?);
     // Punching waits for the disk on some file systems, even where there is a hole already.
     let next = fs::seek(file, SeekFrom::Data(at));
@@ -79,7 +83,7 @@ mod tests {
     #[test]
     fn runs_end_at_the_blocks_of_the_file() {
         let data = [0, 0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0];
-        let found: Vec<_> = runs(2, &data, 4).map(|(at, run, zeros)| (at, run.len(), zeros)).collect();
+        let found: Vec<_> = split_at_zeros(2, &data, 4).map(|(at, run, zeros)| (at, run.len(), zeros)).collect();
         assert_eq!(found, [(2, 2, true), (4, 8, false), (12, 5, true)]);
     }
 }

@@ -18,13 +18,13 @@ use sha2::{Digest, Sha256};
 use crate::confined::Tree;
 use crate::{dir, zpool};
 
-const FILE: &str = "storage-id";
+const NAME_FILE: &str = "storage-id";
 
 /// The directory's name; a directory without one gets it now.
-pub(crate) fn identify(state_dir: &Path) -> io::Result<MemberName> {
-    if let Some(KnownName { name, certain }) = known_name(state_dir)? {
+pub(crate) fn ensure_name(state_dir: &Path) -> io::Result<MemberName> {
+    if let Some(KnownName { name, is_certain: certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
-        if certain && !fs::try_exists(state_dir.join(FILE))? {
+        if certain && !fs::try_exists(state_dir.join(NAME_FILE))? {
             store_name(state_dir, &name)?;
         }
         return Ok(name);
@@ -75,39 +75,39 @@ fn inode(directory: &Path) -> io::Result<Option<(u64, u64)>> {
 /// A directory's name, and whether everything that determines it could be read.
 struct KnownName {
     name: MemberName,
-    certain: bool,
+    is_certain: bool,
 }
 
 /// The stored name of the directory, or the one under which its pools were created.
 fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
-    match fs::read_to_string(state_dir.join(FILE)) {
-        Ok(text) => return Ok(Some(KnownName { name: parse_name(text.trim())?, certain: true })),
+    match fs::read_to_string(state_dir.join(NAME_FILE)) {
+        Ok(text) => return Ok(Some(KnownName { name: parse_name(text.trim())?, is_certain: true })),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
     let (zpools, certain) = zpool::owners(state_dir)?;
-    let dirs = dir::found(state_dir)?.into_iter().map(|(_, member)| member);
-    let found: Vec<MemberName> = dirs.chain(zpools).collect();
+    let dirs = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, member)| member);
+    let pool_owners: Vec<MemberName> = dirs.chain(zpools).collect();
     // Pools may have been created under two spellings of the path: prefer the current one. A directory with a Raft log
     // is in use even if all its pools are elsewhere.
-    let typed = new_name(state_dir, &digest(state_dir))?;
+    let name_from_path = new_name(state_dir, &path_digest(state_dir))?;
     let in_use = fs::try_exists(state_dir.join("raft"))?;
-    let name = match found.first() {
-        Some(first) => Some(if found.contains(&typed) { typed } else { first.clone() }),
-        None => in_use.then_some(typed),
+    let name = match pool_owners.first() {
+        Some(first) => Some(if pool_owners.contains(&name_from_path) { name_from_path } else { first.clone() }),
+        None => in_use.then_some(name_from_path),
     };
-    Ok(name.map(|name| KnownName { name, certain }))
+    Ok(name.map(|name| KnownName { name, is_certain: certain }))
 }
 
 pub(crate) fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
     block_in_place(|| {
         let tree = Tree::open(state_dir)?;
-        tree.replace(FILE, format!("{name}\n").as_bytes(), 0o600)?;
+        tree.replace(NAME_FILE, format!("{name}\n").as_bytes(), 0o600)?;
         tree.sync()
     })
 }
 
-fn digest(state_dir: &Path) -> String {
+fn path_digest(state_dir: &Path) -> String {
     let digest = Sha256::digest(state_dir.as_os_str().as_encoded_bytes());
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -120,7 +120,7 @@ fn new_name(state_dir: &Path, unique: &str) -> io::Result<MemberName> {
 }
 
 fn parse_name(text: &str) -> io::Result<MemberName> {
-    MemberName::new(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("{FILE}: {error}")))
+    MemberName::new(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("{NAME_FILE}: {error}")))
 }
 
 /// The path without redundant components.
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn older_releases_derived_the_name_from_the_path() {
         let released = Path::new("/var/lib/basalt");
-        assert_eq!(new_name(released, &digest(released)).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(new_name(released, &path_digest(released)).unwrap().as_str(), "basaltb27bbe08");
     }
 
     #[test]
@@ -152,21 +152,21 @@ mod tests {
         let here = dir.path().join("here");
         let there = dir.path().join("there");
         std::fs::create_dir(&here).unwrap();
-        let name = identify(&here).unwrap();
-        assert_eq!(identify(&here.join("")).unwrap(), name, "with a slash at the end");
+        let name = ensure_name(&here).unwrap();
+        assert_eq!(ensure_name(&here.join("")).unwrap(), name, "with a slash at the end");
         std::fs::rename(&here, &there).unwrap();
-        assert_eq!(identify(&there).unwrap(), name);
+        assert_eq!(ensure_name(&there).unwrap(), name);
         std::fs::create_dir(&here).unwrap();
-        assert_ne!(identify(&here).unwrap(), name, "a new directory in its place gets a new name");
+        assert_ne!(ensure_name(&here).unwrap(), name, "a new directory in its place gets a new name");
     }
 
     #[test]
     fn a_directory_of_an_older_release_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
         released(dir.path());
-        assert_eq!(identify(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
         std::fs::remove_dir_all(dir.path().join("storage-pools")).unwrap();
-        assert_eq!(identify(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
+        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
     }
 
     #[test]
@@ -174,15 +174,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         released(dir.path());
         std::fs::create_dir_all(dir.path().join("disks/old.bak")).unwrap();
-        assert_eq!(identify(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
     }
 
     #[test]
     fn a_directory_whose_pools_are_elsewhere_has_the_name_of_its_path() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("raft")).unwrap();
-        let name = identify(dir.path()).unwrap();
-        assert!(name.as_str().ends_with(&digest(dir.path())[..8]), "{name}");
+        let name = ensure_name(dir.path()).unwrap();
+        assert!(name.as_str().ends_with(&path_digest(dir.path())[..8]), "{name}");
     }
 
     #[test]
@@ -195,8 +195,8 @@ mod tests {
         }
         std::fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&here, &link).unwrap();
-        let name = identify(&here).unwrap();
-        identify(&other).unwrap();
+        let name = ensure_name(&here).unwrap();
+        ensure_name(&other).unwrap();
         let copies = [&here, &copy, &other, &link, &dir.path().join("gone")];
         assert_eq!(copies.map(|other| is_copy(&here, other, &name).unwrap()), [false, true, false, false, false]);
     }

@@ -18,10 +18,10 @@ use basalt_model::{Epoch, Fingerprint, VolumeId};
 use uuid::Uuid;
 
 use crate::image::ImageFiles;
-use crate::samples::{archive_with, directory, import};
+use crate::samples::{archive_with, expect_directory, import};
 use crate::{Accounting, Attached, Error, ErrorKind, Origin, Progress, Root, Store};
 
-pub use crate::samples::{CONTENT, archive, image, make_files, new_files, open_root};
+pub use crate::samples::{SAMPLE_FILE, archive, image, make_container_volume, new_container_volume, open_root};
 pub use faults::{full_pool, interrupted_builds};
 pub use streams::transfer_between;
 pub use transfer::{SentState, receive, send};
@@ -83,7 +83,7 @@ async fn used(store: &Store, id: VolumeId) -> u64 {
 }
 
 fn root_of(attached: Result<Attached, Error>) -> Root {
-    directory(ok(attached))
+    expect_directory(ok(attached))
 }
 
 fn id() -> VolumeId {
@@ -97,12 +97,16 @@ async fn empty_volumes(subject: &Subject) {
     assert_eq!(kind(store.volumes.usage(id).await), ErrorKind::NotFound);
     assert_eq!(kind(store.volumes.resize(id, None, Accounting::default()).await), ErrorKind::NotFound);
     ok(store.volumes.destroy(id).await);
-    let root = ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
     assert!(root.path.is_dir(), "the root exists");
     assert!(root.path.is_absolute());
     assert_eq!(std::fs::read_dir(&root.path).expect("a root can be listed").count(), 0);
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
-    assert_eq!(ok(make_files(store, id, Epoch(1), Origin::Empty, None).await), root, "ensure can be repeated");
+    assert_eq!(
+        ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await),
+        root,
+        "ensure can be repeated"
+    );
     assert!(root.path.join("kept").exists(), "and keeps the content");
     assert_eq!(ok(open_root(store, id).await), Some(root.clone()));
     let found = ok(store.volumes.list().await);
@@ -120,10 +124,10 @@ async fn empty_volumes(subject: &Subject) {
 async fn epochs(subject: &Subject) {
     let store = &subject.store;
     let id = id();
-    let root = ok(make_files(store, id, Epoch(5), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, id, Epoch(5), Origin::Empty, None).await);
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
     for wrong in [4, 6] {
-        match make_files(store, id, Epoch(wrong), Origin::Empty, None).await {
+        match make_container_volume(store, id, Epoch(wrong), Origin::Empty, None).await {
             Err(Error::Epoch { found, wanted, .. }) => assert_eq!((found, wanted), (Epoch(5), Epoch(wrong))),
             other => panic!("epoch {wrong} was not refused: {other:?}"),
         }
@@ -138,7 +142,7 @@ async fn images(subject: &Subject) {
     let first = id();
     let second = id();
     assert!(!ok(store.images.has(fp).await));
-    assert_eq!(kind(make_files(store, first, Epoch(1), Origin::Image(fp), None).await), ErrorKind::NotFound);
+    assert_eq!(kind(make_container_volume(store, first, Epoch(1), Origin::Image(fp), None).await), ErrorKind::NotFound);
     assert!(
         ok(store.volumes.list().await).iter().all(|volume| !volume.complete),
         "a failed ensure leaves no complete volume"
@@ -149,13 +153,13 @@ async fn images(subject: &Subject) {
     }
     assert!(ok(store.images.has(fp).await));
     assert_eq!(ok(store.images.list().await), vec![fp.clone()]);
-    let one = ok(make_files(store, first, Epoch(1), Origin::Image(fp), None).await);
-    let two = ok(make_files(store, second, Epoch(1), Origin::Image(fp), None).await);
+    let one = ok(make_container_volume(store, first, Epoch(1), Origin::Image(fp), None).await);
+    let two = ok(make_container_volume(store, second, Epoch(1), Origin::Image(fp), None).await);
     if subject.contents {
-        let read = |root: &Path| std::fs::read(root.join(CONTENT.0)).expect("the image's file exists");
-        assert_eq!(read(&one.path), CONTENT.1);
-        std::fs::write(one.path.join(CONTENT.0), b"changed").expect("a root can be written");
-        assert_eq!(read(&two.path), CONTENT.1, "volumes do not share changes");
+        let read = |root: &Path| std::fs::read(root.join(SAMPLE_FILE.0)).expect("the image's file exists");
+        assert_eq!(read(&one.path), SAMPLE_FILE.1);
+        std::fs::write(one.path.join(SAMPLE_FILE.0), b"changed").expect("a root can be written");
+        assert_eq!(read(&two.path), SAMPLE_FILE.1, "volumes do not share changes");
     }
     ok(store.volumes.destroy(first).await);
     // Volumes outlive their image, and the image can come back while they live.
@@ -165,10 +169,10 @@ async fn images(subject: &Subject) {
     assert!(ok(store.images.list().await).is_empty());
     assert_eq!(ok(open_root(store, second).await), Some(two.clone()));
     if subject.contents {
-        assert!(two.path.join(CONTENT.0).exists());
+        assert!(two.path.join(SAMPLE_FILE.0).exists());
     }
     ok(store.images.ensure(fp, files, &Progress::new()).await);
-    ok(make_files(store, first, Epoch(2), Origin::Image(fp), None).await);
+    ok(make_container_volume(store, first, Epoch(2), Origin::Image(fp), None).await);
     ok(store.images.destroy(fp).await);
     ok(store.volumes.destroy(first).await);
     ok(store.volumes.destroy(second).await);
@@ -178,16 +182,19 @@ async fn images(subject: &Subject) {
 async fn sizes(subject: &Subject) {
     let store = &subject.store;
     let id = id();
-    assert_eq!(store.volumes.limits_files(), subject.quotas);
+    assert_eq!(store.volumes.can_limit_files(), subject.quotas);
     if !subject.quotas {
-        assert_eq!(kind(make_files(store, id, Epoch(1), Origin::Empty, Some(1 << 20)).await), ErrorKind::Unsupported);
+        assert_eq!(
+            kind(make_container_volume(store, id, Epoch(1), Origin::Empty, Some(1 << 20)).await),
+            ErrorKind::Unsupported
+        );
         ok(store.volumes.destroy(id).await);
-        ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
+        ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
         assert_eq!(kind(store.volumes.resize(id, Some(1 << 20), Accounting::default()).await), ErrorKind::Unsupported);
         ok(store.volumes.resize(id, None, Accounting::default()).await);
         return ok(store.volumes.destroy(id).await);
     }
-    let root = ok(make_files(store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await);
     ok(store.volumes.resize(id, Some(32 << 20), Accounting::default()).await);
     ok(store.volumes.resize(id, None, Accounting::default()).await);
     ok(store.volumes.resize(id, Some(8 << 20), Accounting::default()).await);
@@ -199,7 +206,7 @@ async fn sizes(subject: &Subject) {
         let (fp, files) = &subject.image;
         ok(store.images.ensure(fp, files, &Progress::new()).await);
         let refused = self::id();
-        let small = make_files(store, refused, Epoch(1), Origin::Image(fp), Some(4 << 10)).await;
+        let small = make_container_volume(store, refused, Epoch(1), Origin::Image(fp), Some(4 << 10)).await;
         assert!(matches!(&small, Err(Error::Invalid { what, .. }) if what == "size"), "{small:?}");
         ok(store.volumes.destroy(refused).await);
         ok(store.images.destroy(fp).await);
@@ -218,9 +225,9 @@ async fn concurrency(subject: &Subject) {
 async fn concurrent_volumes(subject: &Subject) {
     let ids: Vec<_> = (0..16).map(|_| id()).collect();
     // Sixteen file systems of the default size take long to format.
-    let size = subject.store.volumes.formats_files().then_some(16 << 20);
+    let size = subject.store.volumes.has_file_system_per_volume().then_some(16 << 20);
     let made = futures_util::future::join_all(
-        ids.iter().map(|id| make_files(&subject.store, *id, Epoch(3), Origin::Empty, size)),
+        ids.iter().map(|id| make_container_volume(&subject.store, *id, Epoch(3), Origin::Empty, size)),
     );
     let mut paths: Vec<_> = made.await.into_iter().map(|root| ok(root).path).collect();
     paths.sort();

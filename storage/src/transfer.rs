@@ -28,15 +28,21 @@ use crate::Error;
 
 /// Stamp files: files next to the root that identify a volume and describe its files. They are specific to one copy of
 /// the volume, and are never sent.
-pub(crate) const STAMPS: [&str; 6] =
-    ["volume.json", "snapshot.json", crate::RECORD, CHECKSUMS, crate::shift::FILES[0], crate::shift::FILES[1]];
-/// The file that caches the volume's last description: see [`delta::remember`].
-pub(crate) const CHECKSUMS: &str = "checksums.bin";
+pub(crate) const STAMPS: [&str; 6] = [
+    "volume.json",
+    "snapshot.json",
+    crate::RECORD_FILE,
+    CHECKSUMS_FILE,
+    crate::shift::ID_MAP_FILES[0],
+    crate::shift::ID_MAP_FILES[1],
+];
+/// The file that caches the volume's last description: see [`delta::cache_checksums`].
+pub(crate) const CHECKSUMS_FILE: &str = "checksums.bin";
 
 /// Whether an extended attribute is sent. Excluded are attributes that are specific to one file system or host, and
 /// attributes by which the host's security modules grant rights to programs.
 pub fn is_sent_xattr(name: &[u8]) -> bool {
-    let is_reserved = name.starts_with(crate::properties::RESERVED) || name.starts_with(b"trusted.SGI_");
+    let is_reserved = name.starts_with(crate::properties::RESERVED_PREFIX) || name.starts_with(b"trusted.SGI_");
     is_basic_xattr(name)
         || name.starts_with(b"trusted.") && !is_reserved
         || [crate::copy::SELINUX_LABEL.as_bytes(), b"security.NTACL", b"security.ima"].contains(&name)
@@ -48,9 +54,9 @@ fn is_basic_xattr(name: &[u8]) -> bool {
 }
 
 /// An error while reading a stream: the stream is at fault, unless the system reports an error.
-fn broken(place: &str, error: io::Error) -> Error {
+fn stream_read_error(error_context: &str, error: io::Error) -> Error {
     match error.raw_os_error() {
-        Some(_) => Error::io(place, "read stream", error),
+        Some(_) => Error::io(error_context, "read stream", error),
         None => Error::invalid("volume refused", error.to_string()),
     }
 }

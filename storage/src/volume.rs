@@ -32,7 +32,7 @@ pub enum Owner {
 
 /// Owner and mode of the top directory of a volume that begins empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Initial {
+pub struct InitialPermissions {
     /// Owner, as a guest sees it.
     pub uid: u32,
     /// Group, as a guest sees it.
@@ -41,10 +41,10 @@ pub struct Initial {
     pub mode: u32,
 }
 
-impl Default for Initial {
+impl Default for InitialPermissions {
     /// The defaults for storage volumes, as in Incus.
     fn default() -> Self {
-        Initial { uid: 0, gid: 0, mode: 0o711 }
+        InitialPermissions { uid: 0, gid: 0, mode: 0o711 }
     }
 }
 
@@ -54,7 +54,7 @@ pub struct Accounting {
     /// Whether snapshots count towards the limit of files. If so, data that the volume shares with its image does not.
     pub counts_snapshots: bool,
     /// Whether the pool reserves the whole size for the volume. Otherwise, the volume takes space as it is filled.
-    pub reserves: bool,
+    pub reserves_space: bool,
 }
 
 /// Identifies the state in a snapshot. Every copy of that state keeps the guid, in any pool and on any member, so that
@@ -93,23 +93,23 @@ pub struct NewVolume {
     pub epoch: Epoch,
     pub content: Content,
     /// Files: the limit in bytes, [`Unsupported`](crate::Error::Unsupported) if the pool does not
-    /// [limit files](crate::Volumes::limits_files). Block: the size of the disk; by default that of its origin, and at
+    /// [limit files](crate::Volumes::can_limit_files). Block: the size of the disk; by default that of its origin, and at
     /// least 10 GiB unless the origin is a volume. ISO: its exact length, by default that of its origin.
     pub size: Option<u64>,
     pub accounting: Accounting,
     /// Owner and mode of the top directory, for a volume of files that begins empty.
-    pub initial: Initial,
+    pub initial: InitialPermissions,
     /// Size of the blocks in which the pool stores the volume, where that can be chosen. By default the pool's.
     pub block_size: Option<u64>,
     /// Whether the volume may take the place of a complete one with a lower epoch. That one stays as it is until the
     /// new one is complete; then it is removed with its snapshots.
-    pub replaces: bool,
+    pub may_replace: bool,
     /// Whether the volume is not in use yet, so that a refresh may change it in place if a copy is expensive. An
     /// interrupted refresh then loses the volume.
-    pub idle: bool,
+    pub is_idle: bool,
     /// Whether the volume is only a replica that receives the later states of another volume. If each refresh would
     /// leave old data behind, states are received in place, and only the last snapshot is certain to be complete.
-    pub follows: bool,
+    pub is_replica: bool,
     /// Whether its disk is attached in a form that only QEMU can open: [qcow2 layers](basalt_layers) in a `dir` pool,
     /// or the description of an image on Ceph. A volume keeps its form when it is refreshed or restored.
     pub layered: bool,
@@ -118,7 +118,7 @@ pub struct NewVolume {
 impl NewVolume {
     /// The root volume of an instance.
     pub fn root(instance: InstanceId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
-        let initial = Initial { mode: 0o755, ..Initial::default() };
+        let initial = InitialPermissions { mode: 0o755, ..InitialPermissions::default() };
         NewVolume { owner: Owner::Instance(instance), initial, ..Self::custom(instance.into(), epoch, content, size) }
     }
 
@@ -131,11 +131,11 @@ impl NewVolume {
             content,
             size,
             accounting: Accounting::default(),
-            initial: Initial::default(),
+            initial: InitialPermissions::default(),
             block_size: None,
-            replaces: false,
-            idle: false,
-            follows: false,
+            may_replace: false,
+            is_idle: false,
+            is_replica: false,
             layered: false,
         }
     }
@@ -230,9 +230,9 @@ pub enum Point {
 #[derive(Debug)]
 pub struct TreeView {
     volume: PathBuf,
-    map: Option<IdMap>,
+    id_map: Option<IdMap>,
     device: Option<PathBuf>,
-    begun: Option<i64>,
+    started_at: Option<i64>,
     changed_blocks: Option<ChangedBlocks>,
     /// Resources that the driver holds for the view.
     _lease: Option<Box<dyn Debug + Send + Sync>>,
@@ -241,14 +241,14 @@ pub struct TreeView {
 impl TreeView {
     /// For drivers: the volume's directory, the id map of its tree, and resources to hold as long as the view exists.
     pub fn new(volume: PathBuf, map: Option<IdMap>, lease: Option<Box<dyn Debug + Send + Sync>>) -> Self {
-        TreeView { volume, map, device: None, begun: None, changed_blocks: None, _lease: lease }
+        TreeView { volume, id_map: map, device: None, started_at: None, changed_blocks: None, _lease: lease }
     }
 
     /// For drivers whose snapshots share their files with the volume: sets the second in which the snapshot was
     /// started.
     #[must_use]
-    pub fn begun_at(self, second: Option<i64>) -> Self {
-        TreeView { begun: second, ..self }
+    pub fn with_start_time(self, second: Option<i64>) -> Self {
+        TreeView { started_at: second, ..self }
     }
 
     /// For drivers: a view of a volume whose disk is this block device, or an export of its layers.
@@ -294,13 +294,13 @@ impl TreeView {
 
     /// For a snapshot: when it was started, in seconds since the Unix epoch, if known. A snapshot can contain the ctime
     /// of a concurrent change without its data, so later ctimes in it are unreliable.
-    pub(crate) fn begun(&self) -> Option<i64> {
-        self.begun
+    pub(crate) fn started_at(&self) -> Option<i64> {
+        self.started_at
     }
 
     /// The id map of the tree; `None` if the ids are the guest's own.
-    pub fn shifted(&self) -> Option<IdMap> {
-        self.map
+    pub fn id_map(&self) -> Option<IdMap> {
+        self.id_map
     }
 }
 

@@ -87,15 +87,15 @@ pub(crate) struct ZfsStore {
     zfs: Zfs,
     names: Names,
     /// Locked for reading to create clones, for writing to move or remove datasets without clones.
-    origins: Arc<RwLock<()>>,
+    origins_lock: Arc<RwLock<()>>,
     /// Volumes with an unfinished change of an earlier call.
-    unfinished: Arc<parking_lot::Mutex<BTreeSet<VolumeId>>>,
+    unfinished_volumes: Arc<parking_lot::Mutex<BTreeSet<VolumeId>>>,
     /// Held while a volume's dataset is exchanged for another one.
-    exchanging: Arc<Mutex<()>>,
+    exchange_lock: Arc<Mutex<()>>,
     /// Datasets of views that are no longer used and can be destroyed.
-    released: Arc<parking_lot::Mutex<Vec<Dataset>>>,
+    released_views: Arc<parking_lot::Mutex<Vec<Dataset>>>,
     /// Only one image is unpacked at a time; others can be cloned meanwhile.
-    unpacking: Arc<Mutex<()>>,
+    unpack_lock: Arc<Mutex<()>>,
     /// Set while the pool is known to have no bases, which saves listing its snapshots.
     lacks_bases: Arc<Mutex<bool>>,
     /// Size of the blocks of new volumes and images, unless they have one of their own.

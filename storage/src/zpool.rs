@@ -9,7 +9,7 @@ use basalt_model::{MemberName, PoolName};
 use basalt_runtime::fs;
 
 use crate::loop_file;
-pub(crate) use label::{labelled, name_on};
+pub(crate) use label::{labelled_device, name_on};
 
 /// The name of a pool's zpool, unless the operator chose another one.
 pub(crate) fn default_name(owner: &MemberName, pool: &PoolName) -> String {
@@ -17,9 +17,9 @@ pub(crate) fn default_name(owner: &MemberName, pool: &PoolName) -> String {
 }
 
 /// The pools whose zpools are on the default files in a state directory.
-pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
+pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut found = Vec::new();
-    for (pool, path) in loop_file::found(state_dir, "img")? {
+    for (pool, path) in loop_file::list_files(state_dir, "img")? {
         found.extend(name_on(&path)?.map(|_| pool));
     }
     Ok(found)

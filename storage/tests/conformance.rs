@@ -22,8 +22,10 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, MemberName, PoolName, VolumeId};
 use basalt_runtime::HostRunner;
 use basalt_storage::fake::FakeStore;
-use basalt_storage::testing::{self, Subject, make_files, open_root};
-use basalt_storage::{ErrorKind, Origin, StorageHost, Store, open_pool, pools_in_state_dir, remove_pool, take_pool};
+use basalt_storage::testing::{self, Subject, make_container_volume, open_root};
+use basalt_storage::{
+    ErrorKind, Origin, StorageHost, Store, open_pool, pools_in_state_dir, remove_pool, take_over_pool,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -56,7 +58,7 @@ async fn fake() {
         let quotas = kind == PoolKind::Zfs;
         testing::conformance(&Subject { store: store.clone(), image, contents: false, quotas }).await;
         fake.fail_next("ensure", ErrorKind::NoSpace);
-        let failed = make_files(&store, id(), Epoch(1), Origin::Empty, None).await.unwrap_err();
+        let failed = make_container_volume(&store, id(), Epoch(1), Origin::Empty, None).await.unwrap_err();
         assert_eq!(failed.kind(), ErrorKind::NoSpace);
     }
 }
@@ -94,7 +96,7 @@ async fn dir() {
         assert_eq!(std::fs::read_dir(base.join(swept)).unwrap().count(), 0, "{swept}");
     }
     assert!(store.volumes.list().await.unwrap().iter().all(|volume| !volume.complete && volume.id == half));
-    let root = make_files(&store, half, Epoch(1), Origin::Empty, None).await.unwrap();
+    let root = make_container_volume(&store, half, Epoch(1), Origin::Empty, None).await.unwrap();
     assert!(!root.path.join("x").exists(), "an incomplete volume is made again");
     assert!(store.volumes.list().await.unwrap()[0].complete);
 
@@ -160,20 +162,20 @@ async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
     let first = host(&dir.path().join("first"));
     let member = MemberName::new("other").unwrap();
     let other = StorageHost { state_dir: dir.path().join("other"), member, ..first.clone() };
-    let missing = take_pool(&other, &name, kind, &config).await.unwrap_err();
+    let missing = take_over_pool(&other, &name, kind, &config).await.unwrap_err();
     assert_eq!(missing.kind(), ErrorKind::NotFound, "{missing}");
 
     let store = open_pool(&first, &name, kind, &config).await.unwrap();
     let refused = open_pool(&other, &name, kind, &config).await.unwrap_err();
     assert!(refused.to_string().contains("belongs to pool far of member"), "{refused}");
-    let refused = take_pool(&other, &name, kind, &config).await.unwrap_err();
+    let refused = take_over_pool(&other, &name, kind, &config).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Busy, "{refused}");
 
     drop(store);
-    let refused = take_pool(&other, &pool("near"), kind, &config).await.unwrap_err();
+    let refused = take_over_pool(&other, &pool("near"), kind, &config).await.unwrap_err();
     assert!(refused.to_string().contains("holds pool far"), "{refused}");
     for _ in 0..2 {
-        take_pool(&other, &name, kind, &config).await.unwrap();
+        take_over_pool(&other, &name, kind, &config).await.unwrap();
     }
     open_pool(&other, &name, kind, &config).await.unwrap();
     assert_eq!(open_pool(&first, &name, kind, &config).await.unwrap_err().kind(), ErrorKind::Invalid);
@@ -194,7 +196,7 @@ async fn a_pool_that_is_away_is_not_made_again() {
     let config = BTreeMap::from([("source".to_owned(), place.to_str().unwrap().to_owned())]);
     let open = || open_pool(&host, &name, PoolKind::Dir, &config);
     let store = open().await.unwrap();
-    make_files(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
+    make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
     std::fs::rename(&place, &away).unwrap();
     std::fs::create_dir(&place).unwrap();
     let found = store.volumes.find(volume).await.unwrap_err();
@@ -225,7 +227,7 @@ async fn a_state_directory_can_be_moved_and_its_path_written_differently() {
     let volume = id();
     for (name, config) in &pools {
         let store = open_pool(&released, name, PoolKind::Dir, config).await.unwrap();
-        make_files(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
+        make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
     }
     std::fs::rename(&before, &after).unwrap();
     for typed in [after.clone(), after.join(""), dir.path().join("./after")] {

@@ -12,8 +12,8 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::{
-    Accounting, Attached, Built, Content, ErrorKind, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store,
-    disk_of, open_pool, testing,
+    Accounting, Attached, BuildStart, Content, ErrorKind, NewVolume, Origin, Point, Progress, Selection, StorageHost,
+    Store, disk_of, open_pool, testing,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -137,9 +137,9 @@ impl Model {
 
     /// Changes one byte, as a transfer does.
     async fn refresh(&mut self, pool: &Pool, idle: bool) {
-        let to = NewVolume { id: self.id, idle, ..volume(false, None) };
-        let mut build = pool.store.streams.renew(&to).await.unwrap().unwrap();
-        let Attached::Device { disk, .. } = build.state(true, None).await.unwrap() else { panic!("no disk") };
+        let to = NewVolume { id: self.id, is_idle: idle, ..volume(false, None) };
+        let mut build = pool.store.streams.begin_refresh(&to).await.unwrap().unwrap();
+        let Attached::Device { disk, .. } = build.begin_state(true, None).await.unwrap() else { panic!("no disk") };
         self.now[MIB] ^= 1;
         File::options().write(true).open(disk).unwrap().write_all_at(&self.now[MIB..=MIB], MIB as u64).unwrap();
         build.finish().await.unwrap();
@@ -279,8 +279,8 @@ async fn neither_content_nor_headers_lead_to_files_of_the_host() {
     };
     // An upload whose disk is a qcow2 file, beside what looks like layers.
     let to = volume(true, None);
-    let Built::New(mut build) = pool.store.streams.build(&to, None).await.unwrap() else { panic!("it exists") };
-    let state = build.state(false, None).await.unwrap();
+    let BuildStart::New(mut build) = pool.store.streams.build(&to, None).await.unwrap() else { panic!("it exists") };
+    let state = build.begin_state(false, None).await.unwrap();
     let Attached::Device { disk, .. } = &state else { panic!("no disk") };
     create(disk, &["-b", secret, "-F", "raw"]).await;
     std::os::unix::fs::symlink(pool.dir.path(), state.volume().join("layers")).unwrap();

@@ -14,7 +14,7 @@ use basalt_types::audit::Record;
 use serde::{Deserialize, Serialize};
 
 pub use merge::{Cursor, merge};
-pub use query::{Query, Reader};
+pub use query::{Query, ReaderScope};
 
 use crate::Log;
 
@@ -25,7 +25,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A place in a member's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Position {
+struct LogPosition {
     /// A scan from here finds the records with lower sequence numbers.
     before: u64,
     /// Time of the record there, in microseconds.
@@ -34,26 +34,26 @@ struct Position {
 
 /// One member's share of a page, as members exchange it.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Part {
+pub struct MemberPage {
     /// Newest first, each with the position from which a scan would find it again.
-    records: Vec<(Position, Record)>,
+    records: Vec<(LogPosition, Record)>,
     /// Where the scan stopped, unless that was the beginning of the log.
-    rest: Option<Position>,
+    rest: Option<LogPosition>,
 }
 
 impl Log {
     /// Returns this member's records from the position in `cursor`, including those that were just queued.
-    pub async fn read(self: &Arc<Self>, query: Query, cursor: &Cursor) -> Result<Part, Error> {
+    pub async fn read(self: &Arc<Self>, query: Query, cursor: &Cursor) -> Result<MemberPage, Error> {
         let log = self.clone();
-        let until = Instant::now() + SCAN_BUDGET;
-        let before = cursor.of(self.tasks.cluster.standing().me);
+        let deadline = Instant::now() + SCAN_BUDGET;
+        let before_sequence = cursor.position_of(self.tasks.cluster.raft_status().me);
         let scanned = async {
-            let turn = self.readers.clone().acquire_owned().await;
+            let permit = self.scan_permits.clone().acquire_owned().await;
             let scan = tokio::task::spawn_blocking(move || {
-                let _turn = turn;
+                let _permit = permit;
                 // The writing task reports failures. Older records may still be readable.
                 let _ = log.write();
-                scan::scan(&log.directory, &query, before, until)
+                scan::scan(&log.directory, &query, before_sequence, deadline)
             });
             scan.await?
         };

@@ -26,33 +26,33 @@ pub(crate) type Records = VecDeque<(NodeId, Record)>;
 #[derive(Debug)]
 pub(crate) struct Segment {
     /// Sequence number of the first record.
-    pub(crate) start: u64,
+    pub(crate) first_sequence: u64,
     pub(crate) path: PathBuf,
     pub(crate) len: u64,
     /// No record is newer than this.
-    pub(crate) newest: Timestamp,
+    pub(crate) newest_time: Timestamp,
 }
 
 /// Returns the segments, oldest first.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<Segment>> {
     let mut segments = Vec::new();
-    for entry in if_present(std::fs::read_dir(directory))?.into_iter().flatten() {
+    for entry in none_if_not_found(std::fs::read_dir(directory))?.into_iter().flatten() {
         let path = entry?.path();
         let start = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jsonl")?.parse().ok());
         if let Some(start) = start
-            && let Some(file) = if_present(path.metadata())?
+            && let Some(file) = none_if_not_found(path.metadata())?
         {
             // File systems round times down, and their clock lags.
             let newest = Timestamp(0).plus_secs(u64::try_from(file.mtime()).unwrap_or_default() + 2);
-            segments.push(Segment { start, path, len: file.len(), newest });
+            segments.push(Segment { first_sequence: start, path, len: file.len(), newest_time: newest });
         }
     }
-    segments.sort_by_key(|segment| segment.start);
+    segments.sort_by_key(|segment| segment.first_sequence);
     Ok(segments)
 }
 
 /// Maps `NotFound` to `None`: the writer or an administrator may have deleted the file.
-pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn none_if_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
@@ -63,22 +63,22 @@ pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 #[derive(Debug)]
 struct OpenSegment {
     file: File,
-    start: u64,
+    first_sequence: u64,
     /// Bytes of the records that were written completely. A failed write is repeated from here, with the same bytes.
     len: u64,
     /// `len` at the last sync; `None` before the first one.
-    synced: Option<u64>,
+    synced_len: Option<u64>,
 }
 
 /// Appends records and deletes old segments. All methods block.
 #[derive(Debug)]
 pub(crate) struct Writer {
     directory: PathBuf,
-    open: Option<OpenSegment>,
+    open_segment: Option<OpenSegment>,
     /// Lowest start of the next segment, even if all files are gone.
-    next: u64,
+    min_next_sequence: u64,
     /// Limit on all segments, in bytes; 0 until it is known.
-    size: u64,
+    size_limit: u64,
     is_pruned: bool,
     /// Time of the oldest record, if the log is full.
     pub(crate) full_since: Option<Timestamp>,
@@ -88,24 +88,32 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(directory: PathBuf) -> Self {
         let unwritten = Records::new();
-        Writer { directory, open: None, next: 0, size: 0, is_pruned: false, full_since: None, unwritten }
+        Writer {
+            directory,
+            open_segment: None,
+            min_next_sequence: 0,
+            size_limit: 0,
+            is_pruned: false,
+            full_since: None,
+            unwritten,
+        }
     }
 
     /// Sets the size limit. A limit from a possibly outdated state, as after a restart, never causes a deletion.
-    pub(crate) fn resize(&mut self, configured: u64, is_current: bool) -> io::Result<()> {
-        let floor = match self.size {
+    pub(crate) fn set_size_limit(&mut self, configured: u64, is_current: bool) -> io::Result<()> {
+        let minimum = match self.size_limit {
             _ if is_current => 0,
             0 => list(&self.directory)?.iter().map(|segment| segment.len).sum::<u64>() + MAX_SEGMENT_BYTES,
             known => known,
         };
-        let size = configured.max(floor).max(MIN_LOG_BYTES);
-        self.is_pruned &= size == self.size;
-        self.size = size;
+        let size = configured.max(minimum).max(MIN_LOG_BYTES);
+        self.is_pruned &= size == self.size_limit;
+        self.size_limit = size;
         Ok(())
     }
 
     fn segment_size(&self) -> u64 {
-        (self.size / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES)
+        (self.size_limit / MIN_SEGMENTS).min(MAX_SEGMENT_BYTES)
     }
 
     /// Writes the records in `unwritten`. After an error, the remaining records stay there.
@@ -118,7 +126,7 @@ impl Writer {
             }
             if !self.append()? {
                 self.sync()?;
-                self.create()?;
+                self.create_segment()?;
             }
         }
     }
@@ -126,9 +134,9 @@ impl Writer {
     /// Appends as many records as fit into the open segment. Returns false if a new segment is needed.
     fn append(&mut self) -> io::Result<bool> {
         let limit = self.segment_size();
-        let Some(open) = &mut self.open else { return Ok(false) };
+        let Some(open) = &mut self.open_segment else { return Ok(false) };
         if open.file.metadata()?.nlink() == 0 {
-            self.open = None;
+            self.open_segment = None;
             return Ok(false);
         }
         let mut lines = Vec::new();
@@ -136,7 +144,7 @@ impl Writer {
         for (member, record) in &mut self.unwritten {
             let before = lines.len();
             let offset = open.len + lines.len() as u64;
-            record.id = format!("{}-{}", member.0, open.start + offset);
+            record.id = format!("{}-{}", member.0, open.first_sequence + offset);
             serde_json::to_writer(&mut lines, record)?;
             lines.push(b'\n');
             if offset > 0 && open.len + lines.len() as u64 > limit {
@@ -151,30 +159,33 @@ impl Writer {
         Ok(count > 0)
     }
 
-    fn create(&mut self) -> io::Result<()> {
+    fn create_segment(&mut self) -> io::Result<()> {
         if !self.directory.is_dir() {
             DirBuilder::new().mode(0o700).create(&self.directory)?;
         }
         // Start beyond all sequence numbers that the last segment can have used, as a power failure may have truncated
         // it. The clock keeps the numbers unique if the whole directory was lost.
-        let after = list(&self.directory)?.last().map_or(0, |last| last.start.saturating_add(MAX_SEGMENT_BYTES));
-        let start = clock::now().0.max(after).max(self.next);
+        let after_last_segment =
+            list(&self.directory)?.last().map_or(0, |last| last.first_sequence.saturating_add(MAX_SEGMENT_BYTES));
+        let start = clock::now().0.max(after_last_segment).max(self.min_next_sequence);
         let path = self.directory.join(format!("{start:020}.jsonl"));
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        self.open = Some(OpenSegment { file, start, len: 0, synced: None });
-        self.next = start.saturating_add(MAX_SEGMENT_BYTES);
+        self.open_segment = Some(OpenSegment { file, first_sequence: start, len: 0, synced_len: None });
+        self.min_next_sequence = start.saturating_add(MAX_SEGMENT_BYTES);
         self.is_pruned = false;
         Ok(())
     }
 
     /// Makes what was written durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
-        let Some(open) = self.open.as_mut().filter(|open| open.synced != Some(open.len)) else { return Ok(()) };
+        let Some(open) = self.open_segment.as_mut().filter(|open| open.synced_len != Some(open.len)) else {
+            return Ok(());
+        };
         open.file.sync_data()?;
-        if open.synced.is_none() {
-            if_present(File::open(&self.directory))?.map_or(Ok(()), |directory| directory.sync_all())?;
+        if open.synced_len.is_none() {
+            none_if_not_found(File::open(&self.directory))?.map_or(Ok(()), |directory| directory.sync_all())?;
         }
-        open.synced = Some(open.len);
+        open.synced_len = Some(open.len);
         Ok(())
     }
 
@@ -186,16 +197,18 @@ impl Writer {
         let mut closed = VecDeque::from(list(&self.directory)?);
         // Never delete the last segment: it is open, or it determines the start of the next one.
         let last = closed.pop_back();
-        let is_open = |segment: &Segment| self.open.as_ref().is_some_and(|open| open.start == segment.start);
+        let is_open = |segment: &Segment| {
+            self.open_segment.as_ref().is_some_and(|open| open.first_sequence == segment.first_sequence)
+        };
         let mut used: u64 = closed.iter().chain(last.iter().filter(|last| !is_open(last))).map(|s| s.len).sum();
-        while used + self.segment_size() > self.size
+        while used + self.segment_size() > self.size_limit
             && let Some(oldest) = closed.pop_front()
         {
-            if_present(std::fs::remove_file(&oldest.path))?;
+            none_if_not_found(std::fs::remove_file(&oldest.path))?;
             used -= oldest.len;
         }
-        let is_full = used + 2 * self.segment_size() > self.size;
-        self.full_since = if is_full { closed.front().map(|oldest| Timestamp(oldest.start)) } else { None };
+        let is_full = used + 2 * self.segment_size() > self.size_limit;
+        self.full_since = if is_full { closed.front().map(|oldest| Timestamp(oldest.first_sequence)) } else { None };
         self.is_pruned = true;
         Ok(())
     }

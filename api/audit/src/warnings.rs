@@ -15,24 +15,27 @@ const RETENTION_DAYS: u64 = 30;
 
 /// Result of the last write.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Health {
+pub(crate) struct LogHealth {
     pub(crate) failure: Option<String>,
     /// Time of the oldest record, if the log is full.
     pub(crate) full_since: Option<Timestamp>,
 }
 
-pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Health>) {
+pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<LogHealth>) {
     while health.changed().await.is_ok() {
         let view = tasks.view();
-        let me = tasks.cluster.standing().me;
+        let me = tasks.cluster.raft_status().me;
         let now = clock::now();
         let Some(member) = view.members.get(&me) else { continue };
         let entity = format!("/1.0/cluster/members/{}", member.name);
         let cause = |(kind, why)| (Cause { kind, project: None, entity: entity.clone(), node: Some(me) }, why);
-        let found: BTreeMap<Cause, String> = problems(&health.borrow(), now).into_iter().map(cause).collect();
-        let own =
+        let current_warnings: BTreeMap<Cause, String> =
+            warnings_for(&health.borrow(), now).into_iter().map(cause).collect();
+        let is_own_warning =
             |cause: &Cause| matches!(cause.kind, Kind::AuditFailure | Kind::AuditRetention) && cause.node == Some(me);
-        for command in warning::updates(&view, &found, own, now, || WarningId(uuid::Uuid::new_v4())) {
+        for command in
+            warning::update_commands(&view, &current_warnings, is_own_warning, now, || WarningId(uuid::Uuid::new_v4()))
+        {
             if let Err(error) = tasks.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
                 break;
@@ -41,7 +44,7 @@ pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Hea
     }
 }
 
-fn problems(health: &Health, now: Timestamp) -> Vec<(Kind, String)> {
+fn warnings_for(health: &LogHealth, now: Timestamp) -> Vec<(Kind, String)> {
     let failure = health.failure.as_ref().map(|error| {
         let why = format!("The audit log cannot be written: {error}. Check the disk of the state directory");
         (Kind::AuditFailure, why)
@@ -62,10 +65,10 @@ mod tests {
 
     #[test]
     fn a_full_log_must_cover_thirty_days() {
-        let full = Health { failure: None, full_since: Some(Timestamp(1)) };
-        let after = |days: u64| problems(&full, Timestamp(1).plus_secs(days * 24 * 3600));
+        let full = LogHealth { failure: None, full_since: Some(Timestamp(1)) };
+        let after = |days: u64| warnings_for(&full, Timestamp(1).plus_secs(days * 24 * 3600));
         assert_eq!(after(29)[0].0, Kind::AuditRetention);
         assert_eq!(after(31), []);
-        assert_eq!(problems(&Health::default(), Timestamp(1)), []);
+        assert_eq!(warnings_for(&LogHealth::default(), Timestamp(1)), []);
     }
 }

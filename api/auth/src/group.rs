@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_model::Command;
 use basalt_model::access::{AccessCommand, AuthGroupName, Group, Need, Permission};
 use basalt_model::generation::Expect;
-use basalt_service::outcome::{self, Listed, Outcome, Shown};
+use basalt_service::outcome::{self, ListResult, ObjectResult, Outcome};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 use basalt_types::network::Rename;
@@ -16,22 +16,23 @@ fn url(name: &AuthGroupName) -> String {
     format!("/1.0/auth/groups/{name}")
 }
 
-fn tag(group: &Group) -> String {
+fn compute_etag(group: &Group) -> String {
     etag::of(&(&group.description, &group.permissions))
 }
 
-fn show(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
+fn to_wire(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
     let access = &call.view.access;
     let mut identities = BTreeMap::<String, Vec<String>>::new();
     for member in access.identities.values().filter(|i| i.groups.contains(name) && reach::may_see(call, &i.id)) {
         identities.entry(member.id.method.as_str().into()).or_default().push(member.id.id.clone());
     }
-    let inspects = call.who.rights.on_server(Need::Inspect);
-    let mapped = access.provider_groups.iter().filter(|(_, mapping)| inspects && mapping.groups.contains(name));
+    let may_inspect_server = call.caller.rights.has_on_server(Need::Inspect);
+    let mapped =
+        access.provider_groups.iter().filter(|(_, mapping)| may_inspect_server && mapping.groups.contains(name));
     wire::Group {
         name: name.to_string(),
         description: group.description.clone(),
-        permissions: group.permissions.iter().map(permission::show).collect(),
+        permissions: group.permissions.iter().map(permission::to_wire).collect(),
         identities,
         identity_provider_groups: mapped.map(|(name, _)| name.clone()).collect(),
     }
@@ -39,7 +40,7 @@ fn show(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
 
 /// Returns the groups that the caller may see: those that it may inspect or manage, and its own.
 fn visible_groups(call: &Call) -> impl Iterator<Item = (&AuthGroupName, &Group)> {
-    let own = call.who.id().map(|id| call.view.access.groups_of(&id)).unwrap_or_default();
+    let own = call.caller.id().map(|id| call.view.access.groups_of(&id)).unwrap_or_default();
     let groups = call.view.access.groups.iter();
     groups.filter(move |(name, group)| own.contains(*name) || reach::may_inspect(call, &group.permissions))
 }
@@ -59,23 +60,23 @@ fn find_manageable<'a>(call: &'a Call, text: &str) -> Result<(&'a AuthGroupName,
     Ok((name, group))
 }
 
-fn parse(call: &Call, given: &[wire::Permission]) -> Result<BTreeSet<Permission>, Error> {
+fn parse_permissions(call: &Call, given: &[wire::Permission]) -> Result<BTreeSet<Permission>, Error> {
     given.iter().map(|given| permission::parse(call, given)).collect()
 }
 
-pub async fn list(call: Call) -> Listed<wire::Group> {
-    Ok(visible_groups(&call).map(|(name, group)| (url(name), show(&call, name, group))).collect())
+pub async fn list(call: Call) -> ListResult<wire::Group> {
+    Ok(visible_groups(&call).map(|(name, group)| (url(name), to_wire(&call, name, group))).collect())
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Group> {
     let (name, group) = find(&call, &name)?;
-    outcome::tagged(show(&call, name, group), &tag(group))
+    outcome::with_etag(to_wire(&call, name, group), &compute_etag(group))
 }
 
 pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let name = AuthGroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let description = body.description;
-    let permissions = parse(&call, &body.permissions)?;
+    let permissions = parse_permissions(&call, &body.permissions)?;
     let location = url(&name);
     let add = AccessCommand::PutGroup { name, expect: Expect::Absent, description, permissions };
     call.propose(Command::Access(add)).await?;
@@ -85,25 +86,25 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
 
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let (name, group) = find_manageable(&call, &name)?;
-    update(&call, name, group, body.description, parse(&call, &body.permissions)?).await
+    update(&call, name, group, body.description, parse_permissions(&call, &body.permissions)?).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let (name, group) = find_manageable(&call, &name)?;
     let description = if body.description.is_empty() { group.description.clone() } else { body.description };
-    update(&call, name, group, description, &group.permissions | &parse(&call, &body.permissions)?).await
+    update(&call, name, group, description, &group.permissions | &parse_permissions(&call, &body.permissions)?).await
 }
 
 async fn update(
     call: &Call,
     name: &AuthGroupName,
-    present: &Group,
+    old_group: &Group,
     description: String,
     permissions: BTreeSet<Permission>,
 ) -> Outcome {
-    call.check_tag(|| tag(present))?;
+    call.check_etag(|| compute_etag(old_group))?;
     // The caller's right to change the group was checked against this generation.
-    let expect = Expect::Present(Some(present.generation));
+    let expect = Expect::Present(Some(old_group.generation));
     call.propose(Command::Access(AccessCommand::PutGroup { name: name.clone(), expect, description, permissions }))
         .await?;
     call.publish_event("auth-group-updated", url(name), None);

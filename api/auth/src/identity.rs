@@ -7,8 +7,8 @@ use basalt_model::access::{AccessCommand, Credential, Identity, IdentityId, Meth
 use basalt_model::identity::{Certificate, CertificateKind};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
-use basalt_service::identity::{all, certificate, name};
-use basalt_service::outcome::{self, Listed, Outcome, Shown};
+use basalt_service::identity::{all_identity_ids, certificate, display_name};
+use basalt_service::outcome::{self, ListResult, ObjectResult, Outcome};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 
@@ -19,12 +19,12 @@ pub fn url(id: &IdentityId) -> String {
 }
 
 /// Returns the type as LXD names it.
-fn kind(method: Method, certificate: Option<&Certificate>, record: Option<&Identity>) -> &'static str {
+fn lxd_type_name(method: Method, certificate: Option<&Certificate>, record: Option<&Identity>) -> &'static str {
     match (method, certificate) {
         (Method::Tls, None) => "Client certificate (pending)",
-        (Method::Tls, Some(known)) if known.kind == CertificateKind::Metrics => "Metrics certificate",
-        (Method::Tls, Some(known)) if !known.restricted => "Client certificate (unrestricted)",
-        (Method::Tls, Some(known)) if known.projects.is_empty() && record.is_some() => "Client certificate",
+        (Method::Tls, Some(trusted)) if trusted.kind == CertificateKind::Metrics => "Metrics certificate",
+        (Method::Tls, Some(trusted)) if !trusted.restricted => "Client certificate (unrestricted)",
+        (Method::Tls, Some(trusted)) if trusted.projects.is_empty() && record.is_some() => "Client certificate",
         (Method::Tls, Some(_)) => "Client certificate (restricted)",
         (Method::Oidc, _) => "OIDC client",
         (Method::Local, _) => "Local user",
@@ -34,15 +34,15 @@ fn kind(method: Method, certificate: Option<&Certificate>, record: Option<&Ident
 }
 
 /// Converts an identity, without any secret.
-pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
+pub fn to_wire(view: &StateView, id: &IdentityId) -> wire::Identity {
     let record = view.access.identities.get(id);
     let certificate = certificate(view, id);
     let mut shown = wire::Identity {
         authentication_method: id.method.as_str().into(),
-        kind: kind(id.method, certificate, record).into(),
+        kind: lxd_type_name(id.method, certificate, record).into(),
         id: id.id.clone(),
-        name: name(view, id),
-        tls_certificate: certificate.map(basalt_service::certificate::shown_pem).unwrap_or_default(),
+        name: display_name(view, id),
+        tls_certificate: certificate.map(basalt_service::certificate::public_pem).unwrap_or_default(),
         ..wire::Identity::default()
     };
     let Some(record) = record else { return shown };
@@ -72,33 +72,40 @@ pub fn show(view: &StateView, id: &IdentityId) -> wire::Identity {
     shown
 }
 
-fn tag(shown: &wire::Identity) -> String {
+fn compute_etag(shown: &wire::Identity) -> String {
     etag::of(&(&shown.groups, shown.disabled))
 }
 
-pub async fn list(call: Call, method: Option<Method>) -> Listed<wire::Identity> {
-    let listed =
-        all(&call.view).into_iter().filter(|id| method.is_none_or(|m| m == id.method) && reach::may_see(&call, id));
-    Ok(listed.map(|id| (url(&id), show(&call.view, &id))).collect())
+pub async fn list(call: Call, method: Option<Method>) -> ListResult<wire::Identity> {
+    let listed = all_identity_ids(&call.view)
+        .into_iter()
+        .filter(|id| method.is_none_or(|m| m == id.method) && reach::may_see(&call, id));
+    Ok(listed.map(|id| (url(&id), to_wire(&call.view, &id))).collect())
 }
 
-pub async fn get(call: Call, method: Method, name: String) -> Shown<wire::Identity> {
-    let shown = show(&call.view, &reach::find_among(&call, method, &name, |id| reach::may_see(&call, id))?);
-    let tag = tag(&shown);
-    outcome::tagged(shown, &tag)
+pub async fn get(call: Call, method: Method, name: String) -> ObjectResult<wire::Identity> {
+    let shown = to_wire(&call.view, &reach::find_identity_where(&call, method, &name, |id| reach::may_see(&call, id))?);
+    let tag = compute_etag(&shown);
+    outcome::with_etag(shown, &tag)
 }
 
 /// Replaces the groups of an identity, or adds to them.
-pub async fn update(call: Call, method: Method, name: String, body: wire::IdentityPut, replace: bool) -> Outcome {
-    let id = reach::find(&call, method, &name)?;
-    let shown = show(&call.view, &id);
-    call.check_tag(|| tag(&shown))?;
+pub async fn update(
+    call: Call,
+    method: Method,
+    name: String,
+    body: wire::IdentityPut,
+    replaces_groups: bool,
+) -> Outcome {
+    let id = reach::find_manageable_identity(&call, method, &name)?;
+    let shown = to_wire(&call.view, &id);
+    call.check_etag(|| compute_etag(&shown))?;
     if !body.tls_certificate.is_empty() && body.tls_certificate.trim() != shown.tls_certificate.trim() {
         return Err(Error::invalid("tls_certificate", "is replaced with PATCH /1.0/certificates/FINGERPRINT"));
     }
     let record = call.view.access.identities.get(&id);
-    let mut groups = reach::groups(&call, body.groups.as_deref().unwrap_or_default())?;
-    if !replace || body.groups.is_none() {
+    let mut groups = reach::find_grantable_groups(&call, body.groups.as_deref().unwrap_or_default())?;
+    if !replaces_groups || body.groups.is_none() {
         groups.extend(record.into_iter().flat_map(|record| record.groups.iter().cloned()));
     }
     if !groups.is_empty() && certificate(&call.view, &id).is_some_and(|known| known.kind == CertificateKind::Metrics) {
@@ -112,7 +119,10 @@ pub async fn update(call: Call, method: Method, name: String, body: wire::Identi
     let command = match record {
         // The caller's right to change the identity was checked against this generation.
         Some(record) => AccessCommand::UpdateIdentity { id, expect: Some(record.generation), groups, disabled },
-        None => AccessCommand::AddIdentity(Box::new(Identity { disabled, ..tls::record(id, shown.name, groups) })),
+        None => AccessCommand::AddIdentity(Box::new(Identity {
+            disabled,
+            ..tls::new_identity_record(id, shown.name, groups)
+        })),
     };
     call.propose(Command::Access(command)).await?;
     call.publish_event("identity-updated", location, None);
@@ -120,11 +130,15 @@ pub async fn update(call: Call, method: Method, name: String, body: wire::Identi
 }
 
 pub async fn delete(call: Call, method: Method, name: String) -> Outcome {
-    let id =
-        reach::find_among(&call, method, &name, |id| reach::may_manage(&call, id) || reach::is_own_token(&call, id))?;
+    let id = reach::find_identity_where(&call, method, &name, |id| {
+        reach::may_manage(&call, id) || reach::is_own_token(&call, id)
+    })?;
     let location = url(&id);
-    let removal =
-        if method == Method::Tls { tls::removal(&id)? } else { Command::Access(AccessCommand::RemoveIdentity(id)) };
+    let removal = if method == Method::Tls {
+        tls::removal_command(&id)?
+    } else {
+        Command::Access(AccessCommand::RemoveIdentity(id))
+    };
     call.propose(removal).await?;
     call.publish_event("identity-deleted", location, None);
     outcome::done()

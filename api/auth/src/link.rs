@@ -12,7 +12,7 @@ use basalt_service::token::{hash_secret, pem_fingerprint};
 use basalt_service::{Call, Error, Service, identity};
 use basalt_types::login as wire;
 
-use crate::authenticator::{Authenticator, Store, look_up, propose};
+use crate::authenticator::{Authenticator, LoginStore, find_or_ask_quorum, propose_login_command};
 use crate::token;
 
 /// Lifetimes of links, in seconds.
@@ -23,35 +23,36 @@ const INVITATION_LIFETIME: u64 = 24 * 3600;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A link that is not stored yet.
-pub(crate) struct Draft {
+pub(crate) struct UnsavedLink {
     secret: String,
     pub(crate) link: Link,
 }
 
-impl Draft {
+impl UnsavedLink {
     pub(crate) fn new(identity: IdentityId, source: Source) -> Self {
-        let life = match source {
+        let lifetime_secs = match source {
             Source::Link => OWN_LINK_LIFETIME,
             Source::Oidc => PROVIDER_LINK_LIFETIME,
             Source::Password => INVITATION_LIFETIME,
         };
-        let link = Link { identity, source, expires_at: clock::now().plus_secs(life), login_until: None };
-        Draft { secret: random_secret(), link }
+        let link = Link { identity, source, expires_at: clock::now().plus_secs(lifetime_secs), login_until: None };
+        UnsavedLink { secret: random_secret(), link }
     }
 
     pub(crate) fn hash(&self) -> Fingerprint {
         hash_secret(&self.secret)
     }
 
-    fn add(&self) -> LoginCommand {
+    fn add_command(&self) -> LoginCommand {
         LoginCommand::AddLink { hash: self.hash(), link: self.link.clone() }
     }
 
-    pub(crate) fn shown(self, call: &Call, store: Store) -> wire::Link {
+    pub(crate) fn into_wire(self, call: &Call, store: LoginStore) -> wire::Link {
         // The public name may lead to another member, which does not know a link in this one's memory.
-        let public = if store == Store::Cluster { keys::cluster::CORE_WEB_URL.of(&call.view.config) } else { None };
-        let fingerprint = if public.is_none() { pem_fingerprint(&call.view.secrets.api_certificate) } else { None };
-        let origin = public.unwrap_or_else(|| format!("https://{}", address::of(call)));
+        let public_url =
+            if store == LoginStore::Cluster { keys::cluster::CORE_WEB_URL.of(&call.view.config) } else { None };
+        let fingerprint = if public_url.is_none() { pem_fingerprint(&call.view.secrets.api_certificate) } else { None };
+        let origin = public_url.unwrap_or_else(|| format!("https://{}", address::api_address_of(call)));
         wire::Link {
             url: format!("{origin}/ui/login#{}", self.secret),
             secret: self.secret,
@@ -63,32 +64,32 @@ impl Draft {
 
 /// Makes a link that logs in as the caller.
 pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Error> {
-    let identity = token::maker(call)?;
-    let on_socket = identity.method == Method::Unix && call.who.seen.login.is_none();
-    let mut new = Draft::new(identity, Source::Link);
-    new.link.login_until = call.who.rights.until;
-    if !on_socket {
-        call.who.clone().check_again(&call.confirmed().await?)?;
-        propose(call, new.add()).await?;
-        return Ok(new.shown(call, Store::Cluster));
+    let identity = token::require_credential_creator(call)?;
+    let is_on_unix_socket = identity.method == Method::Unix && call.caller.principal.login.is_none();
+    let mut new = UnsavedLink::new(identity, Source::Link);
+    new.link.login_until = call.caller.rights.until;
+    if !is_on_unix_socket {
+        call.caller.clone().revalidate(&call.confirmed_view().await?)?;
+        propose_login_command(call, new.add_command()).await?;
+        return Ok(new.into_wire(call, LoginStore::Cluster));
     }
-    if call.tasks.cluster.standing().leader.is_some() {
-        match tokio::time::timeout(QUORUM_TIMEOUT, propose(call, new.add())).await {
-            Ok(Ok(())) => return Ok(new.shown(call, Store::Cluster)),
+    if call.tasks.cluster.raft_status().leader.is_some() {
+        match tokio::time::timeout(QUORUM_TIMEOUT, propose_login_command(call, new.add_command())).await {
+            Ok(Ok(())) => return Ok(new.into_wire(call, LoginStore::Cluster)),
             Ok(Err(Error::Unavailable(_))) | Err(_) => {}
             Ok(Err(error)) => return Err(error),
         }
         // The proposal may still be committed, so the link in memory needs a different secret.
         new.secret = random_secret();
     }
-    auth.apply(call, Store::Memory, new.add()).await?;
-    Ok(new.shown(call, Store::Memory))
+    auth.apply(call, LoginStore::Memory, new.add_command()).await?;
+    Ok(new.into_wire(call, LoginStore::Memory))
 }
 
 /// Makes a link for a user whom the identity provider has just authenticated, and returns its secret.
-pub async fn for_provider(service: &Service, identity: IdentityId) -> Result<String, Error> {
-    let new = Draft::new(identity, Source::Oidc);
-    propose(service, new.add()).await?;
+pub async fn create_for_provider_user(service: &Service, identity: IdentityId) -> Result<String, Error> {
+    let new = UnsavedLink::new(identity, Source::Oidc);
+    propose_login_command(service, new.add_command()).await?;
     Ok(new.secret)
 }
 
@@ -98,7 +99,7 @@ pub async fn inspect(call: &Call, auth: &Authenticator, secret: &str) -> Result<
     Ok(wire::LinkInfo {
         purpose: if link.source == Source::Password { "password" } else { "login" }.into(),
         identity: link.identity.to_string(),
-        name: identity::name(&call.latest(), &link.identity),
+        name: identity::display_name(&call.latest_view(), &link.identity),
         expires_at: clock::text(link.expires_at),
     })
 }
@@ -108,8 +109,8 @@ pub(crate) async fn find(
     auth: &Authenticator,
     hash: &Fingerprint,
     now: Timestamp,
-) -> Result<(Store, Link), Error> {
-    let found = look_up(service, |view| auth.find(view, |logins| logins.links.get(hash).cloned())).await?;
+) -> Result<(LoginStore, Link), Error> {
+    let found = find_or_ask_quorum(service, |view| auth.find(view, |logins| logins.links.get(hash).cloned())).await?;
     found.filter(|(_, link)| now < link.expires_at).ok_or_else(|| {
         Error::Forbidden("this link has expired or was used already: ask for a new one, or run `basalt web`".into())
     })

@@ -10,23 +10,23 @@ use basalt_model::access::login::{LoginCommand, Source};
 use basalt_model::access::{AccessCommand, Credential, Identity, IdentityId, Method};
 use basalt_model::{Command, Generation, StateView};
 use basalt_port::clock;
-use basalt_service::outcome::Shown;
+use basalt_service::outcome::ObjectResult;
 use basalt_service::{Call, Error};
 use basalt_types::login::{Link, UserPost, UserReset};
 
-use crate::authenticator::delay::Trial;
-use crate::authenticator::{Authenticator, Store, propose, source};
+use crate::authenticator::delay::CountedAttempt;
+use crate::authenticator::{Authenticator, LoginStore, caller_address, propose_login_command};
 use crate::name::check_name;
 use crate::{link, reach};
 
 /// Creates a user without a password, and returns its invitation.
-pub async fn create(call: Call, body: UserPost) -> Shown<Link> {
+pub async fn create(call: Call, body: UserPost) -> ObjectResult<Link> {
     check_name(&body.name)?;
     let id = IdentityId::new(Method::Local, &body.name);
     let user = Identity {
         id: id.clone(),
         name: body.name,
-        groups: reach::groups(&call, &body.groups)?,
+        groups: reach::find_grantable_groups(&call, &body.groups)?,
         disabled: false,
         created_at: clock::now(),
         generation: Generation(1),
@@ -35,13 +35,13 @@ pub async fn create(call: Call, body: UserPost) -> Shown<Link> {
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(user)))).await?;
     call.publish_event("identity-created", format!("/1.0/auth/identities/{id}"), None);
     // If this step fails, resetting the user creates a new invitation.
-    invite(&call, id, false).await
+    reset_and_invite(&call, id, false).await
 }
 
 /// Removes a user's password, ends its logins and deletes its tokens, and returns a link for choosing a new one.
-pub async fn reset(call: Call, name: String, body: UserReset) -> Shown<Link> {
-    let id = reach::find(&call, Method::Local, &name)?;
-    let link = invite(&call, id.clone(), body.totp).await?;
+pub async fn reset(call: Call, name: String, body: UserReset) -> ObjectResult<Link> {
+    let id = reach::find_manageable_identity(&call, Method::Local, &name)?;
+    let link = reset_and_invite(&call, id.clone(), body.totp).await?;
     // Tokens are deleted after the logins have ended, so that no login can create another token. If the deletion fails,
     // so does the request, and the link is never shown.
     delete_tokens(&call, &id).await?;
@@ -51,9 +51,9 @@ pub async fn reset(call: Call, name: String, body: UserReset) -> Shown<Link> {
 
 /// Deletes the tokens that a user made, and with them their descendants.
 async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
-    let view = call.latest();
-    let made = view.access.identities.values().filter(|token| token.maker() == Some(user));
-    let tokens: Vec<IdentityId> = made.map(|token| token.id.clone()).collect();
+    let view = call.latest_view();
+    let own_tokens = view.access.identities.values().filter(|token| token.creator() == Some(user));
+    let tokens: Vec<IdentityId> = own_tokens.map(|token| token.id.clone()).collect();
     for token in tokens {
         let url = format!("/1.0/auth/identities/{token}");
         match call.propose(Command::Access(AccessCommand::RemoveIdentity(token))).await {
@@ -65,10 +65,11 @@ async fn delete_tokens(call: &Call, user: &IdentityId) -> Result<(), Error> {
     Ok(())
 }
 
-async fn invite(call: &Call, user: IdentityId, totp: bool) -> Shown<Link> {
-    let new = link::Draft::new(user, Source::Password);
-    propose(call, LoginCommand::Reset { hash: new.hash(), link: new.link.clone(), totp }).await?;
-    Ok((new.shown(call, Store::Cluster), None))
+async fn reset_and_invite(call: &Call, user: IdentityId, resets_totp: bool) -> ObjectResult<Link> {
+    let new = link::UnsavedLink::new(user, Source::Password);
+    propose_login_command(call, LoginCommand::Reset { hash: new.hash(), link: new.link.clone(), totp: resets_totp })
+        .await?;
+    Ok((new.into_wire(call, LoginStore::Cluster), None))
 }
 
 /// Returns the credentials of a local user that is enabled.
@@ -83,31 +84,37 @@ pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<
 /// as for a wrong password.
 pub(crate) async fn verify_password(
     auth: &Authenticator,
-    known: Option<&Local>,
+    stored_credentials: Option<&Local>,
     password: &str,
 ) -> Result<Local, Error> {
-    let matches = auth.hasher.verify(known.and_then(|local| local.password_hash.clone()), password).await?;
-    match known {
+    let matches =
+        auth.hasher.verify(stored_credentials.and_then(|local| local.password_hash.clone()), password).await?;
+    match stored_credentials {
         Some(local) if matches => Ok(local.clone()),
-        Some(_) | None => Err(wrong_password()),
+        Some(_) | None => Err(wrong_password_error()),
     }
 }
 
-pub(crate) fn wrong_password() -> Error {
+pub(crate) fn wrong_password_error() -> Error {
     Error::Forbidden("the name or the password is wrong".into())
 }
 
 /// Counts an attempt at a user's password or code as a failure of `subject` and of the caller's address, until it succeeds.
-pub(crate) fn trial<'a>(
+pub(crate) fn begin_password_attempt<'a>(
     call: &Call,
     auth: &'a Authenticator,
     user: &IdentityId,
     subject: &str,
-) -> Result<Trial<'a>, Error> {
-    let address = source(call);
-    let text = address.map(|address| address.to_string()).unwrap_or_default();
+) -> Result<CountedAttempt<'a>, Error> {
+    let address = caller_address(call);
+    let address_text = address.map(|address| address.to_string()).unwrap_or_default();
     // Failures from other addresses must not lock a user out, so an address from which the user is logged in has a
     // separate count.
-    let familiar = call.view.access.logins.open.values().any(|login| login.identity == *user && login.address == text);
-    auth.delays.begin(&format!("{} {subject}", if familiar { &text } else { "" }), address, Instant::now())
+    let is_logged_in_from_address =
+        call.view.access.logins.open.values().any(|login| login.identity == *user && login.address == address_text);
+    auth.delays.begin(
+        &format!("{} {subject}", if is_logged_in_from_address { &address_text } else { "" }),
+        address,
+        Instant::now(),
+    )
 }

@@ -29,13 +29,13 @@ use basalt_service::{Error, Service};
 use parking_lot::Mutex;
 
 use account::Account;
-use bearer::Tokens;
-use browser::Flow;
-pub use browser::{CALLBACK, LOGIN_SECONDS, declined, web_url};
-use budget::Budget;
+use bearer::TokenCache;
+use browser::BrowserFlow;
+pub use browser::{CALLBACK_PATH, LOGIN_TIMEOUT_SECONDS, login_declined_error, web_url};
+use budget::FailureBudget;
 use provider::Provider;
 use settings::Settings;
-pub use settings::{challenge, configured};
+pub use settings::{challenge_headers, is_configured};
 
 /// This member's cache of data from the provider.
 #[derive(Default)]
@@ -44,19 +44,20 @@ pub struct Oidc(Mutex<Option<Arc<Caches>>>);
 /// The caches for one provider configuration. They are replaced when the configuration changes.
 struct Caches {
     provider: Provider,
-    tokens: Tokens,
-    codes: Budget,
+    tokens: TokenCache,
+    code_exchange_budget: FailureBudget,
 }
 
 impl Oidc {
     fn caches(&self, service: &Service) -> Result<Arc<Caches>, Error> {
         let unset = "OpenID Connect is not configured: use a certificate, or a token from `basalt auth token create`";
-        let settings = Settings::of(&service.latest()).ok_or_else(|| Error::Unauthenticated(unset.into()))?;
+        let settings =
+            Settings::from_state(&service.latest_view()).ok_or_else(|| Error::Unauthenticated(unset.into()))?;
         let mut caches = self.0.lock();
         caches.take_if(|caches| caches.provider.settings != settings);
         let new = || {
             let provider = Provider::new(settings, service.ports.https.clone());
-            Arc::new(Caches { provider, tokens: Tokens::default(), codes: Budget::default() })
+            Arc::new(Caches { provider, tokens: TokenCache::default(), code_exchange_budget: FailureBudget::default() })
         };
         Ok(caches.get_or_insert_with(new).clone())
     }
@@ -68,13 +69,14 @@ impl Oidc {
     pub async fn identify(&self, service: &Service, token: &str) -> Result<IdentityId, Error> {
         let caches = self.caches(service)?;
         let Caches { provider, tokens, .. } = &*caches;
-        let known = tokens.subject(token).map(|subject| id(&provider.settings.issuer, &subject));
-        if let Some(id) = known.filter(|id| service.latest().access.identities.contains_key(id)) {
+        let cached_id =
+            tokens.cached_subject(token).map(|subject| identity_id_for(&provider.settings.issuer, &subject));
+        if let Some(id) = cached_id.filter(|id| service.latest_view().access.identities.contains_key(id)) {
             return Ok(id);
         }
-        let (account, until) = tokens.check(provider, token).await?;
-        let id = record(service, &provider.settings.issuer, &account).await?;
-        tokens.remember(token, account.subject, until);
+        let (account, recheck_at) = tokens.check(provider, token).await?;
+        let id = store_identity(service, &provider.settings.issuer, &account).await?;
+        tokens.remember(token, account.subject, recheck_at);
         Ok(id)
     }
 
@@ -82,27 +84,27 @@ impl Oidc {
     ///
     /// # Errors
     /// The configuration is incomplete, or the provider is unavailable.
-    pub async fn begin(&self, service: &Service) -> Result<(String, String), Error> {
-        let flow = Flow::begin(&service.latest())?;
-        Ok((flow.location(&self.caches(service)?.provider).await?, flow.cookie))
+    pub async fn begin_browser_login(&self, service: &Service) -> Result<(String, String), Error> {
+        let flow = BrowserFlow::begin(&service.latest_view())?;
+        Ok((flow.authorization_url(&self.caches(service)?.provider).await?, flow.cookie))
     }
 
     /// Completes the login of a browser with the provider's code or refusal. Returns the secret of a one-time link.
     ///
     /// # Errors
     /// The cookie does not match `state`, or the provider refuses or is unavailable.
-    pub async fn finish(
+    pub async fn finish_browser_login(
         &self,
         service: &Service,
         cookie: &str,
         state: &str,
         code: Result<&str, Error>,
     ) -> Result<String, Error> {
-        let flow = Flow::resume(&service.latest(), cookie, state)?;
+        let flow = BrowserFlow::resume(&service.latest_view(), cookie, state)?;
         let caches = self.caches(service)?;
-        let account = caches.codes.spend(flow.account(&caches.provider, code?)).await?;
-        let id = record(service, &caches.provider.settings.issuer, &account).await?;
-        crate::link::for_provider(service, id).await
+        let account = caches.code_exchange_budget.run_counted(flow.authenticate(&caches.provider, code?)).await?;
+        let id = store_identity(service, &caches.provider.settings.issuer, &account).await?;
+        crate::link::create_for_provider_user(service, id).await
     }
 }
 
@@ -113,20 +115,27 @@ impl std::fmt::Debug for Oidc {
 }
 
 /// The issuer has no space, so no two pairs give the same text.
-fn id(issuer: &str, subject: &str) -> IdentityId {
+fn identity_id_for(issuer: &str, subject: &str) -> IdentityId {
     IdentityId::new(Method::Oidc, sha256(format!("{issuer} {subject}").as_bytes()))
 }
 
 /// Writes the record of an identity if it is missing or differs.
-async fn record(service: &Service, issuer: &str, account: &Account) -> Result<IdentityId, Error> {
-    let id = id(issuer, &account.subject);
-    let view = service.latest();
-    let known = view.access.identities.get(&id);
-    let name = account.name.as_ref().or(known.map(|known| &known.name)).unwrap_or(&account.subject).clone();
+async fn store_identity(service: &Service, issuer: &str, account: &Account) -> Result<IdentityId, Error> {
+    let id = identity_id_for(issuer, &account.subject);
+    let view = service.latest_view();
+    let stored_identity = view.access.identities.get(&id);
+    let name = account
+        .name
+        .as_ref()
+        .or(stored_identity.map(|stored_identity| &stored_identity.name))
+        .unwrap_or(&account.subject)
+        .clone();
     let subject = account.subject.clone();
     let provider_groups = account.groups.clone();
     let oidc = identity::Oidc { issuer: issuer.to_owned(), subject, provider_groups };
-    if known.is_none_or(|known| known.name != name || known.credential != Credential::Oidc(oidc.clone())) {
+    if stored_identity.is_none_or(|stored_identity| {
+        stored_identity.name != name || stored_identity.credential != Credential::Oidc(oidc.clone())
+    }) {
         let command = AccessCommand::SeenAtProvider { id: id.id.clone(), name, oidc, at: clock::now() };
         service.tasks.propose(Command::Access(command)).await?;
     }

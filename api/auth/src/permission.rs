@@ -7,7 +7,7 @@ use basalt_types::auth as wire;
 
 use crate::reach;
 
-pub(crate) fn show(permission: &Permission) -> wire::Permission {
+pub(crate) fn to_wire(permission: &Permission) -> wire::Permission {
     wire::Permission::new(permission.project.as_ref().map(ProjectName::as_str), permission.role.as_str())
 }
 
@@ -17,9 +17,10 @@ pub(crate) fn parse(call: &Call, given: &wire::Permission) -> Result<Permission,
     let project = match (given.entity_type.as_str(), given.project()) {
         ("server", None) if given.url == "/1.0" => None,
         ("project", Some(name)) => {
-            let known = |name: &ProjectName| call.view.projects.contains_key(name) && call.who.sees(name);
+            let is_visible_project =
+                |name: &ProjectName| call.view.projects.contains_key(name) && call.caller.is_allowed_in(name);
             let missing = || invalid(format!("there is no project {name:?}: see `basalt project list`"));
-            Some(ProjectName::new(name).ok().filter(known).ok_or_else(missing)?)
+            Some(ProjectName::new(name).ok().filter(is_visible_project).ok_or_else(missing)?)
         }
         (kind, _) => {
             let url = &given.url;
@@ -28,7 +29,8 @@ pub(crate) fn parse(call: &Call, given: &wire::Permission) -> Result<Permission,
             )));
         }
     };
-    let Some(role) = Permission::roles(project.as_ref()).into_iter().find(|role| role.as_str() == given.entitlement)
+    let Some(role) =
+        Permission::grantable_roles(project.as_ref()).into_iter().find(|role| role.as_str() == given.entitlement)
     else {
         let [server, project] = [Role::ON_SERVER, Role::ON_PROJECT].map(|roles| roles.map(Role::as_str).join(", "));
         let role = &given.entitlement;
@@ -49,12 +51,12 @@ pub fn list(call: &Call, entity_type: Option<&str>) -> Result<Vec<wire::Permissi
     if let Some(other) = entity_type.filter(|kind| !["server", "project"].contains(kind)) {
         return Err(Error::invalid("entity-type", format!("{other:?} is neither server nor project")));
     }
-    let places: Vec<Option<ProjectName>> = match call.parameters.project {
+    let scopes: Vec<Option<ProjectName>> = match call.parameters.project {
         Some(_) => vec![Some(call.project()?)],
         None => [None].into_iter().chain(call.view.projects.keys().cloned().map(Some)).collect(),
     };
-    let all = places.into_iter().flat_map(|project| {
-        Permission::roles(project.as_ref()).map(|role| Permission { project: project.clone(), role })
+    let all = scopes.into_iter().flat_map(|project| {
+        Permission::grantable_roles(project.as_ref()).map(|role| Permission { project: project.clone(), role })
     });
     let mut holders = std::collections::BTreeMap::<&Permission, Vec<String>>::new();
     for (name, group) in
@@ -63,7 +65,7 @@ pub fn list(call: &Call, entity_type: Option<&str>) -> Result<Vec<wire::Permissi
         group.permissions.iter().for_each(|permission| holders.entry(permission).or_default().push(name.to_string()));
     }
     let info = |permission: Permission| wire::PermissionInfo {
-        permission: show(&permission),
+        permission: to_wire(&permission),
         groups: holders.get(&permission).cloned().unwrap_or_default(),
     };
     let visible = all.filter(|permission| reach::may_inspect(call, [permission])).map(info);

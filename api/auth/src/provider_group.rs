@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_model::Command;
 use basalt_model::access::{AccessCommand, AuthGroupName, ProviderGroup};
 use basalt_model::generation::Expect;
-use basalt_service::outcome::{self, Listed, Outcome, Shown};
+use basalt_service::outcome::{self, ListResult, ObjectResult, Outcome};
 use basalt_service::{Call, Error, etag};
 use basalt_types::auth as wire;
 use basalt_types::network::Rename;
@@ -18,7 +18,7 @@ fn url(name: &str) -> String {
     format!("/1.0/auth/identity-provider-groups/{}", escaped.replace('+', "%20"))
 }
 
-fn show(name: &str, mapping: &ProviderGroup) -> wire::ProviderGroup {
+fn to_wire(name: &str, mapping: &ProviderGroup) -> wire::ProviderGroup {
     wire::ProviderGroup { name: name.into(), groups: mapping.groups.iter().map(ToString::to_string).collect() }
 }
 
@@ -27,18 +27,18 @@ fn find<'a>(call: &'a Call, name: &str) -> Result<&'a ProviderGroup, Error> {
     found.ok_or_else(|| Error::NotFound(format!("Identity provider group {name:?}")))
 }
 
-pub async fn list(call: Call) -> Listed<wire::ProviderGroup> {
-    Ok(call.view.access.provider_groups.iter().map(|(name, mapping)| (url(name), show(name, mapping))).collect())
+pub async fn list(call: Call) -> ListResult<wire::ProviderGroup> {
+    Ok(call.view.access.provider_groups.iter().map(|(name, mapping)| (url(name), to_wire(name, mapping))).collect())
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::ProviderGroup> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::ProviderGroup> {
     let mapping = find(&call, &name)?;
-    outcome::tagged(show(&name, mapping), &etag::of(&mapping.groups))
+    outcome::with_etag(to_wire(&name, mapping), &etag::of(&mapping.groups))
 }
 
 pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
     let location = url(&body.name);
-    let groups = reach::groups(&call, &body.groups)?;
+    let groups = reach::find_grantable_groups(&call, &body.groups)?;
     let add = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
     call.propose(Command::Access(add)).await?;
     call.publish_event("identity-provider-group-created", location.clone(), None);
@@ -46,19 +46,19 @@ pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
 }
 
 pub async fn put(call: Call, name: String, body: wire::ProviderGroup) -> Outcome {
-    update(&call, name, reach::groups(&call, &body.groups)?).await
+    update(&call, name, reach::find_grantable_groups(&call, &body.groups)?).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::ProviderGroup) -> Outcome {
-    let groups = &find(&call, &name)?.groups | &reach::groups(&call, &body.groups)?;
+    let groups = &find(&call, &name)?.groups | &reach::find_grantable_groups(&call, &body.groups)?;
     update(&call, name, groups).await
 }
 
 async fn update(call: &Call, name: String, groups: BTreeSet<AuthGroupName>) -> Outcome {
-    let present = find(call, &name)?;
-    call.check_tag(|| etag::of(&present.groups))?;
+    let old_mapping = find(call, &name)?;
+    call.check_etag(|| etag::of(&old_mapping.groups))?;
     let location = url(&name);
-    let expect = Expect::Present(call.expected_generation(present.generation));
+    let expect = Expect::Present(call.expected_generation(old_mapping.generation));
     call.propose(Command::Access(AccessCommand::PutProviderGroup { name, expect, groups })).await?;
     call.publish_event("identity-provider-group-updated", location, None);
     outcome::done()

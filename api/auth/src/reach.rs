@@ -4,38 +4,39 @@
 use std::collections::BTreeSet;
 
 use basalt_model::access::{AuthGroupName, Identity, IdentityId, Method, Need, Permission};
-use basalt_service::identity::{all, name};
+use basalt_service::identity::{all_identity_ids, display_name};
 use basalt_service::{Call, Error};
 
 /// Whether the caller may grant all of these permissions, and take them away.
 pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
-    let rights = &call.who.rights;
-    let in_tenant = |p: &Permission| p.project.as_ref().is_some_and(|project| rights.may(Need::Tenancy, project));
-    rights.on_server(Need::Cluster) || rights.anywhere(Need::Tenancy) && permissions.into_iter().all(in_tenant)
+    let rights = &call.caller.rights;
+    let in_tenant =
+        |p: &Permission| p.project.as_ref().is_some_and(|project| rights.has_in_project(Need::Tenancy, project));
+    rights.has_on_server(Need::Cluster) || rights.has_anywhere(Need::Tenancy) && permissions.into_iter().all(in_tenant)
 }
 
 /// Whether the caller may change an identity, or replace its credentials.
 pub(crate) fn may_manage(call: &Call, id: &IdentityId) -> bool {
     // A pending certificate without a record may be an unrestricted one.
-    let known = call.view.access.identities.contains_key(id) || call.view.access.knows(id, &*call.view);
-    known && may_grant(call, &call.view.access.permissions(id, &*call.view))
+    let is_known = call.view.access.identities.contains_key(id) || call.view.access.has_identity(id, &*call.view);
+    is_known && may_grant(call, &call.view.access.permissions(id, &*call.view))
 }
 
 /// Whether the caller may see who has these permissions.
 pub(crate) fn may_inspect<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
-    call.who.rights.on_server(Need::Inspect) || may_grant(call, permissions)
+    call.caller.rights.has_on_server(Need::Inspect) || may_grant(call, permissions)
 }
 
 /// Whether `id` is a token that the caller made.
 pub(crate) fn is_own_token(call: &Call, id: &IdentityId) -> bool {
-    let maker = call.view.access.identities.get(id).and_then(Identity::maker);
-    maker.is_some_and(|maker| call.who.id().as_ref() == Some(maker))
+    let maker = call.view.access.identities.get(id).and_then(Identity::creator);
+    maker.is_some_and(|maker| call.caller.id().as_ref() == Some(maker))
 }
 
 /// Whether the caller may see an identity.
 pub(crate) fn may_see(call: &Call, id: &IdentityId) -> bool {
-    call.who.rights.on_server(Need::Inspect)
-        || call.who.id().as_ref() == Some(id)
+    call.caller.rights.has_on_server(Need::Inspect)
+        || call.caller.id().as_ref() == Some(id)
         || is_own_token(call, id)
         || may_manage(call, id)
 }
@@ -44,12 +45,12 @@ pub(crate) fn may_see(call: &Call, id: &IdentityId) -> bool {
 ///
 /// # Errors
 /// A group does not exist, or is out of the caller's reach. The error is the same in both cases.
-pub fn groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
-    let reached =
+pub fn find_grantable_groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
+    let is_grantable =
         |group: &AuthGroupName| call.view.access.groups.get(group).is_some_and(|g| may_grant(call, &g.permissions));
     let find = |text: &String| {
         let missing = || Error::invalid("groups", format!("there is no group {text:?}: see `basalt auth group list`"));
-        AuthGroupName::new(text.as_str()).ok().filter(reached).ok_or_else(missing)
+        AuthGroupName::new(text.as_str()).ok().filter(is_grantable).ok_or_else(missing)
     };
     names.iter().map(find).collect()
 }
@@ -58,22 +59,22 @@ pub fn groups(call: &Call, names: &[String]) -> Result<BTreeSet<AuthGroupName>, 
 ///
 /// # Errors
 /// There is none, or several have this name.
-pub fn find(call: &Call, method: Method, text: &str) -> Result<IdentityId, Error> {
-    find_among(call, method, text, |id| may_manage(call, id))
+pub fn find_manageable_identity(call: &Call, method: Method, text: &str) -> Result<IdentityId, Error> {
+    find_identity_where(call, method, text, |id| may_manage(call, id))
 }
 
-pub(crate) fn find_among(
+pub(crate) fn find_identity_where(
     call: &Call,
     method: Method,
     text: &str,
-    reached: impl Fn(&IdentityId) -> bool,
+    is_accessible: impl Fn(&IdentityId) -> bool,
 ) -> Result<IdentityId, Error> {
-    let all = all(&call.view);
+    let all = all_identity_ids(&call.view);
     let exact = IdentityId::new(method, text);
     // An id takes precedence, even if it is out of reach: users of a provider can choose their names.
-    let by_id = all.contains(&exact);
-    let named = |id: &IdentityId| id.method == method && name(&call.view, id) == text;
-    let mut found = all.into_iter().filter(|id| if by_id { *id == exact } else { named(id) }).filter(reached);
+    let is_id = all.contains(&exact);
+    let has_name = |id: &IdentityId| id.method == method && display_name(&call.view, id) == text;
+    let mut found = all.into_iter().filter(|id| if is_id { *id == exact } else { has_name(id) }).filter(is_accessible);
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => Err(Error::invalid("name", format!("several identities are named {text:?}: use the id"))),

@@ -8,7 +8,7 @@ use basalt_model::access::{AccessCommand, AuthGroupName, Credential, Identity, I
 use basalt_model::keys::parse::parse_expiry;
 use basalt_model::{Command, Generation, StateView, Timestamp};
 use basalt_port::clock;
-use basalt_service::outcome::Shown;
+use basalt_service::outcome::ObjectResult;
 use basalt_service::token::hash_secret;
 use basalt_service::{Call, Error, Service, identity};
 use basalt_types::login::{ApiToken, ApiTokenPost};
@@ -17,7 +17,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::authenticator::look_up;
+use crate::authenticator::find_or_ask_quorum;
 use crate::name::check_name;
 use crate::random::random;
 use crate::reach;
@@ -27,27 +27,30 @@ const ISSUER: &str = "basalt";
 const DEFAULT_LIFETIME: u64 = 90 * 86_400;
 /// Maximum lifetime of a token that expires, in seconds.
 const MAX_LIFETIME: u64 = 36_500 * 86_400;
-const MAX_PER_MAKER: usize = 100;
+const MAX_TOKENS_PER_CREATOR: usize = 100;
 const MAX_SUBNETS: usize = 64;
 
 /// Creates a token that never has more rights than the caller.
-pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
+pub async fn create(call: Call, body: ApiTokenPost) -> ObjectResult<ApiToken> {
     check_name(&body.name)?;
-    let caller = maker(&call)?;
-    let groups = groups(&call, &caller, &body.groups)?;
-    let expires_at = expiry(&call, &body.expiry)?;
+    let caller = require_credential_creator(&call)?;
+    let groups = resolve_groups(&call, &caller, &body.groups)?;
+    let expires_at = resolve_expiry(&call, &body.expiry)?;
     // Tokens created by other tokens count against the original creator, so that the limit cannot be bypassed.
-    let first = creator_chain(&call.view, &caller).last();
-    let made = |id: &&IdentityId| id.method == Method::Bearer && creator_chain(&call.view, id).last() == first;
-    if !call.who.has_full_access() && call.view.access.identities.keys().filter(made).count() >= MAX_PER_MAKER {
-        return Err(Error::Refused(format!("you have {MAX_PER_MAKER} tokens: delete one first")));
+    let original_creator = creator_chain(&call.view, &caller).last();
+    let has_same_creator =
+        |id: &&IdentityId| id.method == Method::Bearer && creator_chain(&call.view, id).last() == original_creator;
+    if !call.caller.has_full_access()
+        && call.view.access.identities.keys().filter(has_same_creator).count() >= MAX_TOKENS_PER_CREATOR
+    {
+        return Err(Error::Refused(format!("you have {MAX_TOKENS_PER_CREATOR} tokens: delete one first")));
     }
     let id = IdentityId::new(Method::Bearer, Uuid::new_v4());
     let json = [json!({"alg": "HS256", "typ": "JWT"}), json!({"iss": ISSUER, "sub": id.id})];
     let [header, claims] = json.map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
     let token = format!("{header}.{claims}.{}", BASE64URL_NOPAD.encode(&random::<32>()?));
     let maker = Some(caller.clone()).filter(|caller| caller.method != Method::Unix);
-    let bearer = Bearer { hash: hash_secret(&token), expires_at, subnets: subnets(&body.subnets)?, maker };
+    let bearer = Bearer { hash: hash_secret(&token), expires_at, subnets: parse_subnets(&body.subnets)?, maker };
     let shown = ApiToken {
         id: id.id.clone(),
         name: body.name.clone(),
@@ -67,42 +70,44 @@ pub async fn create(call: Call, body: ApiTokenPost) -> Shown<ApiToken> {
 
 /// Returns the caller if it may create a token or a link. An OpenID Connect access token may not, because the new
 /// credential would outlive it.
-pub(crate) fn maker(call: &Call) -> Result<IdentityId, Error> {
-    let caller = call.who.id().ok_or(Error::NotTrusted)?;
-    if caller.method == Method::Oidc && call.who.seen.login.is_none() {
+pub(crate) fn require_credential_creator(call: &Call) -> Result<IdentityId, Error> {
+    let caller = call.caller.id().ok_or(Error::NotTrusted)?;
+    if caller.method == Method::Oidc && call.caller.principal.login.is_none() {
         return Err(Error::Forbidden("an access token cannot make links or API tokens: log in to the console".into()));
     }
     Ok(caller)
 }
 
 /// Returns the named groups, which must be the caller's own or ones that it may hand out; by default all of its own.
-fn groups(call: &Call, caller: &IdentityId, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
+fn resolve_groups(call: &Call, caller: &IdentityId, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
     let mut own = call.view.access.groups_of(caller);
     if names.is_empty() && own.is_empty() {
         return Err(Error::invalid("groups", "a token gets its rights from groups: name at least one"));
     }
     own.retain(|group| names.is_empty() || names.iter().any(|name| name == group.as_str()));
     let others: Vec<String> = names.iter().filter(|name| own.iter().all(|g| g.as_str() != *name)).cloned().collect();
-    own.extend(reach::groups(call, &others)?);
+    own.extend(reach::find_grantable_groups(call, &others)?);
     Ok(own)
 }
 
-fn expiry(call: &Call, text: &str) -> Result<Timestamp, Error> {
-    let life = match text {
+fn resolve_expiry(call: &Call, text: &str) -> Result<Timestamp, Error> {
+    let lifetime_secs = match text {
         "" => Some(DEFAULT_LIFETIME),
         "never" => None,
         _ => Some(parse_expiry(text).map_err(|why| Error::invalid("expiry", why))?),
     };
-    if life.is_some_and(|life| !(1..=MAX_LIFETIME).contains(&life)) {
+    if lifetime_secs.is_some_and(|lifetime_secs| !(1..=MAX_LIFETIME).contains(&lifetime_secs)) {
         return Err(Error::invalid("expiry", "must be between one second and 100 years, or `never`"));
     }
-    if life.is_none_or(|life| life > DEFAULT_LIFETIME) && !call.who.rights.on_server(Need::Cluster) {
+    if lifetime_secs.is_none_or(|lifetime_secs| lifetime_secs > DEFAULT_LIFETIME)
+        && !call.caller.rights.has_on_server(Need::Cluster)
+    {
         return Err(Error::invalid("expiry", "only an administrator can choose more than 90d"));
     }
-    Ok(life.map_or(Timestamp::NEVER, |life| clock::now().plus_secs(life)))
+    Ok(lifetime_secs.map_or(Timestamp::NEVER, |lifetime_secs| clock::now().plus_secs(lifetime_secs)))
 }
 
-fn subnets(texts: &[String]) -> Result<Vec<IpNet>, Error> {
+fn parse_subnets(texts: &[String]) -> Result<Vec<IpNet>, Error> {
     if texts.len() > MAX_SUBNETS {
         return Err(Error::invalid("subnets", format!("at most {MAX_SUBNETS} are allowed")));
     }
@@ -114,27 +119,27 @@ fn subnets(texts: &[String]) -> Result<Vec<IpNet>, Error> {
 }
 
 /// Returns the identity that a token names, if the token is one of ours. Such a token is never shown to a provider.
-pub fn subject(token: &str) -> Option<IdentityId> {
+pub fn unverified_subject(token: &str) -> Option<IdentityId> {
     let claims = BASE64URL_NOPAD.decode(token.split('.').nth(1)?.as_bytes()).ok()?;
     let claims: Value = serde_json::from_slice(&claims).ok()?;
     (claims["iss"] == ISSUER).then(|| IdentityId::new(Method::Bearer, claims["sub"].as_str().unwrap_or_default()))
 }
 
-/// Returns the caller that a token with this [`subject`] stands for.
+/// Returns the caller that a token with this [`unverified_subject`] stands for.
 pub async fn identify(
     service: &Service,
     id: &IdentityId,
     token: &str,
     remote: SocketAddr,
 ) -> Result<identity::Identity, Error> {
-    let hash = look_up(service, |view| bearer(view, id).map(|bearer| bearer.hash.clone())).await?;
+    let hash = find_or_ask_quorum(service, |view| bearer(view, id).map(|bearer| bearer.hash.clone())).await?;
     if hash != Some(hash_secret(token)) {
-        return Err(invalid());
+        return Err(invalid_token_error());
     }
-    check_source(&service.latest(), id, remote.ip())?;
+    check_source_address(&service.latest_view(), id, remote.ip())?;
     // The login may have started on another member a moment ago.
     let is_usable = |view: &StateView| (!view.access.awaits_login(id, &**view, clock::now())).then_some(());
-    if look_up(service, is_usable).await?.is_none() {
+    if find_or_ask_quorum(service, is_usable).await?.is_none() {
         return Err(Error::Unauthenticated(
             "this token belongs to a user of the identity provider, and works only while that user is logged in: \
              log in to the console again, or ask an administrator for the token of a local user"
@@ -144,7 +149,7 @@ pub async fn identify(
     Ok(identity::Identity::authenticated(id, None, remote.to_string()))
 }
 
-pub fn invalid() -> Error {
+pub fn invalid_token_error() -> Error {
     Error::Unauthenticated("the token has expired, or was disabled or deleted: use a new one".into())
 }
 
@@ -161,7 +166,7 @@ fn creator_chain<'a>(view: &'a StateView, id: &'a IdentityId) -> impl Iterator<I
 }
 
 /// Checks the subnets of a token. They also bind the tokens and logins that were made with it.
-pub(crate) fn check_source(view: &StateView, id: &IdentityId, address: IpAddr) -> Result<(), Error> {
+pub(crate) fn check_source_address(view: &StateView, id: &IdentityId, address: IpAddr) -> Result<(), Error> {
     let address = address.to_canonical();
     let allows = |token: &Bearer| token.subnets.is_empty() || token.subnets.iter().any(|net| net.contains(&address));
     if creator_chain(view, id).filter_map(|id| bearer(view, id)).all(allows) {

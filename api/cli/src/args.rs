@@ -8,7 +8,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 use crate::cmd::Command;
-use crate::context::Selection;
+use crate::context::GlobalOptions;
 use crate::output;
 
 /// Command-line client for Basalt, a clustered hypervisor
@@ -16,7 +16,7 @@ use crate::output;
 #[command(name = "basalt", version, max_term_width = 100, after_help = manual_hint())]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) selection: Selection,
+    pub(crate) selection: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -53,7 +53,7 @@ impl Cli {
             let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
             cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
             if cli.selection.names_project
-                && let Some(refusal) = crate::cluster_wide::refusal(&matches)
+                && let Some(refusal) = crate::cluster_wide::project_option_error(&matches)
             {
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, refusal + "\n"));
             }
@@ -69,7 +69,7 @@ impl Cli {
             // Fails only when standard error is closed.
             let _ = error.print();
             if let Some(hint) = hint {
-                output::note(format!("\nHint: {hint}"));
+                output::eprint_line(format!("\nHint: {hint}"));
             }
             ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(u8::MAX))
         })

@@ -2,55 +2,55 @@
 
 use clap::ArgMatches;
 
-const USE_GROUP: &str = "an identity has the rights of its groups, so create one with `basalt auth group create GROUP \
+const USE_GROUP_ADVICE: &str = "an identity has the rights of its groups, so create one with `basalt auth group create GROUP \
                          --role ROLE --project PROJECT`, and name that group";
-const OMIT_OPTION: &str = "it affects the whole cluster, so omit the option";
+const OMIT_OPTION_ADVICE: &str = "it affects the whole cluster, so omit the option";
 
 /// The first words of each cluster-wide command, and the advice that its error message gives.
 const COMMANDS: &[(&str, &str)] = &[
-    ("auth identity create", USE_GROUP),
-    ("auth identity group add", USE_GROUP),
-    ("auth identity-provider-group create", USE_GROUP),
-    ("auth identity-provider-group group add", USE_GROUP),
-    ("auth token create", USE_GROUP),
-    ("auth user create", USE_GROUP),
+    ("auth identity create", USE_GROUP_ADVICE),
+    ("auth identity group add", USE_GROUP_ADVICE),
+    ("auth identity-provider-group create", USE_GROUP_ADVICE),
+    ("auth identity-provider-group group add", USE_GROUP_ADVICE),
+    ("auth token create", USE_GROUP_ADVICE),
+    ("auth user create", USE_GROUP_ADVICE),
     ("web", "its link has all of your rights, so invite a user with `basalt auth user create` instead"),
-    ("auth group delete", OMIT_OPTION),
-    ("auth group edit", OMIT_OPTION),
-    ("auth group rename", OMIT_OPTION),
-    ("auth identity", OMIT_OPTION),
-    ("auth identity-provider-group", OMIT_OPTION),
-    ("auth login", OMIT_OPTION),
-    ("auth token", OMIT_OPTION),
-    ("auth user", OMIT_OPTION),
-    ("backup target", OMIT_OPTION),
-    ("cluster", OMIT_OPTION),
-    ("config trust edit", OMIT_OPTION),
-    ("config trust remove", OMIT_OPTION),
-    ("config trust revoke-token", OMIT_OPTION),
-    ("init", OMIT_OPTION),
-    ("recover", OMIT_OPTION),
-    ("storage create", OMIT_OPTION),
-    ("storage delete", OMIT_OPTION),
-    ("storage edit", OMIT_OPTION),
-    ("storage set", OMIT_OPTION),
-    ("storage unset", OMIT_OPTION),
-    ("trust edit", OMIT_OPTION),
-    ("trust remove", OMIT_OPTION),
-    ("trust revoke-token", OMIT_OPTION),
+    ("auth group delete", OMIT_OPTION_ADVICE),
+    ("auth group edit", OMIT_OPTION_ADVICE),
+    ("auth group rename", OMIT_OPTION_ADVICE),
+    ("auth identity", OMIT_OPTION_ADVICE),
+    ("auth identity-provider-group", OMIT_OPTION_ADVICE),
+    ("auth login", OMIT_OPTION_ADVICE),
+    ("auth token", OMIT_OPTION_ADVICE),
+    ("auth user", OMIT_OPTION_ADVICE),
+    ("backup target", OMIT_OPTION_ADVICE),
+    ("cluster", OMIT_OPTION_ADVICE),
+    ("config trust edit", OMIT_OPTION_ADVICE),
+    ("config trust remove", OMIT_OPTION_ADVICE),
+    ("config trust revoke-token", OMIT_OPTION_ADVICE),
+    ("init", OMIT_OPTION_ADVICE),
+    ("recover", OMIT_OPTION_ADVICE),
+    ("storage create", OMIT_OPTION_ADVICE),
+    ("storage delete", OMIT_OPTION_ADVICE),
+    ("storage edit", OMIT_OPTION_ADVICE),
+    ("storage set", OMIT_OPTION_ADVICE),
+    ("storage unset", OMIT_OPTION_ADVICE),
+    ("trust edit", OMIT_OPTION_ADVICE),
+    ("trust remove", OMIT_OPTION_ADVICE),
+    ("trust revoke-token", OMIT_OPTION_ADVICE),
 ];
 
 /// The last words of read-only commands. They accept `--project`, because their result is the same in every project.
 const READ_ONLY_VERBS: [&str; 5] = ["get", "info", "list", "list-tokens", "show"];
 
 /// Returns the refusal of `--project`, if the command would ignore it.
-pub(crate) fn refusal(matches: &ArgMatches) -> Option<String> {
+pub(crate) fn project_option_error(matches: &ArgMatches) -> Option<String> {
     let commands = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
     let words: Vec<&str> = commands.map(|(name, _)| name).collect();
-    refusal_for(&words)
+    error_for_command(&words)
 }
 
-fn refusal_for(words: &[&str]) -> Option<String> {
+fn error_for_command(words: &[&str]) -> Option<String> {
     if READ_ONLY_VERBS.contains(words.last()?) {
         return None;
     }
@@ -102,7 +102,7 @@ mod tests {
             let words: Vec<&str> = line.split(' ').collect();
             let reads = words.last().is_some_and(|word| READ_ONLY_VERBS.contains(word));
             let accepts = reads || accepting.iter().any(|start| begins_with(line, start));
-            accepts == refusal_for(&words).is_some()
+            accepts == error_for_command(&words).is_some()
         };
         let wrong: Vec<&String> = lines.iter().filter(is_wrong).collect();
         assert!(wrong.is_empty(), "each must either use --project or refuse it: {wrong:?}");

@@ -81,10 +81,10 @@ pub(crate) enum Command {
     Restart(state::Restart),
     /// Pause instances
     #[command(visible_alias = "freeze")]
-    Pause(state::Names),
+    Pause(state::InstanceNames),
     /// Resume paused instances
     #[command(visible_alias = "unfreeze")]
-    Resume(state::Names),
+    Resume(state::InstanceNames),
     /// Delete instances
     #[command(visible_alias = "rm")]
     Delete(state::Delete),
@@ -213,8 +213,8 @@ pub(crate) enum Command {
     Version(version::Version),
 }
 
-/// Runs a command and returns the exit code. `grammar` describes the whole command line.
-pub(crate) async fn run(context: &Context, command: Command, grammar: fn() -> clap::Command) -> Result<u8> {
+/// Runs a command and returns the exit code. `build_command_tree` describes the whole command line.
+pub(crate) async fn run(context: &Context, command: Command, build_command_tree: fn() -> clap::Command) -> Result<u8> {
     match command {
         Command::Exec(args) => return Box::pin(exec::exec(context, args)).await,
         Command::Shell(args) => return Box::pin(exec::shell(context, args)).await,
@@ -266,7 +266,7 @@ pub(crate) async fn run(context: &Context, command: Command, grammar: fn() -> cl
         Command::Trust(command) => Box::pin(trust::run(context, command)).await,
         Command::Auth(command) => Box::pin(auth::run(context, command)).await,
         Command::Completion(args) => completion::completion(&args),
-        Command::Manpage(args) => manpage::write(&args, grammar()),
+        Command::Manpage(args) => manpage::write(&args, build_command_tree()),
         Command::Version(args) => version::version(context, args).await,
     }?;
     Ok(0)

@@ -21,14 +21,14 @@ use clap_complete::{ArgValueCompleter, CompletionCandidate};
 
 use crate::args::Cli;
 use crate::conf::{Conf, Environment};
-use crate::reference::{self, INSTANCE, Objects, keys};
-use crate::target::{self, Last};
+use crate::reference::{self, INSTANCE_KEYS, ObjectKinds, keys};
+use crate::target::{self, LastWord};
 
 /// Longest wait for a member.
-const DEADLINE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-const SERVER: Objects = &["server"];
-const DEVICE: Objects = &[
+const SERVER_KEYS: ObjectKinds = &["server"];
+const DEVICE_KEYS: ObjectKinds = &[
     "device-disk",
     "device-gpu",
     "device-nic",
@@ -41,17 +41,17 @@ const DEVICE: Objects = &[
 
 /// Commands that take configuration keys, themselves or in their subcommands, and the objects with these keys. Other
 /// groups of commands are named like their object: `network address-set` takes the keys of `network_address_set`.
-const COMMANDS: &[(&str, Objects)] = &[
-    ("config", SERVER),
-    ("config device", DEVICE),
-    ("copy", INSTANCE),
-    ("create", INSTANCE),
-    ("launch", INSTANCE),
-    ("move", INSTANCE),
+const COMMANDS: &[(&str, ObjectKinds)] = &[
+    ("config", SERVER_KEYS),
+    ("config device", DEVICE_KEYS),
+    ("copy", INSTANCE_KEYS),
+    ("create", INSTANCE_KEYS),
+    ("launch", INSTANCE_KEYS),
+    ("move", INSTANCE_KEYS),
     ("network", &["network_bridge", "network_ovn", "network_physical"]),
     ("network peer", &[]),
-    ("profile", INSTANCE),
-    ("profile device", DEVICE),
+    ("profile", INSTANCE_KEYS),
+    ("profile device", DEVICE_KEYS),
 ];
 
 /// IDs of the arguments that take configuration keys.
@@ -61,17 +61,17 @@ const KEY_ARGUMENTS: [&str; 4] = ["config", "key", "pairs", "words"];
 pub(crate) fn command() -> Command {
     names::add_name_completion(Cli::command(), "").mut_subcommands(|command| {
         let name = command.get_name().to_owned();
-        with_keys(command, &name, None)
+        add_key_completion(command, &name, None)
     })
 }
 
-fn with_keys(command: Command, path: &str, parent: Option<&[String]>) -> Command {
-    let listed = COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, objects)| owned(objects));
+fn add_key_completion(command: Command, path: &str, parent: Option<&[String]>) -> Command {
+    let listed = COMMANDS.iter().find(|(name, _)| *name == path).map(|(_, objects)| to_strings(objects));
     if command.has_subcommands() {
         let objects = listed.unwrap_or_else(|| vec![path.replace([' ', '-'], "_")]);
         return command.mut_subcommands(|command| {
             let path = format!("{path} {}", command.get_name());
-            with_keys(command, &path, Some(&objects))
+            add_key_completion(command, &path, Some(&objects))
         });
     }
     let Some(objects) = listed.or_else(|| parent.map(<[String]>::to_vec)).filter(|objects| !objects.is_empty()) else {
@@ -81,14 +81,18 @@ fn with_keys(command: Command, path: &str, parent: Option<&[String]>) -> Command
     command.mut_args(|argument| {
         if KEY_ARGUMENTS.contains(&argument.get_id().as_str()) {
             let suffix = if takes_values(&argument) { "=" } else { "" };
-            argument.add(ArgValueCompleter::new(Keys { objects: objects.clone(), command: name.clone(), suffix }))
+            argument.add(ArgValueCompleter::new(KeyCompleter {
+                objects: objects.clone(),
+                command: name.clone(),
+                suffix,
+            }))
         } else {
             argument
         }
     })
 }
 
-fn owned(objects: Objects) -> Vec<String> {
+fn to_strings(objects: ObjectKinds) -> Vec<String> {
     objects.iter().map(|object| (*object).to_owned()).collect()
 }
 
@@ -97,7 +101,7 @@ fn takes_values(argument: &Arg) -> bool {
 }
 
 /// Completes the keys of some objects.
-struct Keys {
+struct KeyCompleter {
     objects: Vec<String>,
     /// Name of the command that takes the keys.
     command: String,
@@ -105,31 +109,31 @@ struct Keys {
     suffix: &'static str,
 }
 
-impl ValueCompleter for Keys {
+impl ValueCompleter for KeyCompleter {
     fn complete(&self, current: &OsStr) -> Vec<CompletionCandidate> {
-        let words = words();
-        let before = &words[..words.len().saturating_sub(1)];
-        let remote = match target::last(&Cli::command(), &words) {
-            Last::Other(remote) => remote,
-            Last::Name => None,
+        let words = typed_words();
+        let earlier_words = &words[..words.len().saturating_sub(1)];
+        let remote = match target::classify_last_word(&Cli::command(), &words) {
+            LastWord::Other(remote) => remote,
+            LastWord::Name => None,
         };
-        match (query_cluster(before, remote.as_deref(), reference::read), current.to_str()) {
+        match (query_cluster(earlier_words, remote.as_deref(), reference::read), current.to_str()) {
             (Some(all), Some(current)) => {
-                let mut found = self.candidates(&all, before, current);
-                if self.objects == SERVER && self.is_first(before) {
-                    found.extend(names::instances(current.as_ref()));
+                let mut matching = self.candidates(&all, earlier_words, current);
+                if self.objects == SERVER_KEYS && self.is_first_argument(earlier_words) {
+                    matching.extend(names::complete_instances(current.as_ref()));
                 }
-                found
+                matching
             }
             _ => Vec::new(),
         }
     }
 }
 
-impl Keys {
-    /// Whether the current word is the command's first positional argument, given the words `before` it.
-    fn is_first(&self, before: &[String]) -> bool {
-        let mut words = before.iter().map(String::as_str).skip_while(|word| *word != self.command).skip(1);
+impl KeyCompleter {
+    /// Whether the current word is the command's first positional argument, given the words `earlier_words` it.
+    fn is_first_argument(&self, earlier_words: &[String]) -> bool {
+        let mut words = earlier_words.iter().map(String::as_str).skip_while(|word| *word != self.command).skip(1);
         while let Some(word) = words.next() {
             match word {
                 "--project" | "--remote" => {
@@ -143,19 +147,31 @@ impl Keys {
         true
     }
 
-    /// Candidates for a word that begins with `current` and follows the words `before`.
-    fn candidates(&self, all: &Configuration, before: &[String], current: &str) -> Vec<CompletionCandidate> {
+    /// Candidates for a word that begins with `current` and follows the words `earlier_words`.
+    fn candidates(
+        &self,
+        key_tables: &Configuration,
+        earlier_words: &[String],
+        current: &str,
+    ) -> Vec<CompletionCandidate> {
         // `config` takes keys of the server, or the name of an instance and its keys.
-        let instance = owned(INSTANCE);
-        let objects = if self.objects == SERVER && !self.is_first(before) { &instance } else { &self.objects };
+        let instance = to_strings(INSTANCE_KEYS);
+        let objects = if self.objects == SERVER_KEYS && !self.is_first_argument(earlier_words) {
+            &instance
+        } else {
+            &self.objects
+        };
         // In `KEY VALUE`, this is the value.
-        if keys(all, objects).chain(keys(all, &self.objects)).any(|(name, _)| before.last() == Some(name)) {
+        if keys(key_tables, objects)
+            .chain(keys(key_tables, &self.objects))
+            .any(|(name, _)| earlier_words.last() == Some(name))
+        {
             return Vec::new();
         }
-        let mut found: Vec<(&String, &Key)> =
-            keys(all, objects).filter(|(name, _)| name.starts_with(current) && !name.contains('*')).collect();
-        found.sort_by_key(|(name, _)| *name);
-        found.dedup_by_key(|(name, _)| *name);
+        let mut matching: Vec<(&String, &Key)> =
+            keys(key_tables, objects).filter(|(name, _)| name.starts_with(current) && !name.contains('*')).collect();
+        matching.sort_by_key(|(name, _)| *name);
+        matching.dedup_by_key(|(name, _)| *name);
         let candidate = |(name, key): (&String, &Key)| {
             let help = match key.condition.as_str() {
                 "" => key.shortdesc.clone(),
@@ -163,18 +179,18 @@ impl Keys {
             };
             CompletionCandidate::new(format!("{name}{}", self.suffix)).help(Some(help.into()))
         };
-        found.into_iter().map(candidate).collect()
+        matching.into_iter().map(candidate).collect()
     }
 }
 
 /// Returns the words that the user has typed so far. The shell passes them after `--`.
-fn words() -> Vec<String> {
+fn typed_words() -> Vec<String> {
     let all = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     all.skip_while(|word| word != "--").skip(1).collect()
 }
 
 /// The value of an option among the words: `--project lab` or `--project=lab`.
-fn option<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
+fn option_value<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
     let at = words.iter().position(|word| word.split('=').next() == Some(name))?;
     words[at].split_once('=').map(|(_, value)| value).or_else(|| words.get(at + 1).map(String::as_str))
 }
@@ -187,12 +203,12 @@ fn query_cluster<T>(
 ) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let remote = remote.or_else(|| option(words, "--remote"));
+    let remote = remote.or_else(|| option_value(words, "--remote"));
     let remote = remote.map(str::to_owned).or_else(|| variable("BASALT_REMOTE"));
     let client = Conf::new(&Environment::read()).connect(remote.as_deref()).ok()?;
-    let project = option(words, "--project").map(str::to_owned).or_else(|| variable("BASALT_PROJECT"));
+    let project = option_value(words, "--project").map(str::to_owned).or_else(|| variable("BASALT_PROJECT"));
     let client = if project.is_some() { client.in_project(project.as_deref()) } else { client };
-    runtime.block_on(async { tokio::time::timeout(DEADLINE, request(&client)).await }).ok()?.ok()
+    runtime.block_on(async { tokio::time::timeout(QUERY_TIMEOUT, request(&client)).await }).ok()?.ok()
 }
 
 #[cfg(test)]
@@ -216,7 +232,7 @@ mod tests {
             "instance": {"common": {"keys": [{"limits.cpu": {}}, {"limits.memory": {}}, {"user.*": {}}]}},
         }}))
         .unwrap();
-        let keys = Keys { objects: owned(SERVER), command: "set".into(), suffix: "=" };
+        let keys = KeyCompleter { objects: to_strings(SERVER_KEYS), command: "set".into(), suffix: "=" };
         let found = |before: &str, current: &str| {
             let before: Vec<String> = before.split(' ').map(str::to_owned).collect();
             let all = keys.candidates(&all, &before, current);

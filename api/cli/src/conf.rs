@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::text::trimmed;
+use basalt_client::text::trim_token;
 use basalt_client::{Client, Credential, Identity, Observer};
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +22,8 @@ pub(crate) const LOCAL: &str = "local";
 /// The protocol of plain image servers.
 pub(crate) const SIMPLESTREAMS: &str = "simplestreams";
 /// Built-in remotes: public image servers.
-const BUILTIN: &[(&str, &str)] = &[("images", "https://images.linuxcontainers.org")];
-const REMOTES: &str = "remotes.toml";
+const BUILTIN_REMOTES: &[(&str, &str)] = &[("images", "https://images.linuxcontainers.org")];
+const REMOTES_FILE: &str = "remotes.toml";
 const STATE_DIR: &str = "/var/lib/basalt";
 
 /// Settings from environment variables, read once in `main`.
@@ -49,7 +49,7 @@ impl Environment {
             home: path("HOME"),
             term: text("TERM"),
             editor: text("VISUAL").or_else(|| text("EDITOR")),
-            token: text("BASALT_TOKEN").map(|token| Credential::Token { token: trimmed(&token).to_owned() }),
+            token: text("BASALT_TOKEN").map(|token| Credential::Token { token: trim_token(&token).to_owned() }),
         }
     }
 
@@ -94,21 +94,22 @@ pub(crate) struct Remotes {
 impl Remotes {
     /// Whether there is a remote of this name.
     pub(crate) fn contains(&self, name: &str) -> bool {
-        name == LOCAL || self.remotes.contains_key(name) || builtin(name).is_some()
+        name == LOCAL || self.remotes.contains_key(name) || builtin_url(name).is_some()
     }
 
     /// Returns the names of the clusters, and optionally of the image servers.
-    pub(crate) fn names(&self, image_servers: bool) -> Vec<&str> {
-        let own = self.remotes.iter().filter(|(_, remote)| image_servers || remote.protocol.is_none());
-        let builtin = BUILTIN.iter().filter(|(name, _)| image_servers && !self.remotes.contains_key(*name));
-        let own = own.map(|(name, _)| name.as_str());
-        [LOCAL].into_iter().chain(own).chain(builtin.map(|(name, _)| *name)).collect()
+    pub(crate) fn names(&self, with_image_servers: bool) -> Vec<&str> {
+        let configured = self.remotes.iter().filter(|(_, remote)| with_image_servers || remote.protocol.is_none());
+        let builtin =
+            BUILTIN_REMOTES.iter().filter(|(name, _)| with_image_servers && !self.remotes.contains_key(*name));
+        let configured = configured.map(|(name, _)| name.as_str());
+        [LOCAL].into_iter().chain(configured).chain(builtin.map(|(name, _)| *name)).collect()
     }
 }
 
 /// The URL of a built-in remote.
-pub(crate) fn builtin(name: &str) -> Option<&'static str> {
-    BUILTIN.iter().find(|(known, _)| *known == name).map(|(_, url)| *url)
+pub(crate) fn builtin_url(name: &str) -> Option<&'static str> {
+    BUILTIN_REMOTES.iter().find(|(known, _)| *known == name).map(|(_, url)| *url)
 }
 
 /// The configuration directory and the socket of the local member.
@@ -119,33 +120,39 @@ pub(crate) struct Conf {
     observer: Option<Arc<dyn Observer>>,
     /// The token from `BASALT_TOKEN`. It is sent only to the chosen remote, although a command may use several.
     pub(crate) token: Option<Credential>,
-    chosen: Option<String>,
+    chosen_remote: Option<String>,
 }
 
 impl Conf {
     pub(crate) fn new(environment: &Environment) -> Self {
         let directory = environment.conf_dir.clone();
         let directory = directory.or_else(|| environment.home.as_ref().map(|home| home.join(".config/basalt")));
-        Self { directory, socket: environment.socket(), observer: None, token: environment.token.clone(), chosen: None }
+        Self {
+            directory,
+            socket: environment.socket(),
+            observer: None,
+            token: environment.token.clone(),
+            chosen_remote: None,
+        }
     }
 
     /// The same configuration, for a run that uses `remote` instead of the default one.
     pub(crate) fn with_remote(self, remote: Option<String>) -> Self {
-        Self { chosen: remote, ..self }
+        Self { chosen_remote: remote, ..self }
     }
 
     /// Returns the same configuration, whose clients report requests and warnings to `observer`.
-    pub(crate) fn observed(self, observer: Arc<dyn Observer>) -> Self {
+    pub(crate) fn with_observer(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..self }
     }
 
     /// A client of the cluster at an address, which is not necessarily a remote.
     pub(crate) fn client_at(&self, address: &str, fingerprint: &str) -> Result<Client> {
-        Ok(self.attach_observer(Client::https(address, fingerprint, Some(&self.identity()?))?))
+        Ok(self.attach_observer(Client::https(address, fingerprint, Some(&self.load_or_create_identity()?))?))
     }
 
     /// Returns a client of a remote that sends `credential`, if any, instead of a client certificate.
-    pub(crate) fn client_with(&self, remote: &Remote, credential: Option<&Credential>) -> Result<Client> {
+    pub(crate) fn client_with_credential(&self, remote: &Remote, credential: Option<&Credential>) -> Result<Client> {
         Ok(self.attach_observer(match credential {
             Some(credential) => Client::with_credential(&remote.address, &remote.fingerprint, credential)?,
             None => Client::https(&remote.address, &remote.fingerprint, None)?,
@@ -154,7 +161,7 @@ impl Conf {
 
     fn attach_observer(&self, client: Client) -> Client {
         match &self.observer {
-            Some(observer) => client.observed(observer.clone()),
+            Some(observer) => client.with_observer(observer.clone()),
             None => client,
         }
     }
@@ -166,7 +173,7 @@ impl Conf {
     /// The remotes; none when the file does not exist.
     pub(crate) fn remotes(&self) -> Result<Remotes> {
         let Some(directory) = &self.directory else { return Ok(Remotes::default()) };
-        let path = directory.join(REMOTES);
+        let path = directory.join(REMOTES_FILE);
         match basalt_client::text::read(&path) {
             Ok(text) => toml::from_str(&text).with_context(|| format!("cannot parse {}", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Remotes::default()),
@@ -175,8 +182,8 @@ impl Conf {
     }
 
     /// Writes the remotes atomically.
-    pub(crate) fn save(&self, remotes: &Remotes) -> Result<()> {
-        self.replace_file(REMOTES, &toml::to_string(remotes)?, 0o666)
+    pub(crate) fn save_remotes(&self, remotes: &Remotes) -> Result<()> {
+        self.replace_file(REMOTES_FILE, &toml::to_string(remotes)?, 0o666)
     }
 
     /// Replaces a file in the configuration directory atomically. The umask applies to `mode`.
@@ -195,7 +202,7 @@ impl Conf {
     }
 
     /// The client certificate of this user, created on first use.
-    pub(crate) fn identity(&self) -> Result<Identity> {
+    pub(crate) fn load_or_create_identity(&self) -> Result<Identity> {
         let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
         Ok(Identity::load_or_generate(self.directory()?, &format!("basalt@{}", name.as_deref().unwrap_or("client")))?)
     }
@@ -205,31 +212,31 @@ impl Conf {
         let remotes = self.remotes()?;
         let name = remote.or(remotes.default.as_deref()).unwrap_or(LOCAL);
         if name == LOCAL {
-            return Ok(self.local().in_project(remotes.project.as_deref()));
+            return Ok(self.local_client().in_project(remotes.project.as_deref()));
         }
-        let known = remotes.remotes.get(name);
-        if known.map_or_else(|| builtin(name).is_some(), |known| known.protocol.is_some()) {
+        let configured = remotes.remotes.get(name);
+        if configured.map_or_else(|| builtin_url(name).is_some(), |configured| configured.protocol.is_some()) {
             bail!(
                 "{name} is an image server, not a cluster: use it as {name}:IMAGE with launch, create and image copy"
             );
         }
-        let Some(known) = known else {
+        let Some(configured) = configured else {
             bail!("there is no remote {name:?}: see `basalt remote list`, or add it with `basalt remote add`");
         };
-        let is_chosen = self.chosen.as_deref().or(remotes.default.as_deref()) == Some(name);
+        let is_chosen = self.chosen_remote.as_deref().or(remotes.default.as_deref()) == Some(name);
         let credential = match &self.token {
             Some(token) if is_chosen => Some(token.clone()),
             Some(_) | None => self.credential(name)?,
         };
         let client = match credential {
-            Some(credential) => self.client_with(known, Some(&credential))?,
-            None => self.client_at(&known.address, &known.fingerprint)?,
+            Some(credential) => self.client_with_credential(configured, Some(&credential))?,
+            None => self.client_at(&configured.address, &configured.fingerprint)?,
         };
-        Ok(client.in_project(known.project.as_deref()))
+        Ok(client.in_project(configured.project.as_deref()))
     }
 
     /// A client of the member on this host, independent of the default remote.
-    pub(crate) fn local(&self) -> Client {
+    pub(crate) fn local_client(&self) -> Client {
         self.attach_observer(Client::unix(&self.socket))
     }
 }
@@ -251,7 +258,7 @@ mod tests {
             Remote { address: "https://a:8443".into(), fingerprint: "ab".repeat(32), protocol: None, project: None };
         let remotes = BTreeMap::from([("a".into(), remote)]);
         let remotes = Remotes { default: Some("a".into()), project: Some("lab".into()), remotes };
-        conf.save(&remotes).unwrap();
+        conf.save_remotes(&remotes).unwrap();
         assert_eq!(conf.remotes().unwrap(), remotes);
         assert_eq!(conf.connect(None).unwrap().endpoint(), "https://a:8443");
         assert_eq!(conf.connect(Some(LOCAL)).unwrap().endpoint(), "unix:/var/lib/basalt/unix.socket");

@@ -13,7 +13,7 @@ use crate::{output, progress};
 
 // Global options. A doc comment here would replace the description of the program.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Selection {
+pub(crate) struct GlobalOptions {
     /// Use this cluster (see `basalt remote list`)
     #[arg(long, global = true, env = "BASALT_REMOTE", value_name = "NAME")]
     remote: Option<String>,
@@ -37,65 +37,65 @@ pub(crate) struct Context {
     pub(crate) conf: Conf,
     pub(crate) term: Option<String>,
     pub(crate) editor: Option<String>,
-    selection: Selection,
+    options: GlobalOptions,
     notices: Arc<Notices>,
 }
 
 impl Context {
-    pub(crate) fn new(environment: Environment, selection: Selection) -> Self {
+    pub(crate) fn new(environment: Environment, selection: GlobalOptions) -> Self {
         let notices = Arc::new(Notices::new(selection.debug));
-        let conf = Conf::new(&environment).with_remote(selection.remote.clone()).observed(notices.clone());
-        Self { conf, term: environment.term, editor: environment.editor, selection, notices }
+        let conf = Conf::new(&environment).with_remote(selection.remote.clone()).with_observer(notices.clone());
+        Self { conf, term: environment.term, editor: environment.editor, options: selection, notices }
     }
 
     /// A client of the chosen remote and project.
     pub(crate) fn client(&self) -> Result<Client> {
-        let client = self.conf.connect(self.selection.remote.as_deref())?;
-        let project = self.selection.project.as_deref();
+        let client = self.conf.connect(self.options.remote.as_deref())?;
+        let project = self.options.project.as_deref();
         Ok(if project.is_some() { client.in_project(project) } else { client })
     }
 
     /// The same context with another remote.
     pub(crate) fn at_remote(&self, remote: &str) -> Self {
-        let selection = Selection { remote: Some(remote.to_owned()), ..self.selection.clone() };
-        Self { selection, ..self.clone() }
+        let selection = GlobalOptions { remote: Some(remote.to_owned()), ..self.options.clone() };
+        Self { options: selection, ..self.clone() }
     }
 
     /// The same context with another project, if there is one.
     pub(crate) fn in_project(&self, project: Option<&str>) -> Self {
-        let project = project.map(str::to_owned).or_else(|| self.selection.project.clone());
-        Self { selection: Selection { project, ..self.selection.clone() }, ..self.clone() }
+        let project = project.map(str::to_owned).or_else(|| self.options.project.clone());
+        Self { options: GlobalOptions { project, ..self.options.clone() }, ..self.clone() }
     }
 
     /// The value of `--project`, if the command line has that option.
-    pub(crate) fn named_project(&self) -> Option<&str> {
-        if self.selection.names_project { self.selection.project.as_deref() } else { None }
+    pub(crate) fn explicit_project(&self) -> Option<&str> {
+        if self.options.names_project { self.options.project.as_deref() } else { None }
     }
 
     /// Name of the chosen or default remote.
     pub(crate) fn remote_name(&self, remotes: &Remotes) -> String {
-        self.selection.remote.as_ref().or(remotes.default.as_ref()).map_or(LOCAL, String::as_str).to_owned()
+        self.options.remote.as_ref().or(remotes.default.as_ref()).map_or(LOCAL, String::as_str).to_owned()
     }
 
     /// Waits for an operation and shows its progress. Its warnings are printed at the end of the command.
-    pub(crate) async fn follow(&self, client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
-        if self.selection.quiet {
+    pub(crate) async fn wait_for(&self, client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
+        if self.options.quiet {
             return Ok(client.wait(operation).await?);
         }
-        let ended = progress::follow(client, operation, activity).await?;
-        let warnings = ended.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
+        let finished = progress::wait_for(client, operation, activity).await?;
+        let warnings = finished.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
         warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.warn(text));
-        Ok(ended)
+        Ok(finished)
     }
 
     /// Reports a completed change, unless `--quiet` is set.
-    pub(crate) fn say(&self, text: impl AsRef<str>) -> Result<()> {
-        if self.selection.quiet { Ok(()) } else { output::line(text) }
+    pub(crate) fn report(&self, text: impl AsRef<str>) -> Result<()> {
+        if self.options.quiet { Ok(()) } else { output::print_line(text) }
     }
 
     /// Warns about the result at the end of the command, unless `--quiet` is set.
     pub(crate) fn warn(&self, text: &str) {
-        self.notices.warning(text);
+        self.notices.on_warning(text);
     }
 
     /// Discards the warnings so far, as they no longer apply.
@@ -105,12 +105,12 @@ impl Context {
 
     /// Prints what members have warned about, unless `--quiet` is set.
     pub(crate) fn print_warnings(&self) {
-        if !self.selection.quiet {
+        if !self.options.quiet {
             self.notices.print();
         }
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
-        self.selection.quiet
+        self.options.quiet
     }
 }

@@ -1,6 +1,6 @@
 //! Takes an object as YAML: from the user's editor, or from standard input when that is not a terminal.
 //!
-//! The result replaces the object, so [`yaml::read`] refuses unknown fields and an empty input.
+//! The result replaces the object, so [`to_yaml::read`] refuses unknown fields and an empty input.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
@@ -20,24 +20,27 @@ use crate::{output, yaml};
 /// open without ever writing to it.
 const INPUT_TIMEOUT_MS: u16 = 5000;
 
-/// Lets the user edit `object`, the writable part of `shown`. The result may contain the other fields of `shown` too.
+/// Lets the user edit `object`, the writable part of `full_object`. The result may contain the other fields of `full_object` too.
 pub(crate) fn edit<T: Serialize + DeserializeOwned>(
     object: &T,
-    shown: &impl Serialize,
+    full_object: &impl Serialize,
     editor: Option<&str>,
 ) -> Result<T> {
-    let shown = serde_json::to_value(shown)?;
+    let full_object = serde_json::to_value(full_object)?;
     if !io::stdin().is_terminal() {
-        return yaml::read(&input()?, &shown);
+        return yaml::read(&read_stdin()?, &full_object);
     }
-    let draft = Draft::write(output::yaml(object)?.as_bytes())?;
+    let draft = Draft::write(output::to_yaml(object)?.as_bytes())?;
     loop {
-        run(editor.unwrap_or("vi"), &draft.path)?;
+        run_editor(editor.unwrap_or("vi"), &draft.path)?;
         let bytes = std::fs::read(&draft.path).context("cannot read the edited file")?;
-        match text::document(&bytes).map_err(anyhow::Error::from).and_then(|text| yaml::read(&text, &shown)) {
+        match text::decode_document(&bytes)
+            .map_err(anyhow::Error::from)
+            .and_then(|text| yaml::read(&text, &full_object))
+        {
             Ok(object) => return Ok(object),
             Err(error) => {
-                output::note(format!("{error:#}\nPress Enter to edit again, or Ctrl-C to abort."));
+                output::eprint_line(format!("{error:#}\nPress Enter to edit again, or Ctrl-C to abort."));
                 if io::stdin().read_line(&mut String::new())? == 0 {
                     return Err(error);
                 }
@@ -48,77 +51,81 @@ pub(crate) fn edit<T: Serialize + DeserializeOwned>(
 
 /// Reads a new object from standard input, or returns the default if no input arrives in time. Fields that only `show`
 /// prints are accepted and ignored.
-pub(crate) fn read_optional_object<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
-    if io::stdin().is_terminal() || is_shared() {
+pub(crate) fn read_optional_object<T: Serialize + DeserializeOwned + Default>(
+    full_object: &impl Serialize,
+) -> Result<T> {
+    if io::stdin().is_terminal() || is_stdin_shared() {
         return Ok(T::default());
     }
-    if !is_ready()? {
-        output::note("Standard input is open but empty: continuing without it. Use </dev/null to avoid this wait.");
+    if !wait_for_stdin()? {
+        output::eprint_line(
+            "Standard input is open but empty: continuing without it. Use </dev/null to avoid this wait.",
+        );
         return Ok(T::default());
     }
-    parse_input(shown)
+    parse_input(full_object)
 }
 
 /// Like [`read_optional_object`], but waits for the end of standard input without a time limit.
-pub(crate) fn wait_for_object<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
+pub(crate) fn wait_for_object<T: Serialize + DeserializeOwned + Default>(full_object: &impl Serialize) -> Result<T> {
     if io::stdin().is_terminal() {
         return Ok(T::default());
     }
-    if !is_ready()? {
-        output::note("Waiting for the end of standard input. Use </dev/null if there is none.");
+    if !wait_for_stdin()? {
+        output::eprint_line("Waiting for the end of standard input. Use </dev/null if there is none.");
     }
-    parse_input(shown)
+    parse_input(full_object)
 }
 
-fn parse_input<T: Serialize + DeserializeOwned + Default>(shown: &impl Serialize) -> Result<T> {
-    let text = input()?;
+fn parse_input<T: Serialize + DeserializeOwned + Default>(full_object: &impl Serialize) -> Result<T> {
+    let text = read_stdin()?;
     if text.trim().is_empty() {
         return Ok(T::default());
     }
-    yaml::read(&text, &serde_json::to_value(shown)?)
+    yaml::read(&text, &serde_json::to_value(full_object)?)
         .context("cannot read the new object from standard input (use </dev/null for none)")
 }
 
 /// Whether standard input is a file that another program has begun to read: the list of a loop, or the script that runs
 /// this command.
-fn is_shared() -> bool {
+fn is_stdin_shared() -> bool {
     let file = io::stdin().as_fd().try_clone_to_owned().map(File::from);
     file.and_then(|mut file| file.stream_position()).is_ok_and(|position| position > 0)
 }
 
 /// Whether standard input has something to read, or has ended.
-fn is_ready() -> Result<bool> {
+fn wait_for_stdin() -> Result<bool> {
     let stdin = io::stdin();
-    let mut wanted = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-    Ok(poll(&mut wanted, PollTimeout::from(INPUT_TIMEOUT_MS)).context("cannot wait for standard input")? > 0)
+    let mut descriptors = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
+    Ok(poll(&mut descriptors, PollTimeout::from(INPUT_TIMEOUT_MS)).context("cannot wait for standard input")? > 0)
 }
 
 /// All of standard input.
-pub(crate) fn input_bytes() -> Result<Vec<u8>> {
+pub(crate) fn read_stdin_bytes() -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes).context("cannot read standard input")?;
     Ok(bytes)
 }
 
 /// All text on standard input, for a parser.
-pub(crate) fn input() -> Result<String> {
-    Ok(text::document(&input_bytes()?)?)
+pub(crate) fn read_stdin() -> Result<String> {
+    Ok(text::decode_document(&read_stdin_bytes()?)?)
 }
 
 /// Reads all of standard input as the value of a key, preserving line endings.
-pub(crate) fn value() -> Result<String> {
-    Ok(text::decode(&input_bytes()?)?)
+pub(crate) fn read_stdin_value() -> Result<String> {
+    Ok(text::decode(&read_stdin_bytes()?)?)
 }
 
 /// The text of a file, for a parser.
-pub(crate) fn file(path: &Path) -> Result<String> {
+pub(crate) fn read_file(path: &Path) -> Result<String> {
     text::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Lets the user edit the content of a file.
-pub(crate) fn bytes(content: &[u8], editor: Option<&str>) -> Result<Vec<u8>> {
+pub(crate) fn edit_bytes(content: &[u8], editor: Option<&str>) -> Result<Vec<u8>> {
     let draft = Draft::write(content)?;
-    run(editor.unwrap_or("vi"), &draft.path)?;
+    run_editor(editor.unwrap_or("vi"), &draft.path)?;
     std::fs::read(&draft.path).context("cannot read the edited file")
 }
 
@@ -145,7 +152,7 @@ impl Drop for Draft {
 }
 
 #[allow(clippy::disallowed_methods, reason = "an editor runs on the user's terminal and is not a host command")]
-fn run(editor: &str, path: &Path) -> Result<()> {
+fn run_editor(editor: &str, path: &Path) -> Result<()> {
     let mut words = editor.split_whitespace();
     let program = words.next().unwrap_or("vi");
     let status = std::process::Command::new(program).args(words).arg(path).status();

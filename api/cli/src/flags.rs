@@ -1,7 +1,7 @@
 //! Rewrites the server's error messages, which name request fields, in terms of command-line options.
 
 /// The prefix of an error message, its replacement, and advice to append.
-const REFUSALS: &[(&str, &str, &str)] = &[
+const REWORDINGS: &[(&str, &str, &str)] = &[
     ("max_downtime_ms: ", "--max-downtime ", ""),
     ("instance_type: ", "--type: ", ""),
     ("instance_only: ", "--instance-only: ", ""),
@@ -17,12 +17,12 @@ const REFUSALS: &[(&str, &str, &str)] = &[
 ];
 
 /// Returns a refusal in the terms of the command line.
-pub(crate) fn reworded(text: &str) -> String {
-    let reword = |&(field, option, next): &(&str, &str, &str)| {
+pub(crate) fn reword_error(text: &str) -> String {
+    let reword = |&(field, option, advice): &(&str, &str, &str)| {
         let rest = text.strip_prefix(field)?;
-        Some(if next.is_empty() { format!("{option}{rest}") } else { format!("{option}{rest}: {next}") })
+        Some(if advice.is_empty() { format!("{option}{rest}") } else { format!("{option}{rest}: {advice}") })
     };
-    REFUSALS.iter().find_map(reword).unwrap_or_else(|| text.to_owned())
+    REWORDINGS.iter().find_map(reword).unwrap_or_else(|| text.to_owned())
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ mod tests {
             ("type: the image is for a virtual-machine", "the image is for a virtual machine: add --vm"),
             ("type: is neither client nor metrics", "type: is neither client nor metrics"),
         ] {
-            assert_eq!(reworded(refusal), shown);
+            assert_eq!(reword_error(refusal), shown);
         }
     }
 }

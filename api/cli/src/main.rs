@@ -47,7 +47,7 @@ use conf::{Conf, Environment};
 use context::Context;
 
 fn main() -> ExitCode {
-    let completion = CompleteEnv::with_factory(complete::command).var(cmd::completion::VARIABLE);
+    let completion = CompleteEnv::with_factory(complete::command).var(cmd::completion::COMPLETION_VARIABLE);
     completion.shells(cmd::completion::SHELLS).complete();
     let environment = Environment::read();
     let mut words: Vec<OsString> = std::env::args_os().collect();
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     let mut program = ManuallyDrop::new(Cli::command());
     let remote = match target::take_remote(&program, &mut words, || Conf::new(&environment).remotes()) {
         Ok(remote) => remote,
-        Err(error) => return fail(&error),
+        Err(error) => return report_failure(&error),
     };
     let cli = match Cli::read(&mut program, &words) {
         Ok(cli) => cli,
@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return fail(&anyhow::Error::new(error).context("cannot start")),
+        Err(error) => return report_failure(&anyhow::Error::new(error).context("cannot start")),
     };
     let context = Context::new(environment, cli.selection);
     let context = remote.map_or(context.clone(), |remote| context.at_remote(&remote));
@@ -77,34 +77,34 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
-        Err(error) => fail(&error),
+        Err(error) => report_failure(&error),
     }
 }
 
 /// Whether the error means that the reader of our output has closed the pipe, as `head` does.
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
-    let of_program = match error.downcast_ref::<basalt_client::Error>() {
+    let client_error = match error.downcast_ref::<basalt_client::Error>() {
         Some(basalt_client::Error::Io { source, .. }) => Some(source),
         _ => None,
     };
-    let pipe = error.downcast_ref::<io::Error>().or(of_program);
+    let pipe = error.downcast_ref::<io::Error>().or(client_error);
     pipe.is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe)
 }
 
-fn fail(error: &anyhow::Error) -> ExitCode {
-    let mut text = format!("Error: {}", flags::reworded(&error.to_string()));
-    let mut last = error.to_string();
+fn report_failure(error: &anyhow::Error) -> ExitCode {
+    let mut text = format!("Error: {}", flags::reword_error(&error.to_string()));
+    let mut previous_cause = error.to_string();
     for cause in error.chain().skip(1) {
         let cause = cause.to_string();
-        if cause != last {
-            text.push_str(&format!(": {}", flags::reworded(&cause)));
+        if cause != previous_cause {
+            text.push_str(&format!(": {}", flags::reword_error(&cause)));
         }
-        last = cause;
+        previous_cause = cause;
     }
-    output::note(text);
-    let next = error.chain().find_map(|cause| cause.downcast_ref::<basalt_client::Error>()?.next_step());
-    if let Some(next) = next {
-        output::note(format!("Hint: {next}"));
+    output::eprint_line(text);
+    let hint = error.chain().find_map(|cause| cause.downcast_ref::<basalt_client::Error>()?.hint());
+    if let Some(hint) = hint {
+        output::eprint_line(format!("Hint: {hint}"));
     }
     ExitCode::FAILURE
 }

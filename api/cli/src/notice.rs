@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_client::{Exchange, Observer};
+use basalt_client::{Observer, RequestSummary};
 use parking_lot::Mutex;
 
 use crate::output;
@@ -16,26 +16,26 @@ use crate::output;
 pub(crate) struct Notices {
     warnings: Mutex<BTreeSet<String>>,
     /// Print each request.
-    debug: bool,
+    prints_requests: bool,
 }
 
 impl Observer for Notices {
-    fn warning(&self, text: &str) {
+    fn on_warning(&self, text: &str) {
         self.warnings.lock().insert(text.to_owned());
     }
 
-    fn exchange(&self, exchange: &Exchange<'_>) {
-        if self.debug {
-            let Exchange { method, path, status, time } = exchange;
+    fn on_request_end(&self, exchange: &RequestSummary<'_>) {
+        if self.prints_requests {
+            let RequestSummary { method, path, status, time } = exchange;
             let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
-            output::note(format!("DEBUG {method} {path}: {status} after {} ms", time.as_millis()));
+            output::eprint_line(format!("DEBUG {method} {path}: {status} after {} ms", time.as_millis()));
         }
     }
 }
 
 impl Notices {
     pub(crate) fn new(debug: bool) -> Self {
-        Self { warnings: Mutex::default(), debug }
+        Self { warnings: Mutex::default(), prints_requests: debug }
     }
 
     /// Discards the warnings so far.
@@ -46,6 +46,6 @@ impl Notices {
     /// Prints the warnings on standard error.
     pub(crate) fn print(&self) {
         let warnings = std::mem::take(&mut *self.warnings.lock());
-        warnings.iter().for_each(|text| output::note(format!("Warning: {text}")));
+        warnings.iter().for_each(|text| output::eprint_line(format!("Warning: {text}")));
     }
 }

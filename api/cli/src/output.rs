@@ -13,7 +13,7 @@ use time::macros::format_description;
 use time::{OffsetDateTime, UtcDateTime};
 
 use crate::table::Table;
-use crate::text::printable;
+use crate::text::escape_controls;
 
 /// Output formats of lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -42,36 +42,36 @@ pub(crate) struct Output {
 
 impl Output {
     /// Prints the complete `objects`, or their table.
-    pub(crate) fn list<T: Serialize>(self, objects: &[T], table: impl FnOnce() -> Table) -> Result<()> {
+    pub(crate) fn print_list<T: Serialize>(self, objects: &[T], table: impl FnOnce() -> Table) -> Result<()> {
         match self.format {
-            Format::Table => print(&match columns() {
-                Some(columns) => table().fitted(columns),
-                None => table().boxed(),
+            Format::Table => print(&match terminal_width() {
+                Some(columns) => table().render_to_fit(columns),
+                None => table().render_boxed(),
             }),
-            Format::Compact => print(&table().compact()),
-            Format::Csv => print(&table().csv()),
-            Format::BareTable => print(&table().bare().boxed()),
-            Format::BareCompact => print(&table().bare().compact()),
-            Format::HeadedCsv => print(&table().headed_csv()),
+            Format::Compact => print(&table().render_compact()),
+            Format::Csv => print(&table().render_csv()),
+            Format::BareTable => print(&table().without_headings().render_boxed()),
+            Format::BareCompact => print(&table().without_headings().render_compact()),
+            Format::HeadedCsv => print(&table().render_csv_with_headings()),
             Format::Json => print(&(serde_json::to_string(objects)? + "\n")),
-            Format::Yaml => print(&yaml(&objects)?),
+            Format::Yaml => print(&to_yaml(&objects)?),
         }
     }
 }
 
 /// The width of standard output, if that is a terminal that knows it.
-fn columns() -> Option<usize> {
+fn terminal_width() -> Option<usize> {
     rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }
 
 /// Writes to standard output.
 pub(crate) fn print(text: &str) -> Result<()> {
-    if io::stdout().is_terminal() { raw(&printable(text)) } else { raw(text) }
+    if io::stdout().is_terminal() { print_unescaped(&escape_controls(text)) } else { print_unescaped(text) }
 }
 
 /// Writes to standard output without escaping control characters. Returns an error where `print!` would panic, for
 /// example on a closed pipe.
-pub(crate) fn raw(text: &str) -> Result<()> {
+pub(crate) fn print_unescaped(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
     out.flush()?;
@@ -79,22 +79,22 @@ pub(crate) fn raw(text: &str) -> Result<()> {
 }
 
 /// Writes a line to standard output.
-pub(crate) fn line(text: impl AsRef<str>) -> Result<()> {
+pub(crate) fn print_line(text: impl AsRef<str>) -> Result<()> {
     print(&format!("{}\n", text.as_ref()))
 }
 
 /// Writes a line to standard error.
-pub(crate) fn note(text: impl AsRef<str>) {
-    note_part(format!("{}\n", text.as_ref()));
+pub(crate) fn eprint_line(text: impl AsRef<str>) {
+    eprint_text(format!("{}\n", text.as_ref()));
 }
 
 /// Writes to standard error, and ignores failures: there is no other place to report them.
-pub(crate) fn note_part(text: impl AsRef<str>) {
-    let _ = write!(io::stderr(), "{}", printable(text.as_ref()));
+pub(crate) fn eprint_text(text: impl AsRef<str>) {
+    let _ = write!(io::stderr(), "{}", escape_controls(text.as_ref()));
 }
 
 /// An object as YAML.
-pub(crate) fn yaml<T: Serialize>(object: &T) -> Result<String> {
+pub(crate) fn to_yaml<T: Serialize>(object: &T) -> Result<String> {
     let mut text = serde_saphyr::to_string(object).context("cannot convert the object to YAML")?;
     if !text.ends_with('\n') {
         text.push('\n');
@@ -103,7 +103,7 @@ pub(crate) fn yaml<T: Serialize>(object: &T) -> Result<String> {
 }
 
 /// A number of bytes with a readable unit.
-pub(crate) fn bytes(count: u64) -> String {
+pub(crate) fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
     let mut value = count as f64;
@@ -115,7 +115,7 @@ pub(crate) fn bytes(count: u64) -> String {
 }
 
 /// A time of the API as `2026-11-23 01:02 UTC`; empty for "never", which is the year 1 or the Unix epoch.
-pub(crate) fn time(text: &str) -> String {
+pub(crate) fn format_date_time(text: &str) -> String {
     if parse_time(text).is_some_and(|time| time.year() == 1 || time.unix_timestamp() == 0) {
         return String::new();
     }
@@ -123,7 +123,7 @@ pub(crate) fn time(text: &str) -> String {
 }
 
 /// A time of the API as `01:02:03`, in UTC.
-pub(crate) fn time_of_day(text: &str) -> String {
+pub(crate) fn format_time_of_day(text: &str) -> String {
     format_time(text, format_description!("[hour]:[minute]:[second]"))
 }
 
@@ -142,13 +142,13 @@ mod tests {
 
     #[test]
     fn bytes_and_times_are_readable() {
-        assert_eq!(bytes(512), "512B");
-        assert_eq!(bytes(3 << 29), "1.50GiB");
-        assert_eq!(time("2026-11-23T01:02:03.123Z"), "2026-11-23 01:02 UTC");
-        assert_eq!(time("0001-01-01T00:00:00Z"), "");
-        assert_eq!(time("1970-01-01T00:00:00Z"), "");
-        assert_eq!(time(""), "");
-        assert_eq!(time("2026-11-23T01:02:03+02:00"), "2026-11-22 23:02 UTC");
+        assert_eq!(format_bytes(512), "512B");
+        assert_eq!(format_bytes(3 << 29), "1.50GiB");
+        assert_eq!(format_date_time("2026-11-23T01:02:03.123Z"), "2026-11-23 01:02 UTC");
+        assert_eq!(format_date_time("0001-01-01T00:00:00Z"), "");
+        assert_eq!(format_date_time("1970-01-01T00:00:00Z"), "");
+        assert_eq!(format_date_time(""), "");
+        assert_eq!(format_date_time("2026-11-23T01:02:03+02:00"), "2026-11-22 23:02 UTC");
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
             ("user.a".to_owned(), "true".to_owned()),
             ("b".to_owned(), "1: x".to_owned()),
         ]);
-        let text = yaml(&map).unwrap();
+        let text = to_yaml(&map).unwrap();
         assert_eq!(crate::yaml::read::<basalt_types::Map>(&text, &serde_json::Value::Null).unwrap(), map);
     }
 }

@@ -9,9 +9,9 @@ use basalt_types::{Devices, Map};
 use crate::edit;
 
 /// The value that stands for standard input.
-const STDIN: &str = "-";
+const STDIN_VALUE: &str = "-";
 
-fn pair(text: &str) -> Result<(String, String)> {
+fn parse_pair(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => bail!("{text:?} is not KEY=VALUE"),
@@ -19,20 +19,22 @@ fn pair(text: &str) -> Result<(String, String)> {
 }
 
 /// Parses `key=value` arguments without any special handling of values.
-pub(crate) fn plain(texts: &[String]) -> Result<Map> {
-    texts.iter().map(|text| pair(text)).collect()
+pub(crate) fn parse_verbatim(texts: &[String]) -> Result<Map> {
+    texts.iter().map(|text| parse_pair(text)).collect()
 }
 
 /// Parses `key=value` arguments. The value `-` is read from standard input.
-pub(crate) fn map(texts: &[String]) -> Result<Map> {
-    with_input(plain(texts)?).map(trim_ssh_keys)
+pub(crate) fn parse(texts: &[String]) -> Result<Map> {
+    fill_from_stdin(parse_verbatim(texts)?).map(trim_ssh_keys)
 }
 
 /// Parses the keys of a `set` command: several `key=value`, or one `key value`.
-pub(crate) fn settings(words: &[String]) -> Result<Map> {
+pub(crate) fn parse_set_arguments(words: &[String]) -> Result<Map> {
     match words {
-        [key, value] if !key.contains('=') => with_input(Map::from([(key.clone(), value.clone())])).map(trim_ssh_keys),
-        _ => map(words),
+        [key, value] if !key.contains('=') => {
+            fill_from_stdin(Map::from([(key.clone(), value.clone())])).map(trim_ssh_keys)
+        }
+        _ => parse(words),
     }
 }
 
@@ -40,28 +42,28 @@ pub(crate) fn settings(words: &[String]) -> Result<Map> {
 fn trim_ssh_keys(mut map: Map) -> Map {
     for (_, value) in map.iter_mut().filter(|(key, _)| key.starts_with("cloud-init.ssh-keys.")) {
         if let Some((user, key)) = value.split_once(':') {
-            *value = format!("{user}:{}", basalt_client::text::trimmed(key));
+            *value = format!("{user}:{}", basalt_client::text::trim_token(key));
         }
     }
     map
 }
 
-fn with_input(mut map: Map) -> Result<Map> {
-    let mut wanted: Vec<&mut String> = map.values_mut().filter(|value| *value == STDIN).collect();
-    if wanted.is_empty() || io::stdin().is_terminal() {
+fn fill_from_stdin(mut map: Map) -> Result<Map> {
+    let mut stdin_values: Vec<&mut String> = map.values_mut().filter(|value| *value == STDIN_VALUE).collect();
+    if stdin_values.is_empty() || io::stdin().is_terminal() {
         return Ok(map);
     }
-    if wanted.len() > 1 {
+    if stdin_values.len() > 1 {
         bail!("only one value can be - (standard input)");
     }
-    for value in &mut wanted {
-        **value = edit::value()?;
+    for value in &mut stdin_values {
+        **value = edit::read_stdin_value()?;
     }
     Ok(map)
 }
 
 /// Parses devices such as `root,size=10GiB`. Several arguments for one device are merged.
-pub(crate) fn devices(texts: &[String]) -> Result<Devices> {
+pub(crate) fn parse_devices(texts: &[String]) -> Result<Devices> {
     let mut devices = Devices::new();
     for text in texts {
         let mut fields = text.split(',');
@@ -71,7 +73,7 @@ pub(crate) fn devices(texts: &[String]) -> Result<Devices> {
         }
         let device = devices.entry(name.to_owned()).or_default();
         for field in fields {
-            let (key, value) = pair(field).with_context(|| format!("device {name}"))?;
+            let (key, value) = parse_pair(field).with_context(|| format!("device {name}"))?;
             device.insert(key, value);
         }
     }
@@ -84,15 +86,15 @@ mod tests {
 
     #[test]
     fn values_may_contain_equals_signs() {
-        assert_eq!(pair("user.x=a=b").unwrap(), ("user.x".to_owned(), "a=b".to_owned()));
-        assert_eq!(pair("user.x=").unwrap().1, "");
-        assert!(pair("=x").is_err());
-        assert!(pair("x").is_err());
+        assert_eq!(parse_pair("user.x=a=b").unwrap(), ("user.x".to_owned(), "a=b".to_owned()));
+        assert_eq!(parse_pair("user.x=").unwrap().1, "");
+        assert!(parse_pair("=x").is_err());
+        assert!(parse_pair("x").is_err());
     }
 
     #[test]
     fn one_key_may_be_set_without_equals_sign() {
-        let settings = |words: &str| settings(&words.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let settings = |words: &str| parse_set_arguments(&words.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(settings("user.a b").unwrap(), Map::from([("user.a".into(), "b".into())]));
         assert_eq!(settings("user.a b=c").unwrap()["user.a"], "b=c");
         assert_eq!(settings("user.a=b user.c=d").unwrap().len(), 2);
@@ -104,14 +106,14 @@ mod tests {
     #[test]
     fn arguments_for_one_device_are_merged() {
         let wanted = ["root,size=1GiB".to_owned(), "eth0,network=a".to_owned(), "root,pool=p".to_owned()];
-        let devices = devices(&wanted).unwrap();
+        let devices = parse_devices(&wanted).unwrap();
         assert_eq!(devices["root"], Map::from([("pool".into(), "p".into()), ("size".into(), "1GiB".into())]));
-        assert!(super::devices(&["size=1".to_owned()]).is_err());
+        assert!(parse_devices(&["size=1".to_owned()]).is_err());
     }
 
     #[test]
     fn only_ssh_keys_are_trimmed() {
         let given = ["cloud-init.ssh-keys.me=ops:\u{feff}ssh-rsa A me\r\n", "user.a=b: c\r\n"].map(str::to_owned);
-        assert_eq!(map(&given).unwrap().into_values().collect::<Vec<_>>(), ["ops:ssh-rsa A me", "b: c\r\n"]);
+        assert_eq!(parse(&given).unwrap().into_values().collect::<Vec<_>>(), ["ops:ssh-rsa A me", "b: c\r\n"]);
     }
 }

@@ -12,18 +12,18 @@ use basalt_types::operation::Operation;
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 
-use crate::text::printable;
+use crate::text::escape_controls;
 
 /// Whether `--quiet` is set.
-static HIDDEN: AtomicBool = AtomicBool::new(false);
+static IS_HIDDEN: AtomicBool = AtomicBool::new(false);
 
 /// Shows no progress from now on.
 pub(crate) fn hide() {
-    HIDDEN.store(true, Ordering::Relaxed);
+    IS_HIDDEN.store(true, Ordering::Relaxed);
 }
 
 fn is_shown() -> bool {
-    io::stderr().is_terminal() && !HIDDEN.load(Ordering::Relaxed)
+    io::stderr().is_terminal() && !IS_HIDDEN.load(Ordering::Relaxed)
 }
 
 fn set_template(bar: &ProgressBar, template: &str) {
@@ -33,20 +33,23 @@ fn set_template(bar: &ProgressBar, template: &str) {
 }
 
 /// Waits for `operation` with `activity` as the progress message. Ctrl-C cancels the operation if it can be cancelled.
-pub(crate) async fn follow(client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
+pub(crate) async fn wait_for(client: &Client, operation: &Operation, activity: &str) -> Result<Operation> {
     let bar = spinner(activity);
-    let shown = bar.clone();
+    let shared_bar = bar.clone();
     let wait = async move {
-        if shown.is_hidden() {
+        if shared_bar.is_hidden() {
             return client.wait(operation).await;
         }
         let notify = |current: &Operation| {
             if let Some(text) = progress_text(current) {
-                let share = percent(&text);
-                set_template(&shown, if share.is_some() { "{spinner} {bar:20} {msg}" } else { "{spinner} {msg}" });
-                shown.set_length(100);
-                shown.set_position(share.unwrap_or_default());
-                shown.set_message(format!("{activity}: {text}"));
+                let percentage = parse_percent(&text);
+                set_template(
+                    &shared_bar,
+                    if percentage.is_some() { "{spinner} {bar:20} {msg}" } else { "{spinner} {msg}" },
+                );
+                shared_bar.set_length(100);
+                shared_bar.set_position(percentage.unwrap_or_default());
+                shared_bar.set_message(format!("{activity}: {text}"));
             }
         };
         client.wait_with_progress(operation, notify).await
@@ -78,11 +81,11 @@ async fn cancel(client: &Client, operation: &Operation) -> Result<Operation> {
 fn progress_text(operation: &Operation) -> Option<String> {
     let metadata = operation.metadata.as_ref()?;
     let (_, value) = metadata.iter().find(|(key, _)| key.ends_with("_progress"))?;
-    value.as_str().map(|text| printable(text).into_owned())
+    value.as_str().map(|text| escape_controls(text).into_owned())
 }
 
 /// Extracts the percentage from a text such as `rootfs: 42% (3.40MB/s)`.
-fn percent(text: &str) -> Option<u64> {
+fn parse_percent(text: &str) -> Option<u64> {
     text.split_whitespace().find_map(|word| word.strip_suffix('%')?.parse().ok())
 }
 
@@ -96,14 +99,14 @@ pub(crate) fn spinner(activity: &str) -> ProgressBar {
 }
 
 /// A progress bar for a transfer, and the callback that updates it.
-pub(crate) fn transfer(activity: &str) -> (ProgressBar, Progress) {
+pub(crate) fn transfer_bar(activity: &str) -> (ProgressBar, Progress) {
     let bar = if is_shown() { ProgressBar::new(0) } else { ProgressBar::hidden() };
     set_template(&bar, "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec}, {eta} left");
     bar.set_message(activity.to_owned());
-    let shown = Arc::new(Mutex::new(bar.clone()));
-    let on_progress: Progress = Box::new(move |done, all| {
-        let bar = shown.lock();
-        bar.set_length(all);
+    let shared_bar = Arc::new(Mutex::new(bar.clone()));
+    let on_progress: Progress = Box::new(move |done, total| {
+        let bar = shared_bar.lock();
+        bar.set_length(total);
         bar.set_position(done);
     });
     (bar, on_progress)
@@ -120,6 +123,6 @@ mod tests {
         let operation = Operation { metadata: metadata.as_object().cloned(), ..Operation::default() };
         assert_eq!(progress_text(&operation).as_deref(), Some("Unpacking: 40%"));
         assert_eq!(progress_text(&Operation::default()), None);
-        assert_eq!(["Copying to b: 42% (3.40MB/s), 5s left", "Copying to b"].map(percent), [Some(42), None]);
+        assert_eq!(["Copying to b: 42% (3.40MB/s), 5s left", "Copying to b"].map(parse_percent), [Some(42), None]);
     }
 }

@@ -4,8 +4,8 @@ use basalt_client::{Client, Path, Result};
 use basalt_types::metadata::{Configuration, Key};
 
 /// Kinds of objects, as `GET /1.0/metadata/configuration` names them.
-pub(crate) type Objects = &'static [&'static str];
-pub(crate) const INSTANCE: Objects = &["instance"];
+pub(crate) type ObjectKinds = &'static [&'static str];
+pub(crate) const INSTANCE_KEYS: ObjectKinds = &["instance"];
 
 /// Reads the tables.
 pub(crate) async fn read(client: &Client) -> Result<Configuration> {
@@ -14,20 +14,24 @@ pub(crate) async fn read(client: &Client) -> Result<Configuration> {
 
 /// All keys of some kinds of objects, with their names.
 pub(crate) fn keys<'a, O: AsRef<str>>(
-    all: &'a Configuration,
+    key_tables: &'a Configuration,
     objects: &'a [O],
 ) -> impl Iterator<Item = (&'a String, &'a Key)> {
-    let groups = objects.iter().filter_map(|object| all.configs.get(object.as_ref())).flat_map(|all| all.values());
+    let groups = objects
+        .iter()
+        .filter_map(|object| key_tables.configs.get(object.as_ref()))
+        .flat_map(|key_tables| key_tables.values());
     groups.flat_map(|group| &group.keys).flatten()
 }
 
 /// The entry of a key: its own, or that of its family, such as `user.*`.
-pub(crate) fn find<'a>(all: &'a Configuration, objects: Objects, key: &str) -> Option<&'a Key> {
-    let own = keys(all, objects).find(|(name, _)| *name == key);
+pub(crate) fn find<'a>(key_tables: &'a Configuration, objects: ObjectKinds, key: &str) -> Option<&'a Key> {
+    let exact = keys(key_tables, objects).find(|(name, _)| *name == key);
     let family = || {
-        keys(all, objects).find(|(name, _)| name.strip_suffix('*').is_some_and(|beginning| key.starts_with(beginning)))
+        keys(key_tables, objects)
+            .find(|(name, _)| name.strip_suffix('*').is_some_and(|beginning| key.starts_with(beginning)))
     };
-    own.or_else(family).map(|(_, entry)| entry)
+    exact.or_else(family).map(|(_, entry)| entry)
 }
 
 #[cfg(test)]
@@ -41,7 +45,7 @@ mod tests {
         let keys = json!([{"user.*": {"shortdesc": "free"}}, {"limits.cpu": {"shortdesc": "CPUs"}}]);
         let all: Configuration =
             serde_json::from_value(json!({"configs": {"instance": {"common": {"keys": keys}}}})).unwrap();
-        let found = |key| find(&all, INSTANCE, key).map(|entry| entry.shortdesc.as_str());
+        let found = |key| find(&all, INSTANCE_KEYS, key).map(|entry| entry.shortdesc.as_str());
         assert_eq!([found("limits.cpu"), found("user.a"), found("colour")], [Some("CPUs"), Some("free"), None]);
     }
 }

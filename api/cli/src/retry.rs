@@ -11,14 +11,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs `change`, which reads, modifies and writes back an object, and repeats it on an `ETag` conflict. Not for edits
 /// of a whole object, which would overwrite a change that the user has not seen.
-pub(crate) async fn retried<T>(change: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(crate) async fn retry_on_conflict<T>(change: impl AsyncFn() -> Result<T>) -> Result<T> {
     let mut remaining = MAX_ATTEMPTS;
     loop {
-        let done = change().await;
+        let result = change().await;
         remaining -= 1;
-        match done {
+        match result {
             Err(error) if remaining > 0 && is_etag_conflict(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            done => return done,
+            result => return result,
         }
     }
 }

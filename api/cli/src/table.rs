@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 
-use crate::text::printable;
+use crate::text::escape_controls;
 
 /// Width below which a column is not wrapped.
 const MIN_WRAP_WIDTH: usize = 16;
@@ -13,7 +13,7 @@ const SENTENCE_WORDS: usize = 4;
 pub(crate) type Column<T> = (char, &'static str, fn(&T) -> String);
 
 /// Returns the columns with these letters, which may be separated by commas. Errors refer to the help of `command`.
-pub(crate) fn chosen<'a, T>(all: &'a [Column<T>], letters: &str, command: &str) -> Result<Vec<&'a Column<T>>> {
+pub(crate) fn select_columns<'a, T>(all: &'a [Column<T>], letters: &str, command: &str) -> Result<Vec<&'a Column<T>>> {
     let find = |letter| match all.iter().find(|(known, ..)| *known == letter) {
         Some(column) => Ok(column),
         None => bail!("unknown column {letter:?}: see `basalt {command} --help`"),
@@ -27,72 +27,81 @@ pub(crate) struct Table {
     headings: Vec<String>,
     rows: Vec<Vec<String>>,
     /// Whether to omit the headings.
-    bare: bool,
+    omits_headings: bool,
 }
 
 impl Table {
     pub(crate) fn new<H: Into<String>>(headings: impl IntoIterator<Item = H>) -> Self {
-        Self { headings: headings.into_iter().map(Into::into).collect(), rows: Vec::new(), bare: false }
+        Self { headings: headings.into_iter().map(Into::into).collect(), rows: Vec::new(), omits_headings: false }
     }
 
     /// A row for each object.
-    pub(crate) fn of<T>(columns: &[&Column<T>], objects: &[T]) -> Self {
+    pub(crate) fn from_objects<T>(columns: &[&Column<T>], objects: &[T]) -> Self {
         let mut table = Self::new(columns.iter().map(|(_, heading, _)| *heading));
         for object in objects {
-            table.row(columns.iter().map(|(.., cell)| cell(object)));
+            table.add_row(columns.iter().map(|(.., cell)| cell(object)));
         }
         table
     }
 
-    pub(crate) fn row<C: Into<String>>(&mut self, cells: impl IntoIterator<Item = C>) {
-        let mut row: Vec<String> =
-            cells.into_iter().map(|cell| -> String { cell.into() }).map(|cell| printable(&cell).into_owned()).collect();
+    pub(crate) fn add_row<C: Into<String>>(&mut self, cells: impl IntoIterator<Item = C>) {
+        let mut row: Vec<String> = cells
+            .into_iter()
+            .map(|cell| -> String { cell.into() })
+            .map(|cell| escape_controls(&cell).into_owned())
+            .collect();
         row.resize(self.headings.len(), String::new());
         self.rows.push(row);
     }
 
     /// The same table without headings.
-    pub(crate) fn bare(self) -> Self {
-        Self { bare: true, ..self }
+    pub(crate) fn without_headings(self) -> Self {
+        Self { omits_headings: true, ..self }
     }
 
     /// Renders the table with borders around all cells.
-    pub(crate) fn boxed(&self) -> String {
-        let widths = self.widths();
-        let rule: String = widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>() + "+\n";
-        let mut text = rule.clone();
-        if !self.bare {
+    pub(crate) fn render_boxed(&self) -> String {
+        let widths = self.column_widths();
+        let separator: String =
+            widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect::<String>() + "+\n";
+        let mut text = separator.clone();
+        if !self.omits_headings {
             text.push_str(&boxed_row(&self.headings, &widths));
-            text.push_str(&rule);
+            text.push_str(&separator);
         }
         for row in &self.rows {
             text.push_str(&boxed_row(row, &widths));
-            text.push_str(&rule);
+            text.push_str(&separator);
         }
         text
     }
 
     /// Renders the table for a terminal of this width. Cells are wrapped only between words, so that addresses and IDs
     /// can still be copied. If it still does not fit, each row gets one line, or a paragraph if there are sentences.
-    pub(crate) fn fitted(&self, columns: usize) -> String {
-        let mut widths = self.widths();
-        let longest_word = |at: usize| {
-            let cells = self.rows.iter().chain([&self.headings]).map(|row| &row[at]);
+    pub(crate) fn render_to_fit(&self, terminal_width: usize) -> String {
+        let mut widths = self.column_widths();
+        let longest_word = |index: usize| {
+            let cells = self.rows.iter().chain([&self.headings]).map(|row| &row[index]);
             cells.flat_map(|cell| cell.split_whitespace()).map(text_width).max().unwrap_or(0)
         };
-        let min_width: Vec<usize> = (0..widths.len()).map(|at| longest_word(at).max(MIN_WRAP_WIDTH)).collect();
-        while widths.iter().map(|width| width + 3).sum::<usize>() >= columns {
+        let min_width: Vec<usize> = (0..widths.len()).map(|index| longest_word(index).max(MIN_WRAP_WIDTH)).collect();
+        while widths.iter().map(|width| width + 3).sum::<usize>() >= terminal_width {
             let wrappable = widths.iter_mut().zip(&min_width).filter(|(width, min_width)| **width > **min_width);
             match wrappable.max_by_key(|(width, _)| **width) {
                 Some((width, _)) => *width -= 1,
-                None if self.has_sentences() => return self.records(columns),
-                None => return self.compact(),
+                None if self.has_sentences() => return self.render_paragraphs(terminal_width),
+                None => return self.render_compact(),
             }
         }
         let wrap = |row: &Vec<String>| -> Vec<String> {
-            row.iter().zip(&widths).map(|(cell, width)| wrapped(cell, *width).join("\n")).collect()
+            row.iter().zip(&widths).map(|(cell, width)| wrap_cell(cell, *width).join("\n")).collect()
         };
-        Self { headings: wrap(&self.headings), rows: self.rows.iter().map(wrap).collect(), bare: self.bare }.boxed()
+        Self {
+            headings: wrap(&self.headings),
+            rows: self.rows.iter().map(wrap).collect(),
+            omits_headings: self.omits_headings,
+        }
+        .render_boxed()
     }
 
     fn has_sentences(&self) -> bool {
@@ -101,12 +110,12 @@ impl Table {
     }
 
     /// A paragraph for each row, with the heading before each cell that is not empty.
-    fn records(&self, columns: usize) -> String {
+    fn render_paragraphs(&self, terminal_width: usize) -> String {
         let indent = self.headings.iter().map(|heading| text_width(heading)).max().unwrap_or(0) + 2;
         let record = |row: &Vec<String>| {
             let cells = self.headings.iter().zip(row).filter(|(_, cell)| !cell.is_empty());
             let lines = cells.map(|(heading, cell)| {
-                let cell = wrapped(cell, columns.saturating_sub(indent)).join(&format!("\n{:indent$}", ""));
+                let cell = wrap_cell(cell, terminal_width.saturating_sub(indent)).join(&format!("\n{:indent$}", ""));
                 format!("{heading:indent$}{cell}\n")
             });
             lines.collect::<String>()
@@ -115,9 +124,9 @@ impl Table {
     }
 
     /// Columns separated by spaces, without lines.
-    pub(crate) fn compact(&self) -> String {
-        let widths = self.widths();
-        let mut text = if self.bare { String::new() } else { compact_row(&self.headings, &widths) };
+    pub(crate) fn render_compact(&self) -> String {
+        let widths = self.column_widths();
+        let mut text = if self.omits_headings { String::new() } else { compact_row(&self.headings, &widths) };
         for row in &self.rows {
             text.push_str(&compact_row(row, &widths));
         }
@@ -125,18 +134,18 @@ impl Table {
     }
 
     /// Comma-separated values, without headings.
-    pub(crate) fn csv(&self) -> String {
+    pub(crate) fn render_csv(&self) -> String {
         self.rows.iter().map(|row| csv_row(row)).collect()
     }
 
     /// Comma-separated values after a line of headings.
-    pub(crate) fn headed_csv(&self) -> String {
-        csv_row(&self.headings) + &self.csv()
+    pub(crate) fn render_csv_with_headings(&self) -> String {
+        csv_row(&self.headings) + &self.render_csv()
     }
 
-    fn widths(&self) -> Vec<usize> {
+    fn column_widths(&self) -> Vec<usize> {
         let mut widths = vec![0; self.headings.len()];
-        let heads = (!self.bare).then_some(&self.headings);
+        let heads = (!self.omits_headings).then_some(&self.headings);
         for row in heads.into_iter().chain(&self.rows) {
             for (width, cell) in widths.iter_mut().zip(row) {
                 *width = (*width).max(cell.lines().map(text_width).max().unwrap_or(0));
@@ -147,7 +156,7 @@ impl Table {
 }
 
 /// Splits a cell into lines, and wraps those that are too wide between words.
-fn wrapped(cell: &str, width: usize) -> Vec<String> {
+fn wrap_cell(cell: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for line in cell.lines() {
         if text_width(line) <= width {
@@ -172,9 +181,9 @@ fn wrapped(cell: &str, width: usize) -> Vec<String> {
 fn boxed_row(row: &[String], widths: &[usize]) -> String {
     let height = row.iter().map(|cell| cell.lines().count()).max().unwrap_or(1).max(1);
     let mut text = String::new();
-    for at in 0..height {
+    for index in 0..height {
         for (cell, width) in row.iter().zip(widths) {
-            let line = cell.lines().nth(at).unwrap_or("");
+            let line = cell.lines().nth(index).unwrap_or("");
             text.push_str(&format!("| {line}{} ", " ".repeat(width - text_width(line))));
         }
         text.push_str("|\n");
@@ -217,8 +226,8 @@ mod tests {
 
     fn table() -> Table {
         let mut table = Table::new(["NAME", "IPV4"]);
-        table.row(["web", "10.0.0.2 (eth0)\n10.1.0.2 (eth1)"]);
-        table.row(["数据", ""]);
+        table.add_row(["web", "10.0.0.2 (eth0)\n10.1.0.2 (eth1)"]);
+        table.add_row(["数据", ""]);
         table
     }
 
@@ -234,14 +243,14 @@ mod tests {
 | 数据 |                 |
 +------+-----------------+
 ";
-        assert_eq!(table().boxed(), expected);
+        assert_eq!(table().render_boxed(), expected);
     }
 
     #[test]
     fn tables_fit_the_terminal() {
         let mut table = Table::new(["ID", "NOTE", "MESSAGE"]);
-        table.row(["0123-4567-89ab-cdef", "", "the pool is not available on this member"]);
-        assert_eq!(table.fitted(73), table.boxed());
+        table.add_row(["0123-4567-89ab-cdef", "", "the pool is not available on this member"]);
+        assert_eq!(table.render_to_fit(73), table.render_boxed());
         let expected = "\
 +---------------------+------+-------------------+
 | ID                  | NOTE | MESSAGE           |
@@ -251,26 +260,26 @@ mod tests {
 |                     |      | member            |
 +---------------------+------+-------------------+
 ";
-        assert_eq!(table.fitted(50), expected);
+        assert_eq!(table.render_to_fit(50), expected);
         let records = "ID       0123-4567-89ab-cdef\nMESSAGE  the pool is not available on\n         this member\n";
-        assert_eq!(table.fitted(40), records);
-        assert_eq!(self::table().fitted(20), self::table().compact());
+        assert_eq!(table.render_to_fit(40), records);
+        assert_eq!(self::table().render_to_fit(20), self::table().render_compact());
     }
 
     #[test]
     fn csv_quotes_special_characters() {
-        assert_eq!(table().csv(), "web,\"10.0.0.2 (eth0)\n10.1.0.2 (eth1)\"\n数据,\n");
+        assert_eq!(table().render_csv(), "web,\"10.0.0.2 (eth0)\n10.1.0.2 (eth1)\"\n数据,\n");
         let mut quotes = Table::new(["A"]);
-        quotes.row(["say \"hi\", twice"]);
-        assert_eq!(quotes.csv(), "\"say \"\"hi\"\", twice\"\n");
+        quotes.add_row(["say \"hi\", twice"]);
+        assert_eq!(quotes.render_csv(), "\"say \"\"hi\"\", twice\"\n");
     }
 
     #[test]
     fn headings_can_be_left_out_or_added() {
         let table = table();
-        assert!(table.headed_csv().starts_with("NAME,IPV4\nweb,"));
-        let boxed = table.clone().bare().boxed();
-        let compact = table.bare().compact();
+        assert!(table.render_csv_with_headings().starts_with("NAME,IPV4\nweb,"));
+        let boxed = table.clone().without_headings().render_boxed();
+        let compact = table.without_headings().render_compact();
         assert!(!boxed.contains("NAME") && boxed.lines().next().is_some_and(|line| line.starts_with('+')), "{boxed}");
         assert!(compact.starts_with("web "), "{compact}");
     }
@@ -278,14 +287,14 @@ mod tests {
     #[test]
     fn cells_are_text_for_terminals_and_spreadsheets() {
         let mut table = Table::new(["A", "B", "C", "D"]);
-        table.row(["=1+1", "-5", "@x,y", "\x1b[2J"]);
-        assert_eq!(table.csv(), "'=1+1,-5,\"'@x,y\",\\x1b[2J\n");
+        table.add_row(["=1+1", "-5", "@x,y", "\x1b[2J"]);
+        assert_eq!(table.render_csv(), "'=1+1,-5,\"'@x,y\",\\x1b[2J\n");
         assert_eq!(csv_cell("@"), "@");
-        assert!(table.boxed().contains("| =1+1 | -5 | @x,y | \\x1b[2J |"), "{}", table.boxed());
+        assert!(table.render_boxed().contains("| =1+1 | -5 | @x,y | \\x1b[2J |"), "{}", table.render_boxed());
     }
 
     #[test]
     fn compact_has_no_trailing_blanks() {
-        assert!(table().compact().lines().all(|line| line == line.trim_end()));
+        assert!(table().render_compact().lines().all(|line| line == line.trim_end()));
     }
 }

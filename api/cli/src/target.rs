@@ -18,7 +18,7 @@ use crate::conf::{LOCAL, Remotes};
 
 /// Which arguments of a command are names of objects in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Names {
+enum NamePositions {
     /// The first one. The others belong to the same cluster.
     First,
     /// The second one, after an image; the first one with `--empty`.
@@ -34,38 +34,38 @@ enum Names {
     None,
 }
 
-const COMMANDS: &[(&str, Names)] = &[
-    ("launch", Names::AfterImage),
-    ("create", Names::AfterImage),
-    ("rebuild", Names::AfterImage),
-    ("start", Names::All),
-    ("stop", Names::All),
-    ("restart", Names::All),
-    ("pause", Names::All),
-    ("resume", Names::All),
-    ("delete", Names::All),
-    ("copy", Names::All),
-    ("move", Names::All),
-    ("file push", Names::Last),
-    ("file pull", Names::AllButLast),
-    ("file delete", Names::All),
-    ("storage volume copy", Names::All),
-    ("storage volume move", Names::All),
-    ("storage volume file push", Names::LastButOne),
-    ("image copy", Names::None),
-    ("image delete", Names::All),
-    ("image import", Names::None),
-    ("image refresh", Names::All),
-    ("trust add-certificate", Names::None),
-    ("config trust add-certificate", Names::None),
-    ("cluster join", Names::None),
-    ("init", Names::None),
-    ("login", Names::None),
+const NAME_POSITIONS: &[(&str, NamePositions)] = &[
+    ("launch", NamePositions::AfterImage),
+    ("create", NamePositions::AfterImage),
+    ("rebuild", NamePositions::AfterImage),
+    ("start", NamePositions::All),
+    ("stop", NamePositions::All),
+    ("restart", NamePositions::All),
+    ("pause", NamePositions::All),
+    ("resume", NamePositions::All),
+    ("delete", NamePositions::All),
+    ("copy", NamePositions::All),
+    ("move", NamePositions::All),
+    ("file push", NamePositions::Last),
+    ("file pull", NamePositions::AllButLast),
+    ("file delete", NamePositions::All),
+    ("storage volume copy", NamePositions::All),
+    ("storage volume move", NamePositions::All),
+    ("storage volume file push", NamePositions::LastButOne),
+    ("image copy", NamePositions::None),
+    ("image delete", NamePositions::All),
+    ("image import", NamePositions::None),
+    ("image refresh", NamePositions::All),
+    ("trust add-certificate", NamePositions::None),
+    ("config trust add-certificate", NamePositions::None),
+    ("cluster join", NamePositions::None),
+    ("init", NamePositions::None),
+    ("login", NamePositions::None),
 ];
 
 /// The kind of the last word of an incomplete command line.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Last {
+pub(crate) enum LastWord {
     /// The name of an object, which may have a remote before it.
     Name,
     /// Any other word. Holds the remote of the preceding names, if they have one.
@@ -73,7 +73,7 @@ pub(crate) enum Last {
 }
 
 /// Splits `remote:rest`. Text with other characters before the colon is a URL, an address or a value.
-pub(crate) fn split(word: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_remote(word: &str) -> Option<(&str, &str)> {
     let is_name = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     word.split_once(':').filter(|(remote, _)| is_name(remote))
 }
@@ -87,23 +87,23 @@ pub(crate) fn take_remote(
     // Names are valid text; other words stay as they are.
     let words: Vec<String> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let (path, names) = names(program, &words);
-    if names.iter().all(|at| split(&words[*at]).is_none()) {
+    if names.iter().all(|index| split_remote(&words[*index]).is_none()) {
         return Ok(None);
     }
     let remotes = remotes()?;
     // An alias of an image may have a colon too, and so may a file to import.
-    let has_colons = path.starts_with("image ") && path != "image list" || path.starts_with("import");
-    let is_remote = |(remote, name): &(&str, &str)| !has_colons || name.is_empty() || remotes.contains(remote);
-    let split = |word| split(word).filter(is_remote);
-    let found: BTreeSet<&str> = names.iter().filter_map(|at| Some(split(&words[*at])?.0)).collect();
-    let Some(remote) = found.first().map(|remote| (*remote).to_owned()) else { return Ok(None) };
-    if let Some(unknown) = found.iter().find(|name| !remotes.contains(name)) {
+    let allows_colons = path.starts_with("image ") && path != "image list" || path.starts_with("import");
+    let is_remote = |(remote, name): &(&str, &str)| !allows_colons || name.is_empty() || remotes.contains(remote);
+    let split = |word| split_remote(word).filter(is_remote);
+    let named_remotes: BTreeSet<&str> = names.iter().filter_map(|index| Some(split(&words[*index])?.0)).collect();
+    let Some(remote) = named_remotes.first().map(|remote| (*remote).to_owned()) else { return Ok(None) };
+    if let Some(unknown) = named_remotes.iter().find(|name| !remotes.contains(name)) {
         bail!("there is no remote {unknown:?}: see `basalt remote list`");
     }
     // A name without a remote is in the default one.
     let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
     let all_on_remote =
-        names.iter().all(|at| split(&words[*at]).map_or(default_remote, |(remote, _)| remote) == remote);
+        names.iter().all(|index| split(&words[*index]).map_or(default_remote, |(remote, _)| remote) == remote);
     if !all_on_remote {
         match path.rsplit(' ').next() {
             // These commands handle names in different clusters themselves.
@@ -111,10 +111,10 @@ pub(crate) fn take_remote(
             _ => bail!("the names are in different clusters: run the command once for each of them"),
         }
     }
-    for at in names.into_iter().rev() {
-        match split(&words[at]) {
-            Some((_, "")) => drop(line.remove(at)),
-            Some((_, name)) => line[at] = name.into(),
+    for index in names.into_iter().rev() {
+        match split(&words[index]) {
+            Some((_, "")) => drop(line.remove(index)),
+            Some((_, name)) => line[index] = name.into(),
             None => {}
         }
     }
@@ -122,81 +122,81 @@ pub(crate) fn take_remote(
 }
 
 /// Classifies the last word of an incomplete command line, for shell completion.
-pub(crate) fn last(program: &Command, words: &[String]) -> Last {
-    let (path, all) = arguments(program, words);
-    let rule = match rule(&path) {
+pub(crate) fn classify_last_word(program: &Command, words: &[String]) -> LastWord {
+    let (path, positionals) = find_positionals(program, words);
+    let rule = match name_positions(&path) {
         // More words may follow.
-        Names::AllButLast | Names::Last | Names::LastButOne => Names::All,
-        known @ (Names::First | Names::AfterImage | Names::All | Names::None) => known,
+        NamePositions::AllButLast | NamePositions::Last | NamePositions::LastButOne => NamePositions::All,
+        known @ (NamePositions::First | NamePositions::AfterImage | NamePositions::All | NamePositions::None) => known,
     };
-    let indexes = select_names(rule, &all, words);
-    if indexes.last().is_some_and(|at| at + 1 == words.len()) {
-        return Last::Name;
+    let indexes = select_names(rule, &positionals, words);
+    if indexes.last().is_some_and(|index| index + 1 == words.len()) {
+        return LastWord::Name;
     }
-    Last::Other(indexes.iter().find_map(|at| Some(split(&words[*at])?.0.to_owned())))
+    LastWord::Other(indexes.iter().find_map(|index| Some(split_remote(&words[*index])?.0.to_owned())))
 }
 
 /// Returns the canonical name of the command, and the indexes of the words that are object names.
 fn names(program: &Command, words: &[String]) -> (String, Vec<usize>) {
-    let (path, all) = arguments(program, words);
-    let names = select_names(rule(&path), &all, words);
+    let (path, positionals) = find_positionals(program, words);
+    let names = select_names(name_positions(&path), &positionals, words);
     (path, names)
 }
 
-fn rule(path: &str) -> Names {
-    COMMANDS.iter().find(|(command, _)| *command == path).map_or(Names::First, |(_, names)| *names)
+fn name_positions(path: &str) -> NamePositions {
+    NAME_POSITIONS.iter().find(|(command, _)| *command == path).map_or(NamePositions::First, |(_, names)| *names)
 }
 
-/// Selects the object names among `all`, the indexes of the positional arguments.
-fn select_names(rule: Names, all: &[usize], words: &[String]) -> Vec<usize> {
+/// Selects the object names among `positionals`, the indexes of the positional arguments.
+fn select_names(rule: NamePositions, positionals: &[usize], words: &[String]) -> Vec<usize> {
     let chosen = match rule {
-        Names::First => all.get(..1),
-        Names::AfterImage if words.iter().any(|word| word == "--empty") => all.get(..1),
-        Names::AfterImage => all.get(1..2),
-        Names::All => Some(all),
-        Names::AllButLast => all.split_last().map(|(_, before)| before),
-        Names::Last => all.last_chunk::<1>().map(|last| &last[..]),
-        Names::LastButOne => all.last_chunk::<2>().map(|[one, _]| std::slice::from_ref(one)),
-        Names::None => None,
+        NamePositions::First => positionals.get(..1),
+        NamePositions::AfterImage if words.iter().any(|word| word == "--empty") => positionals.get(..1),
+        NamePositions::AfterImage => positionals.get(1..2),
+        NamePositions::All => Some(positionals),
+        NamePositions::AllButLast => positionals.split_last().map(|(_, before)| before),
+        NamePositions::Last => positionals.last_chunk::<1>().map(|last| &last[..]),
+        NamePositions::LastButOne => positionals.last_chunk::<2>().map(|[one, _]| std::slice::from_ref(one)),
+        NamePositions::None => None,
     };
     chosen.unwrap_or_default().to_vec()
 }
 
 /// Returns the canonical name of the command, and the indexes of its positional arguments.
-fn arguments(program: &Command, words: &[String]) -> (String, Vec<usize>) {
+fn find_positionals(program: &Command, words: &[String]) -> (String, Vec<usize>) {
     let mut command = program;
     let mut path = Vec::new();
     let mut arguments = Vec::new();
-    let mut at = 1;
-    while let Some(word) = words.get(at) {
+    let mut index = 1;
+    while let Some(word) = words.get(index) {
         if word == "--" {
-            arguments.extend(at + 1..words.len());
+            arguments.extend(index + 1..words.len());
             break;
         }
         if word.starts_with('-') && word.len() > 1 {
-            at += usize::from(takes_next(program, command, word));
+            index += usize::from(takes_next_word(program, command, word));
         } else if arguments.is_empty()
             && let Some(inner) = command.find_subcommand(word)
         {
             command = inner;
             path.push(inner.get_name());
         } else {
-            arguments.push(at);
+            arguments.push(index);
             // The rest is the program to run in a guest.
             if arguments.len() > 1 && command.get_arguments().any(clap::Arg::is_trailing_var_arg_set) {
                 break;
             }
         }
-        at += 1;
+        index += 1;
     }
     (path.join(" "), arguments)
 }
 
 /// Whether the value of an option is the next word.
-fn takes_next(program: &Command, command: &Command, word: &str) -> bool {
-    let with_value = |wanted: &dyn Fn(&clap::Arg) -> bool| {
+fn takes_next_word(program: &Command, command: &Command, word: &str) -> bool {
+    let with_value = |is_match: &dyn Fn(&clap::Arg) -> bool| {
         let mut all = command.get_arguments().chain(program.get_arguments());
-        all.find(|argument| wanted(argument)).is_some_and(|argument| argument.get_action().takes_values())
+        all.find(|argument| is_match(argument)).is_some_and(|argument| argument.get_action().takes_values())
     };
     if let Some(long) = word.strip_prefix("--") {
         return !long.contains('=') && with_value(&|argument| argument.get_long() == Some(long));
@@ -301,22 +301,23 @@ mod tests {
 
     #[test]
     fn the_last_word_may_be_a_name_or_belong_to_one() {
-        let last = |line: &str| last(&Cli::command(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let last =
+            |line: &str| classify_last_word(&Cli::command(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         let names =
             ["basalt start ", "basalt -q stop prod:a w", "basalt launch images:debian pr", "basalt file pull c"];
         for line in names {
-            assert_eq!(last(line), Last::Name, "{line}");
+            assert_eq!(last(line), LastWord::Name, "{line}");
         }
-        assert_eq!(last("basalt network attach prod:lan c"), Last::Other(Some("prod".into())));
-        assert_eq!(last("basalt config set prod: clu"), Last::Other(Some("prod".into())));
+        assert_eq!(last("basalt network attach prod:lan c"), LastWord::Other(Some("prod".into())));
+        assert_eq!(last("basalt config set prod: clu"), LastWord::Other(Some("prod".into())));
         for line in ["basalt launch ima", "basalt start --project l", "basalt network attach lan c"] {
-            assert_eq!(last(line), Last::Other(None), "{line}");
+            assert_eq!(last(line), LastWord::Other(None), "{line}");
         }
     }
 
     #[test]
     fn every_rule_names_a_command() {
-        for (path, _) in COMMANDS {
+        for (path, _) in NAME_POSITIONS {
             let mut command = &Cli::command();
             for name in path.split(' ') {
                 command = command.find_subcommand(name).unwrap_or_else(|| panic!("there is no command {path}"));

@@ -20,29 +20,29 @@ pub(crate) fn is_interactive() -> bool {
 
 /// Asks a question, and returns whether the answer is `yes` or `y`.
 pub(crate) fn confirm(question: &str) -> Result<bool> {
-    output::note_part(format!("{question} (yes/no)? "));
+    output::eprint_text(format!("{question} (yes/no)? "));
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "yes"))
 }
 
 /// Asks for a secret without showing it. Without a terminal, reads a line of standard input.
-pub(crate) fn secret(prompt: &str) -> Result<String> {
+pub(crate) fn read_secret(prompt: &str) -> Result<String> {
     let mut line = String::new();
     if io::stdin().is_terminal() {
         // Without ISIG, Ctrl-C ends the line instead of the program, so the mode is always restored.
-        let _hidden = Raw::changed(|mode| {
+        let _hidden = ModeGuard::change_mode(|mode| {
             mode.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
             mode.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
         })?;
-        output::note_part(format!("{prompt}: "));
+        output::eprint_text(format!("{prompt}: "));
         let mut bytes = [0; 4096];
         let count = io::stdin().read(&mut bytes)?;
-        output::note("");
+        output::eprint_line("");
         anyhow::ensure!(!bytes[..count].contains(&CTRL_C), "cancelled");
         line.push_str(std::str::from_utf8(&bytes[..count])?);
     } else {
-        line = first_line(io::stdin().lock())?;
+        line = read_first_line(io::stdin().lock())?;
     }
     let line = line.lines().next().unwrap_or_default().trim_end_matches('\r');
     anyhow::ensure!(!line.is_empty(), "{prompt}: nothing was entered");
@@ -50,7 +50,7 @@ pub(crate) fn secret(prompt: &str) -> Result<String> {
 }
 
 /// Reads the first line that is not blank. The next one may be the answer to another prompt.
-fn first_line(mut input: impl BufRead) -> io::Result<String> {
+fn read_first_line(mut input: impl BufRead) -> io::Result<String> {
     loop {
         let mut bytes = Vec::new();
         match input.fill_buf()? {
@@ -59,7 +59,7 @@ fn first_line(mut input: impl BufRead) -> io::Result<String> {
             [0xfe | 0xff, ..] => input.read_to_end(&mut bytes)?,
             _ => input.read_until(b'\n', &mut bytes)?,
         };
-        if let Some(line) = basalt_client::text::document(&bytes)?.lines().find(|line| !line.trim().is_empty()) {
+        if let Some(line) = basalt_client::text::decode_document(&bytes)?.lines().find(|line| !line.trim().is_empty()) {
             return Ok(line.to_owned());
         }
     }
@@ -74,33 +74,33 @@ pub(crate) fn size() -> (u16, u16) {
 }
 
 /// Raw mode of the terminal, until this is dropped.
-pub(crate) struct Raw {
-    before: Termios,
+pub(crate) struct ModeGuard {
+    original_mode: Termios,
 }
 
-impl Raw {
-    pub(crate) fn enter() -> Result<Self> {
-        Self::changed(Termios::make_raw)
+impl ModeGuard {
+    pub(crate) fn enter_raw_mode() -> Result<Self> {
+        Self::change_mode(Termios::make_raw)
     }
 
-    fn changed(change: impl FnOnce(&mut Termios)) -> Result<Self> {
+    fn change_mode(change: impl FnOnce(&mut Termios)) -> Result<Self> {
         let before = tcgetattr(io::stdin()).context("cannot read the terminal's mode")?;
         let mut raw = before.clone();
         change(&mut raw);
         tcsetattr(io::stdin(), OptionalActions::Drain, &raw).context("cannot set the terminal to raw mode")?;
-        Ok(Self { before })
+        Ok(Self { original_mode: before })
     }
 }
 
-impl Drop for Raw {
+impl Drop for ModeGuard {
     fn drop(&mut self) {
         // Fails only when the terminal has been closed, and then there is nothing to restore.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Drain, &self.before);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Drain, &self.original_mode);
     }
 }
 
 /// Sends each new size of the terminal to the guest. Returns only on an error.
-pub(crate) async fn follow_size(control: mpsc::Sender<Control>) -> Result<()> {
+pub(crate) async fn forward_size_changes(control: mpsc::Sender<Control>) -> Result<()> {
     let mut changes = signal(SignalKind::window_change())?;
     while changes.recv().await.is_some() {
         let (columns, rows) = size();
@@ -112,7 +112,7 @@ pub(crate) async fn follow_size(control: mpsc::Sender<Control>) -> Result<()> {
 }
 
 /// Forwards signals to a program without a terminal. Returns only on an error.
-pub(crate) async fn follow_signals(control: mpsc::Sender<Control>) -> Result<()> {
+pub(crate) async fn forward_signals(control: mpsc::Sender<Control>) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -151,40 +151,40 @@ const CTRL_A: u8 = 1;
 const CTRL_C: u8 = 3;
 
 /// Terminal input in which Ctrl-A q detaches from the guest. Ctrl-A twice sends one Ctrl-A.
-pub(crate) struct Detachable<R> {
+pub(crate) struct DetachableInput<R> {
     inner: R,
-    escaped: bool,
-    detached: Option<oneshot::Sender<()>>,
+    is_after_ctrl_a: bool,
+    on_detach: Option<oneshot::Sender<()>>,
 }
 
-impl<R> Detachable<R> {
+impl<R> DetachableInput<R> {
     /// Wraps `inner`. The receiver gets a message when the user detaches.
     pub(crate) fn new(inner: R) -> (Self, oneshot::Receiver<()>) {
         let (sender, receiver) = oneshot::channel();
-        (Self { inner, escaped: false, detached: Some(sender) }, receiver)
+        (Self { inner, is_after_ctrl_a: false, on_detach: Some(sender) }, receiver)
     }
 
     /// The part of `bytes` to send to the guest; `None` when the user detaches.
     fn filter(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut kept = Vec::with_capacity(bytes.len() + 1);
+        let mut forwarded = Vec::with_capacity(bytes.len() + 1);
         for &byte in bytes {
-            if std::mem::take(&mut self.escaped) {
+            if std::mem::take(&mut self.is_after_ctrl_a) {
                 match byte {
                     b'q' | b'Q' => return None,
-                    CTRL_A => kept.push(CTRL_A),
-                    other => kept.extend([CTRL_A, other]),
+                    CTRL_A => forwarded.push(CTRL_A),
+                    other => forwarded.extend([CTRL_A, other]),
                 }
             } else if byte == CTRL_A {
-                self.escaped = true;
+                self.is_after_ctrl_a = true;
             } else {
-                kept.push(byte);
+                forwarded.push(byte);
             }
         }
-        Some(kept)
+        Some(forwarded)
     }
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Detachable<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for DetachableInput<R> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
@@ -198,13 +198,13 @@ impl<R: AsyncRead + Unpin> AsyncRead for Detachable<R> {
             }
             match this.filter(buffer.filled()) {
                 // Read on: returning without data would mean the end of the input.
-                Some(kept) if kept.is_empty() => {}
-                Some(kept) => {
-                    out.put_slice(&kept);
+                Some(forwarded) if forwarded.is_empty() => {}
+                Some(forwarded) => {
+                    out.put_slice(&forwarded);
                     return Poll::Ready(Ok(()));
                 }
                 None => {
-                    if let Some(detached) = this.detached.take() {
+                    if let Some(detached) = this.on_detach.take() {
                         // Fails only when the session has already ended.
                         let _ = detached.send(());
                     }
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn ctrl_a_q_detaches_and_ctrl_a_twice_is_one() {
-        let (mut input, _detached) = Detachable::new(tokio::io::empty());
+        let (mut input, _detached) = DetachableInput::new(tokio::io::empty());
         assert_eq!(input.filter(b"ls\n").unwrap(), b"ls\n");
         assert_eq!(input.filter(&[b'x', CTRL_A]).unwrap(), b"x");
         assert_eq!(input.filter(&[CTRL_A, b'y']).unwrap(), [CTRL_A, b'y']);
@@ -232,6 +232,6 @@ mod tests {
     #[test]
     fn blank_lines_before_a_secret_are_skipped() {
         let mut input = "\u{feff}\r\n \n pass word\r\n123456\n\n".as_bytes();
-        assert_eq!([(); 3].map(|()| first_line(&mut input).unwrap()), [" pass word", "123456", ""]);
+        assert_eq!([(); 3].map(|()| read_first_line(&mut input).unwrap()), [" pass word", "123456", ""]);
     }
 }

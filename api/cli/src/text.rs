@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 /// The text with visible codes in place of control characters, except for line breaks and tabs.
-pub(crate) fn printable(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
     // The last two ranges change the direction of the text after them.
     let needs_escape = |c: char| {
         (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -25,8 +25,8 @@ mod tests {
 
     #[test]
     fn control_characters_are_shown_as_text() {
-        assert_eq!(printable("a\x1b[2Jb\u{9b}c\r"), "a\\x1b[2Jb\\x9bc\\x0d");
-        assert_eq!(printable("\u{202e}txt.exe"), "\\u{202e}txt.exe");
-        assert_eq!(printable("é\tü\r\n"), "é\tü\r\n".replace('\r', ""));
+        assert_eq!(escape_controls("a\x1b[2Jb\u{9b}c\r"), "a\\x1b[2Jb\\x9bc\\x0d");
+        assert_eq!(escape_controls("\u{202e}txt.exe"), "\\u{202e}txt.exe");
+        assert_eq!(escape_controls("é\tü\r\n"), "é\tü\r\n".replace('\r', ""));
     }
 }

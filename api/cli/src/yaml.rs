@@ -16,21 +16,21 @@ use serde_json::Value;
 use serde_saphyr::{Error, MessageFormatter, UserMessageFormatter};
 
 /// The field names of a type.
-type Names = &'static [&'static str];
+type FieldNames = &'static [&'static str];
 
-/// Reads an object. `shown` is the complete object as `show` prints it: its other fields are read-only.
-pub(crate) fn read<T: DeserializeOwned>(text: &str, shown: &Value) -> Result<T> {
+/// Reads an object. `full_object` is the complete object as `show` prints it: its other fields are read-only.
+pub(crate) fn read<T: DeserializeOwned>(text: &str, full_object: &Value) -> Result<T> {
     let text = without_empty_documents(text);
     let state = ParseState::default();
     let options = serde_saphyr::options! { coerce_quoted_scalars: true };
     let object = serde_saphyr::with_deserializer_from_str_with_options(text, options, |inner| {
-        T::deserialize(Node { inner, position: Position { state: &state, shown } })
+        T::deserialize(Node { inner, position: Position { state: &state, full_object } })
     });
-    if is_blank(text) || state.empty.get() {
+    if is_blank(text) || state.is_null.get() {
         bail!("the input is empty; nothing was changed");
     }
-    let object = object.map_err(|error| anyhow!(explain(&error, &state.path.borrow())))?;
-    match (state.first.into_inner(), state.writable.get()) {
+    let object = object.map_err(|error| anyhow!(format_error(&error, &state.path.borrow())))?;
+    match (state.first_field.into_inner(), state.has_writable_field.get()) {
         (Some(name), false) => {
             bail!("{name:?} is not a writable field, and there is no other one; nothing was changed")
         }
@@ -61,37 +61,37 @@ struct ParseState {
     /// Names of the fields that lead to the current value; after an error, to the bad one.
     path: RefCell<Vec<String>>,
     /// The first top-level field in the document, if the object is a struct.
-    first: RefCell<Option<String>>,
+    first_field: RefCell<Option<String>>,
     /// Whether the document has a writable top-level field.
-    writable: Cell<bool>,
+    has_writable_field: Cell<bool>,
     /// Whether the whole document is null.
-    empty: Cell<bool>,
+    is_null: Cell<bool>,
 }
 
 /// A position in the document, and the value that `show` prints at that position.
 #[derive(Clone, Copy)]
 struct Position<'a> {
     state: &'a ParseState,
-    shown: &'a Value,
+    full_object: &'a Value,
 }
 
 impl<'a> Position<'a> {
     fn field(self, name: &str) -> Self {
-        Self { shown: self.shown.get(name).unwrap_or(&Value::Null), ..self }
+        Self { full_object: self.full_object.get(name).unwrap_or(&Value::Null), ..self }
     }
 
     /// All items of a list have the same fields.
     fn item(self) -> Self {
-        Self { shown: self.shown.get(0).unwrap_or(&Value::Null), ..self }
+        Self { full_object: self.full_object.get(0).unwrap_or(&Value::Null), ..self }
     }
 
-    fn check<E: serde::de::Error>(self, name: &str, names: Names) -> Result<(), E> {
+    fn check_field_name<E: serde::de::Error>(self, name: &str, names: FieldNames) -> Result<(), E> {
         let known = documented_names(names).any(|known| known == name);
         if self.state.path.borrow().is_empty() {
-            self.state.first.borrow_mut().get_or_insert_with(|| name.to_owned());
-            self.state.writable.set(self.state.writable.get() || known);
+            self.state.first_field.borrow_mut().get_or_insert_with(|| name.to_owned());
+            self.state.has_writable_field.set(self.state.has_writable_field.get() || known);
         }
-        if known || self.shown.get(name).is_some() { Ok(()) } else { Err(E::unknown_field(name, names)) }
+        if known || self.full_object.get(name).is_some() { Ok(()) } else { Err(E::unknown_field(name, names)) }
     }
 }
 
@@ -108,18 +108,18 @@ enum ValueKind {
     List,
     /// A map with arbitrary keys.
     Map,
-    Fields(Names),
+    Fields(FieldNames),
     /// An `Option`.
     Optional,
 }
 
 impl<'a, D> Node<'a, D> {
     /// Deserializes the value as an option, because the parser refuses an empty value otherwise.
-    fn visit<'de, V: Visitor<'de>>(self, wanted: ValueKind, visitor: V) -> Result<V::Value, D::Error>
+    fn visit<'de, V: Visitor<'de>>(self, expected_kind: ValueKind, visitor: V) -> Result<V::Value, D::Error>
     where
         D: Deserializer<'de>,
     {
-        self.inner.deserialize_option(Wrapper { visitor, position: self.position, wanted })
+        self.inner.deserialize_option(Wrapper { visitor, position: self.position, expected_kind })
     }
 }
 
@@ -168,7 +168,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _name: &'static str,
-        fields: Names,
+        fields: FieldNames,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         self.visit(ValueKind::Fields(fields), visitor)
@@ -194,7 +194,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         name: &'static str,
-        variants: Names,
+        variants: FieldNames,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         self.inner.deserialize_enum(name, variants, visitor)
@@ -205,7 +205,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
 struct Wrapper<'a, V> {
     visitor: V,
     position: Position<'a>,
-    wanted: ValueKind,
+    expected_kind: ValueKind,
 }
 
 impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
@@ -217,9 +217,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
 
     fn visit_none<E: serde::de::Error>(self) -> Result<V::Value, E> {
         if self.position.state.path.borrow().is_empty() {
-            self.position.state.empty.set(true);
+            self.position.state.is_null.set(true);
         }
-        match self.wanted {
+        match self.expected_kind {
             ValueKind::Text => self.visitor.visit_str(""),
             ValueKind::List => self.visitor.visit_seq(SeqDeserializer::<_, E>::new(std::iter::empty::<()>())),
             ValueKind::Map | ValueKind::Fields(_) => {
@@ -230,7 +230,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<V::Value, D::Error> {
-        match self.wanted {
+        match self.expected_kind {
             ValueKind::Text => inner.deserialize_string(self.visitor),
             ValueKind::List => inner.deserialize_seq(self),
             ValueKind::Map | ValueKind::Fields(_) => inner.deserialize_map(self),
@@ -239,11 +239,11 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Wrapper<'_, V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<V::Value, A::Error> {
-        self.visitor.visit_seq(Wrapper { visitor: items, position: self.position, wanted: self.wanted })
+        self.visitor.visit_seq(Wrapper { visitor: items, position: self.position, expected_kind: self.expected_kind })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<V::Value, A::Error> {
-        self.visitor.visit_map(Wrapper { visitor: fields, position: self.position, wanted: self.wanted })
+        self.visitor.visit_map(Wrapper { visitor: fields, position: self.position, expected_kind: self.expected_kind })
     }
 }
 
@@ -251,7 +251,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Wrapper<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        self.visitor.next_element_seed(Seed { seed, position: self.position.item() })
+        self.visitor.next_element_seed(ValueSeed { seed, position: self.position.item() })
     }
 }
 
@@ -259,30 +259,32 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Wrapper<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let names = match self.wanted {
+        let names = match self.expected_kind {
             ValueKind::Fields(names) => Some(names),
             ValueKind::Text | ValueKind::List | ValueKind::Map | ValueKind::Optional => None,
         };
-        let Some(name) = self.visitor.next_key_seed(Key { position: self.position, names })? else { return Ok(None) };
+        let Some(name) = self.visitor.next_key_seed(FieldNameSeed { position: self.position, names })? else {
+            return Ok(None);
+        };
         self.position.state.path.borrow_mut().push(name.clone());
         seed.deserialize(StringDeserializer::new(name)).map(Some)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         let name = self.position.state.path.borrow().last().cloned().unwrap_or_default();
-        let value = self.visitor.next_value_seed(Seed { seed, position: self.position.field(&name) })?;
+        let value = self.visitor.next_value_seed(ValueSeed { seed, position: self.position.field(&name) })?;
         self.position.state.path.borrow_mut().pop();
         Ok(value)
     }
 }
 
 /// Reads the name of a field, and refuses an unknown one where the parser still knows its line.
-struct Key<'a> {
+struct FieldNameSeed<'a> {
     position: Position<'a>,
-    names: Option<Names>,
+    names: Option<FieldNames>,
 }
 
-impl<'de> DeserializeSeed<'de> for Key<'_> {
+impl<'de> DeserializeSeed<'de> for FieldNameSeed<'_> {
     type Value = String;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<String, D::Error> {
@@ -290,7 +292,7 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     }
 }
 
-impl Visitor<'_> for Key<'_> {
+impl Visitor<'_> for FieldNameSeed<'_> {
     type Value = String;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -298,17 +300,17 @@ impl Visitor<'_> for Key<'_> {
     }
 
     fn visit_str<E: serde::de::Error>(self, name: &str) -> Result<String, E> {
-        self.names.map_or(Ok(()), |names| self.position.check(name, names))?;
+        self.names.map_or(Ok(()), |names| self.position.check_field_name(name, names))?;
         Ok(name.to_owned())
     }
 }
 
-struct Seed<'a, S> {
+struct ValueSeed<'a, S> {
     seed: S,
     position: Position<'a>,
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Seed<'_, S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for ValueSeed<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, inner: D) -> Result<S::Value, D::Error> {
@@ -318,9 +320,9 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Seed<'_, S> {
 
 /// Formats an error with its line, field and expected value. `path` leads to the bad value, or to the map with the
 /// unknown field.
-fn explain(error: &Error, path: &[String]) -> String {
+fn format_error(error: &Error, path: &[String]) -> String {
     let error = error.without_snippet();
-    let what = match unwrap_alias_error(error) {
+    let message = match unwrap_alias_error(error) {
         Error::SerdeUnknownField { field, expected, .. } => {
             let within = if path.is_empty() { String::new() } else { format!(" in {}", path.join(".")) };
             let lower = field.to_lowercase();
@@ -342,7 +344,11 @@ fn explain(error: &Error, path: &[String]) -> String {
         }
         other => UserMessageFormatter.format_message(other).into_owned(),
     };
-    if path.is_empty() { with_line(error, &what) } else { with_line(error, &format!("{}: {what}", path.join("."))) }
+    if path.is_empty() {
+        with_line(error, &message)
+    } else {
+        with_line(error, &format!("{}: {message}", path.join(".")))
+    }
 }
 
 /// Returns the underlying error if it occurred in the value of a YAML alias (`*NAME`).
@@ -350,8 +356,8 @@ fn unwrap_alias_error(error: &Error) -> &Error {
     if let Error::AliasError { error, .. } = error { error.without_snippet() } else { error }
 }
 
-fn with_line(error: &Error, what: &str) -> String {
-    error.location().map_or_else(|| what.to_owned(), |position| format!("line {}: {what}", position.line()))
+fn with_line(error: &Error, message: &str) -> String {
+    error.location().map_or_else(|| message.to_owned(), |position| format!("line {}: {message}", position.line()))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Backups of instances and storage volumes. `of` is the path of an instance or of a volume.
+//! Backups of instances and storage volumes. `source_path` is the path of an instance or of a volume.
 
 use std::path::PathBuf;
 
@@ -13,25 +13,25 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::files::{OCTET_STREAM, Source};
-use crate::images::{chunks, safe_name, save};
+use crate::images::{body_chunks, safe_file_name, save_to_file};
 use crate::path::Path;
 use crate::transport::{Payload, StreamedResponse};
-use crate::upload::{Builder, Progress, TRANSFER_TIMEOUT, name_header};
+use crate::upload::{BodyBuilder, Progress, TRANSFER_TIMEOUT, name_header};
 
 /// One of the files of an export with volumes.
 #[derive(Debug, Clone)]
 pub struct ExportedFile {
     pub path: PathBuf,
     /// Length of the leading part of the file, which contains the index.
-    pub head: u64,
+    pub head_length: u64,
     /// Length of the remainder of the file.
-    pub rest: u64,
+    pub rest_length: u64,
 }
 
 impl Client {
     /// Makes a backup that can be downloaded. See [`Self::backup_name`].
-    pub async fn create_backup(&self, of: Path, wanted: &Post) -> Result<Operation> {
-        self.start(Method::POST, of.segment("backups"), Some(wanted)).await
+    pub async fn create_backup(&self, source_path: Path, request: &Post) -> Result<Operation> {
+        self.start_operation(Method::POST, source_path.segment("backups"), Some(request)).await
     }
 
     /// Returns the name of the backup that an operation has created.
@@ -41,21 +41,21 @@ impl Client {
         name.ok_or_else(|| Error::protocol(operation.description.clone(), "the new backup has no name"))
     }
 
-    /// Downloads a backup file, and returns its path. `place` maps the file name that the server proposes to that path.
+    /// Downloads a backup file, and returns its path. `choose_file` maps the file name that the server proposes to that path.
     /// The file appears only when it is complete.
     pub async fn download_backup(
         &self,
-        of: Path,
+        source_path: Path,
         name: &str,
-        place: impl FnOnce(&str) -> PathBuf,
+        choose_file: impl FnOnce(&str) -> PathBuf,
         progress: Progress,
     ) -> Result<PathBuf> {
-        let (response, doing) = self.start_download(of, name).await?;
+        let (response, action) = self.start_download(source_path, name).await?;
         let proposed = response.headers.get(CONTENT_DISPOSITION).and_then(|value| value.to_str().ok());
-        let proposed = proposed.and_then(|value| multipart::parameter(value, "filename")).unwrap_or_default();
-        let (chunks, connection) = chunks(response, 0, doing, progress);
-        let file = save(chunks, place(&safe_name(&proposed, name))).await?;
-        self.transport.keep(connection);
+        let proposed = proposed.and_then(|value| multipart::header_parameter(value, "filename")).unwrap_or_default();
+        let (chunks, connection) = body_chunks(response, 0, action, progress);
+        let file = save_to_file(chunks, choose_file(&safe_file_name(&proposed, name))).await?;
+        self.transport.return_to_pool(connection);
         Ok(file)
     }
 
@@ -65,53 +65,53 @@ impl Client {
     /// When the transfer breaks off, or `out` fails. `out` may then have a part of the file.
     pub async fn stream_backup<W: AsyncWrite + Unpin>(
         &self,
-        of: Path,
+        source_path: Path,
         name: &str,
         mut out: W,
         progress: Progress,
     ) -> Result<()> {
-        let (response, doing) = self.start_download(of, name).await?;
-        let (mut chunks, connection) = chunks(response, 0, doing, progress);
-        let failed = |source| Error::Io { doing: "write the backup".into(), source };
+        let (response, action) = self.start_download(source_path, name).await?;
+        let (mut chunks, connection) = body_chunks(response, 0, action, progress);
+        let io_error = |source| Error::Io { doing: "write the backup".into(), source };
         while let Some(bytes) = chunks.next().await {
-            out.write_all(&bytes?).await.map_err(failed)?;
+            out.write_all(&bytes?).await.map_err(io_error)?;
         }
-        out.flush().await.map_err(failed)?;
-        self.transport.keep(connection);
+        out.flush().await.map_err(io_error)?;
+        self.transport.return_to_pool(connection);
         Ok(())
     }
 
-    async fn start_download(&self, of: Path, name: &str) -> Result<(StreamedResponse, String)> {
-        let path = of.segment("backups").segment(name).segment("export");
+    async fn start_download(&self, source_path: Path, name: &str) -> Result<(StreamedResponse, String)> {
+        let path = source_path.segment("backups").segment(name).segment("export");
         // The server may have to wait for the volume.
-        let call = self.call(Method::GET, path).deadline(TRANSFER_TIMEOUT);
-        let doing = call.doing();
-        Ok((self.transport.streamed(call).await?, doing))
+        let call = self.new_call(Method::GET, path).deadline(TRANSFER_TIMEOUT);
+        let action = call.description();
+        Ok((self.transport.send_streamed(call).await?, action))
     }
 
     /// Deletes a backup.
-    pub async fn delete_backup(&self, of: Path, name: &str) -> Result<Operation> {
-        self.start(Method::DELETE, of.segment("backups").segment(name), None::<&()>).await
+    pub async fn delete_backup(&self, source_path: Path, name: &str) -> Result<Operation> {
+        self.start_operation(Method::DELETE, source_path.segment("backups").segment(name), None::<&()>).await
     }
 
-    /// Creates an instance or volume in the collection `to` from a backup file. Without `name`, it keeps its original
-    /// name. `pool` is for instances: the pool of a volume is part of `to`.
+    /// Creates an instance or volume in the collection `collection` from a backup file. Without `name`, it keeps its original
+    /// name. `pool` is for instances: the pool of a volume is part of `collection`.
     pub async fn upload_backup(
         &self,
-        to: Path,
+        collection: Path,
         file: Source,
         name: Option<&str>,
         pool: Option<&str>,
         progress: Progress,
     ) -> Result<Operation> {
-        self.import(to, file.payload(progress).await?, name, pool).await
+        self.import(collection, file.into_payload(progress).await?, name, pool).await
     }
 
     /// Imports an instance together with its volumes, which must be in the order of the instance's index. Fails if the
     /// server does not support this.
     pub async fn upload_with_volumes(
         &self,
-        to: Path,
+        collection: Path,
         instance: &ExportedFile,
         volumes: &[ExportedFile],
         name: Option<&str>,
@@ -123,21 +123,27 @@ impl Client {
             let why = "the server cannot import volumes with an instance: use --without-volumes";
             return Err(Error::Invalid(why.into()));
         }
-        let mut body = Builder::new();
+        let mut body = BodyBuilder::new();
         let mut lengths = Vec::new();
-        for ExportedFile { path, head, rest } in [instance].into_iter().chain(volumes) {
-            body = body.part(path, Some(0..*head))?;
+        for ExportedFile { path, head_length: head, rest_length: rest } in [instance].into_iter().chain(volumes) {
+            body = body.file_range(path, Some(0..*head))?;
             lengths.push(format!("{head}:{rest}"));
         }
-        for ExportedFile { path, head, rest } in volumes.iter().chain([instance]) {
-            body = body.part(path, Some(*head..head + rest))?;
+        for ExportedFile { path, head_length: head, rest_length: rest } in volumes.iter().chain([instance]) {
+            body = body.file_range(path, Some(*head..head + rest))?;
         }
-        let to = to.with("files", &lengths.join(","));
-        self.import(to, Payload::Stream(body.finish(progress), OCTET_STREAM), name, pool).await
+        let collection = collection.with_query("files", &lengths.join(","));
+        self.import(collection, Payload::Stream(body.finish(progress), OCTET_STREAM), name, pool).await
     }
 
-    async fn import(&self, to: Path, payload: Payload, name: Option<&str>, pool: Option<&str>) -> Result<Operation> {
-        let mut call = self.call(Method::POST, to).deadline(TRANSFER_TIMEOUT);
+    async fn import(
+        &self,
+        collection: Path,
+        payload: Payload,
+        name: Option<&str>,
+        pool: Option<&str>,
+    ) -> Result<Operation> {
+        let mut call = self.new_call(Method::POST, collection).deadline(TRANSFER_TIMEOUT);
         for (header, value) in
             [("x-incus-name", name), ("x-incus-pool", pool), ("x-lxd-name", name), ("x-lxd-pool", pool)]
         {
@@ -146,6 +152,6 @@ impl Client {
             }
         }
         call.payload = payload;
-        self.started(call).await
+        self.send_for_operation(call).await
     }
 }

@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::observe::Observer;
 use crate::path::Path;
-use crate::response::Raw;
+use crate::response::RawResponse;
 use crate::transport::{Call, Payload, Transport};
 
 /// A client of one member. Cheap to clone; clones share connections.
@@ -55,22 +55,22 @@ pub enum Submitted {
 impl Client {
     /// A client of the member on this host, over its unix socket. Connects on first use.
     pub fn unix(socket: &FilePath) -> Self {
-        Self::over(Endpoint::unix(socket), HeaderMap::new())
+        Self::from_endpoint(Endpoint::unix(socket), HeaderMap::new())
     }
 
     /// A client of the member at `address` (`HOST`, `HOST:PORT` or `https://HOST:PORT`), which must serve the
     /// certificate with this SHA-256 fingerprint. Connects on first use.
     pub fn https(address: &str, fingerprint: &str, identity: Option<&Identity>) -> Result<Self> {
-        Ok(Self::over(Endpoint::https(address, fingerprint, identity)?, HeaderMap::new()))
+        Ok(Self::from_endpoint(Endpoint::https(address, fingerprint, identity)?, HeaderMap::new()))
     }
 
-    pub(crate) fn over(endpoint: Endpoint, credential: HeaderMap) -> Self {
+    pub(crate) fn from_endpoint(endpoint: Endpoint, credential: HeaderMap) -> Self {
         Self { transport: Arc::new(Transport::new(endpoint, credential)), project: None, target: None }
     }
 
     /// Returns the same client with separate connections, which reports requests and warnings to `observer`.
-    pub fn observed(&self, observer: Arc<dyn Observer>) -> Self {
-        Self { transport: Arc::new(self.transport.observed(observer)), ..self.clone() }
+    pub fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
+        Self { transport: Arc::new(self.transport.with_observer(observer)), ..self.clone() }
     }
 
     /// The same client for another project. `None` is the project `default`.
@@ -79,7 +79,7 @@ impl Client {
     }
 
     /// The same client with another target for calls that accept one: a member, or `@group`.
-    pub fn at(&self, target: Option<&str>) -> Self {
+    pub fn with_target(&self, target: Option<&str>) -> Self {
         Self { target: target.map(str::to_owned), ..self.clone() }
     }
 
@@ -93,52 +93,54 @@ impl Client {
         self.project.as_deref().unwrap_or("default")
     }
 
-    fn scoped(&self, path: Path) -> String {
-        path.with_some("project", self.project.as_deref()).with_some("target", self.target.as_deref()).to_string()
+    fn scoped_path(&self, path: Path) -> String {
+        path.with_optional_query("project", self.project.as_deref())
+            .with_optional_query("target", self.target.as_deref())
+            .to_string()
     }
 
-    pub(crate) fn call(&self, method: Method, path: Path) -> Call {
-        Call::new(method, self.scoped(path))
+    pub(crate) fn new_call(&self, method: Method, path: Path) -> Call {
+        Call::new(method, self.scoped_path(path))
     }
 
-    pub(crate) async fn reply(&self, call: Call) -> Result<Reply> {
-        let doing = call.doing();
-        let response = self.transport.buffered(call).await?;
-        Reply::open(doing, &response)
+    pub(crate) async fn send(&self, call: Call) -> Result<Reply> {
+        let action = call.description();
+        let response = self.transport.send_buffered(call).await?;
+        Reply::decode(action, &response)
     }
 
     /// Reads an object or a list.
     pub async fn get<T: DeserializeOwned>(&self, path: Path) -> Result<T> {
-        self.reply(self.call(Method::GET, path)).await?.metadata()
+        self.send(self.new_call(Method::GET, path)).await?.metadata()
     }
 
     /// Reads an object with its `ETag`, to write it back later.
     pub async fn get_tagged<T: DeserializeOwned>(&self, path: Path) -> Result<Tagged<T>> {
-        let reply = self.reply(self.call(Method::GET, path)).await?;
+        let reply = self.send(self.new_call(Method::GET, path)).await?;
         Ok(Tagged { value: reply.metadata()?, etag: reply.etag.clone() })
     }
 
     /// Reads a response without an envelope: logs, metrics.
     pub async fn get_bytes(&self, path: Path) -> Result<bytes::Bytes> {
-        let call = self.call(Method::GET, path);
-        let doing = call.doing();
-        let response = self.transport.buffered(call).await?;
+        let call = self.new_call(Method::GET, path);
+        let action = call.description();
+        let response = self.transport.send_buffered(call).await?;
         if response.status.is_success() {
             return Ok(response.body);
         }
-        Err(crate::envelope::failure(&doing, response.status, &response.body))
+        Err(crate::envelope::response_error(&action, response.status, &response.body))
     }
 
     /// Sends an object, and returns the result of a request that needs no operation.
     pub async fn post<T: DeserializeOwned>(&self, path: Path, body: &impl Serialize) -> Result<T> {
-        self.reply(self.call(Method::POST, path).json(encode(body)?)).await?.metadata()
+        self.send(self.new_call(Method::POST, path).json(encode_json(body)?)).await?.metadata()
     }
 
     /// Sends content that is not JSON, such as a template.
     pub async fn post_bytes(&self, path: Path, content: Vec<u8>) -> Result<()> {
-        let mut call = self.call(Method::POST, path);
+        let mut call = self.new_call(Method::POST, path);
         call.payload = Payload::Bytes(content.into(), HeaderValue::from_static("application/octet-stream"));
-        self.reply(call).await.map(drop)
+        self.send(call).await.map(drop)
     }
 
     /// Requests a change with an optional JSON body. With `etag`, it fails if the object has changed since it was read.
@@ -149,18 +151,18 @@ impl Client {
         body: Option<&B>,
         etag: Option<&str>,
     ) -> Result<Submitted> {
-        let mut call = self.call(method, path);
+        let mut call = self.new_call(method, path);
         if let Some(body) = body {
-            call = call.json(encode(body)?);
+            call = call.json(encode_json(body)?);
         }
         if let Some(etag) = etag {
             let value = HeaderValue::from_str(etag).map_err(|_| Error::Invalid(format!("tag {etag:?}")))?;
             call = call.header(IF_MATCH, value);
         }
-        Self::submitted(&self.reply(call).await?)
+        Self::parse_submitted(&self.send(call).await?)
     }
 
-    pub(crate) fn submitted(reply: &Reply) -> Result<Submitted> {
+    pub(crate) fn parse_submitted(reply: &Reply) -> Result<Submitted> {
         if reply.operation.is_empty() {
             return Ok(Submitted::Done);
         }
@@ -168,42 +170,42 @@ impl Client {
     }
 
     /// Requests a change that always runs as an operation.
-    pub async fn start<B: Serialize + ?Sized>(
+    pub async fn start_operation<B: Serialize + ?Sized>(
         &self,
         method: Method,
         path: Path,
         body: Option<&B>,
     ) -> Result<Operation> {
-        let mut call = self.call(method, path);
+        let mut call = self.new_call(method, path);
         if let Some(body) = body {
-            call = call.json(encode(body)?);
+            call = call.json(encode_json(body)?);
         }
-        self.started(call).await
+        self.send_for_operation(call).await
     }
 
     /// Sends a request that always starts an operation, and returns the operation.
-    pub(crate) async fn started(&self, call: Call) -> Result<Operation> {
-        let doing = call.doing();
-        match Self::submitted(&self.reply(call).await?)? {
+    pub(crate) async fn send_for_operation(&self, call: Call) -> Result<Operation> {
+        let action = call.description();
+        match Self::parse_submitted(&self.send(call).await?)? {
             Submitted::Started(operation) => Ok(*operation),
-            Submitted::Done => Err(Error::protocol(doing, "no operation was started")),
+            Submitted::Done => Err(Error::protocol(action, "no operation was started")),
         }
     }
 
     /// Requests a change and waits until it is complete.
     pub async fn apply<B: Serialize + ?Sized>(&self, method: Method, path: Path, body: Option<&B>) -> Result<()> {
         let submitted = self.submit(method, path, body, None).await?;
-        self.finish(submitted).await
+        self.wait_if_started(submitted).await
     }
 
     /// Writes back an object from [`Self::get_tagged`], and waits until the change is complete.
     pub async fn replace<B: Serialize + ?Sized>(&self, path: Path, body: &B, etag: Option<&str>) -> Result<()> {
         let submitted = self.submit(Method::PUT, path, Some(body), etag).await?;
-        self.finish(submitted).await
+        self.wait_if_started(submitted).await
     }
 
     /// Waits for the operation, if there is one.
-    pub async fn finish(&self, submitted: Submitted) -> Result<()> {
+    pub async fn wait_if_started(&self, submitted: Submitted) -> Result<()> {
         match submitted {
             Submitted::Done => Ok(()),
             Submitted::Started(operation) => self.wait(&operation).await.map(drop),
@@ -211,15 +213,15 @@ impl Client {
     }
 
     /// Sends any request and returns any response, including errors of the API.
-    pub async fn query(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Raw> {
-        let mut call = self.call(method, Path::raw(path));
+    pub async fn query(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<RawResponse> {
+        let mut call = self.new_call(method, Path::raw(path));
         if let Some(body) = body {
             call.payload = Payload::Bytes(body.into(), HeaderValue::from_static("application/json"));
         }
-        self.transport.buffered(call).await
+        self.transport.send_buffered(call).await
     }
 }
 
-pub(crate) fn encode<B: Serialize + ?Sized>(body: &B) -> Result<Vec<u8>> {
+pub(crate) fn encode_json<B: Serialize + ?Sized>(body: &B) -> Result<Vec<u8>> {
     serde_json::to_vec(body).map_err(|e| Error::Invalid(format!("request body: {e}")))
 }

@@ -14,11 +14,11 @@ use crate::error::Result;
 use crate::path::Path;
 use crate::token::{self, Token};
 
-fn members() -> Path {
+fn members_path() -> Path {
     Path::of("cluster/members")
 }
 
-fn groups() -> Path {
+fn groups_path() -> Path {
     Path::of("cluster/groups")
 }
 
@@ -29,8 +29,8 @@ impl Client {
     }
 
     /// Replaces the server's configuration.
-    pub async fn replace_server(&self, wanted: &server::Put, etag: Option<&str>) -> Result<()> {
-        self.replace(Path::root(), wanted, etag).await
+    pub async fn replace_server(&self, request: &server::Put, etag: Option<&str>) -> Result<()> {
+        self.replace(Path::root(), request, etag).await
     }
 
     /// Hardware of the host.
@@ -45,58 +45,58 @@ impl Client {
 
     /// Creates a cluster with this host as its only member. Only over its unix socket.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<Operation> {
-        let wanted =
+        let request =
             Put { server_name: name.to_owned(), server_address: address.to_owned(), enabled: true, ..Put::default() };
-        self.start(Method::PUT, Path::of("cluster"), Some(&wanted)).await
+        self.start_operation(Method::PUT, Path::of("cluster"), Some(&request)).await
     }
 
     /// Joins this host to the cluster of `token`. Only over its unix socket.
     pub async fn join(&self, token: &JoinToken, address: &str) -> Result<Operation> {
-        let wanted = Put {
+        let request = Put {
             server_name: token.server_name.clone(),
             server_address: address.to_owned(),
             cluster_token: token.encode(),
             enabled: true,
             ..Put::default()
         };
-        self.start(Method::PUT, Path::of("cluster"), Some(&wanted)).await
+        self.start_operation(Method::PUT, Path::of("cluster"), Some(&request)).await
     }
 
     /// Creates a token with which one host can join under this name.
-    pub async fn join_token(&self, name: &str) -> Result<JoinToken> {
+    pub async fn create_join_token(&self, name: &str) -> Result<JoinToken> {
         let body = MemberName { server_name: name.to_owned() };
-        token::join_token(&self.start(Method::POST, members(), Some(&body)).await?)
+        token::join_token(&self.start_operation(Method::POST, members_path(), Some(&body)).await?)
     }
 
     /// All members.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        self.get(members().with("recursion", "1")).await
+        self.get(members_path().with_query("recursion", "1")).await
     }
 
     /// One member, with its `ETag`.
     pub async fn member(&self, name: &str) -> Result<Tagged<Member>> {
-        self.get_tagged(members().segment(name)).await
+        self.get_tagged(members_path().segment(name)).await
     }
 
     /// Load of a member and space of its pools.
     pub async fn member_state(&self, name: &str) -> Result<MemberState> {
-        self.get(members().segment(name).segment("state")).await
+        self.get(members_path().segment(name).segment("state")).await
     }
 
     /// Replaces roles, failure domain, groups and configuration.
-    pub async fn replace_member(&self, name: &str, wanted: &MemberPut, etag: Option<&str>) -> Result<()> {
-        self.replace(members().segment(name), wanted, etag).await
+    pub async fn replace_member(&self, name: &str, request: &MemberPut, etag: Option<&str>) -> Result<()> {
+        self.replace(members_path().segment(name), request, etag).await
     }
 
     /// Renames a member.
     pub async fn rename_member(&self, name: &str, to: &str) -> Result<()> {
         let body = MemberName { server_name: to.to_owned() };
-        self.apply(Method::POST, members().segment(name), Some(&body)).await
+        self.apply(Method::POST, members_path().segment(name), Some(&body)).await
     }
 
     /// Starts to move the instances of a member away (`evacuate`, with a mode) or back (`restore`), or to fail them
     /// over (`fence`). With a `plan`, the server does nothing if the plan is out of date.
-    pub async fn member_action(
+    pub async fn start_member_action(
         &self,
         name: &str,
         action: &str,
@@ -104,22 +104,22 @@ impl Client {
         plan: Option<Vec<Plan>>,
     ) -> Result<Operation> {
         let body = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan };
-        self.start(Method::POST, members().segment(name).segment("state"), Some(&body)).await
+        self.start_operation(Method::POST, members_path().segment(name).segment("state"), Some(&body)).await
     }
 
     /// Removes a member from the cluster. `force` removes a dead one together with its instances.
     pub async fn remove_member(&self, name: &str, force: bool) -> Result<()> {
-        let path = members().segment(name).with_some("force", force.then_some("1"));
+        let path = members_path().segment(name).with_optional_query("force", force.then_some("1"));
         self.apply(Method::DELETE, path, None::<&()>).await
     }
 
     /// One group, with its `ETag`.
     pub async fn group(&self, name: &str) -> Result<Tagged<Group>> {
-        self.get_tagged(groups().segment(name)).await
+        self.get_tagged(groups_path().segment(name)).await
     }
 
     /// Creates a group.
-    pub async fn create_group(&self, wanted: &Group) -> Result<()> {
-        self.apply(Method::POST, groups(), Some(wanted)).await
+    pub async fn create_group(&self, request: &Group) -> Result<()> {
+        self.apply(Method::POST, groups_path(), Some(request)).await
     }
 }

@@ -5,7 +5,7 @@ use http::Method;
 use http::header::{AUTHORIZATION, COOKIE, HeaderMap, HeaderValue, SET_COOKIE};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, encode};
+use crate::client::{Client, encode_json};
 use crate::endpoint::Endpoint;
 use crate::envelope::Reply;
 use crate::error::{Error, Result};
@@ -47,15 +47,15 @@ impl Credential {
 impl Client {
     /// Like [`Client::https`], with a token or a login instead of a certificate.
     pub fn with_credential(address: &str, fingerprint: &str, credential: &Credential) -> Result<Self> {
-        Ok(Self::over(Endpoint::https(address, fingerprint, None)?, credential.headers()?))
+        Ok(Self::from_endpoint(Endpoint::https(address, fingerprint, None)?, credential.headers()?))
     }
 
     /// Logs in. There is no credential if the result names a next step.
-    pub async fn log_in(&self, wanted: &LoginPost) -> Result<(LoginResult, Option<Credential>)> {
-        let call = self.call(Method::POST, Path::of("auth/logins")).json(encode(wanted)?);
-        let doing = call.doing();
-        let response = self.transport.buffered(call).await?;
-        let result: LoginResult = Reply::open(doing, &response)?.metadata()?;
+    pub async fn log_in(&self, request: &LoginPost) -> Result<(LoginResult, Option<Credential>)> {
+        let call = self.new_call(Method::POST, Path::of("auth/logins")).json(encode_json(request)?);
+        let action = call.description();
+        let response = self.transport.send_buffered(call).await?;
+        let result: LoginResult = Reply::decode(action, &response)?.metadata()?;
         let cookie = response.headers.get(SET_COOKIE).and_then(|value| value.to_str().ok()?.split(';').next());
         let credential = cookie.map(|cookie| Credential::Login { cookie: cookie.into(), proof: result.proof.clone() });
         Ok((result, credential))

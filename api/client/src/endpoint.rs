@@ -46,7 +46,7 @@ impl Endpoint {
     }
 
     pub(crate) fn https(address: &str, pin: &str, identity: Option<&Identity>) -> Result<Self> {
-        Ok(Self::Https { address: address.parse()?, tls: Arc::new(tls::pinned(pin, identity)?) })
+        Ok(Self::Https { address: address.parse()?, tls: Arc::new(tls::pinned_config(pin, identity)?) })
     }
 
     /// The value of the `Host` header.
@@ -84,16 +84,17 @@ async fn dial_tls(address: &Address, tls: Arc<ClientConfig>) -> io::Result<tokio
 
 /// The certificate that `address` serves, as PEM. It is not verified: the user confirms it before it is pinned.
 pub async fn server_certificate(address: &str) -> Result<String> {
-    let seen: Arc<Mutex<Option<CertificateDer<'static>>>> = Arc::default();
-    let endpoint = Endpoint::Https { address: address.parse()?, tls: Arc::new(tls::observing(seen.clone())?) };
+    let presented: Arc<Mutex<Option<CertificateDer<'static>>>> = Arc::default();
+    let endpoint =
+        Endpoint::Https { address: address.parse()?, tls: Arc::new(tls::recording_config(presented.clone())?) };
     endpoint.open().await?;
-    let certificate = seen.lock().take();
+    let certificate = presented.lock().take();
     certificate
-        .map(|certificate| pem(&certificate))
+        .map(|certificate| to_pem(&certificate))
         .ok_or_else(|| Error::protocol(format!("connect to {endpoint}"), "the server sent no certificate"))
 }
 
-fn pem(certificate: &CertificateDer<'_>) -> String {
+fn to_pem(certificate: &CertificateDer<'_>) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(certificate.as_ref());
     let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
@@ -127,20 +128,20 @@ impl std::str::FromStr for Address {
 
     /// Accepts `host`, `host:port`, `[v6]:port`, a bare IPv6 address, each with or without `https://` before it.
     fn from_str(text: &str) -> Result<Self> {
-        let bad =
+        let invalid =
             || Error::Invalid(format!("{text:?} is not an address: expected HOST, HOST:PORT or https://HOST:PORT"));
         let rest = text.trim_prefix("https://").trim_end_matches('/');
         let (host, port) = if let Some(inner) = rest.strip_prefix('[') {
-            let (host, after) = inner.split_once(']').ok_or_else(bad)?;
+            let (host, after) = inner.split_once(']').ok_or_else(invalid)?;
             (host, after.strip_prefix(':'))
         } else if rest.parse::<std::net::Ipv6Addr>().is_ok() {
             (rest, None)
         } else {
             rest.split_once(':').map_or((rest, None), |(host, port)| (host, Some(port)))
         };
-        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| bad())?;
+        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| invalid())?;
         if host.is_empty() || host.contains('/') || host.contains(char::is_whitespace) {
-            return Err(bad());
+            return Err(invalid());
         }
         Ok(Self { host: host.to_owned(), port })
     }
@@ -173,6 +174,6 @@ mod tests {
             Err(error) => error,
         };
         assert!(matches!(error, Error::Connect { .. }));
-        assert!(error.next_step().unwrap().contains("is basaltd running"));
+        assert!(error.hint().unwrap().contains("is basaltd running"));
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Result};
-use crate::response::Raw;
+use crate::response::RawResponse;
 
 #[derive(Deserialize)]
 struct Envelope<'a> {
@@ -29,24 +29,26 @@ pub(crate) struct Reply {
     /// `/1.0/operations/<uuid>` of an asynchronous response, else empty.
     pub(crate) operation: String,
     pub(crate) etag: Option<String>,
-    doing: String,
+    action: String,
     metadata: String,
 }
 
 impl Reply {
     /// Decodes a response; an error envelope becomes [`Error::Api`].
-    pub(crate) fn open(doing: String, response: &Raw) -> Result<Self> {
+    pub(crate) fn decode(action: String, response: &RawResponse) -> Result<Self> {
         let envelope: Envelope<'_> = match serde_json::from_slice(&response.body) {
             Ok(envelope) => envelope,
-            Err(_) if !response.status.is_success() => return Err(failure(&doing, response.status, &response.body)),
-            Err(error) => return Err(Error::protocol(doing, format!("not an API response: {error}"))),
+            Err(_) if !response.status.is_success() => {
+                return Err(response_error(&action, response.status, &response.body));
+            }
+            Err(error) => return Err(Error::protocol(action, format!("not an API response: {error}"))),
         };
         if envelope.kind == "error" || !response.status.is_success() {
-            return Err(failure(&doing, response.status, &response.body));
+            return Err(response_error(&action, response.status, &response.body));
         }
         let etag = response.headers.get(http::header::ETAG).and_then(|v| v.to_str().ok()).map(str::to_owned);
         let metadata = envelope.metadata.map_or("null", RawValue::get).to_owned();
-        Ok(Self { operation: envelope.operation, etag, doing, metadata })
+        Ok(Self { operation: envelope.operation, etag, action, metadata })
     }
 
     /// The metadata as `T`. LXD and Incus write an empty list or map as `null`: such a field counts as missing.
@@ -58,7 +60,7 @@ impl Reply {
             serde_json::from_value(value)
         };
         let read = serde_json::from_str(&self.metadata).or_else(lenient);
-        read.map_err(|e| Error::protocol(self.doing.clone(), format!("metadata: {e}")))
+        read.map_err(|e| Error::protocol(self.action.clone(), format!("metadata: {e}")))
     }
 }
 
@@ -74,13 +76,13 @@ fn remove_null_fields(value: &mut Value) {
 }
 
 /// The error of an unsuccessful response. The body may be truncated or have no envelope.
-pub(crate) fn failure(doing: &str, status: StatusCode, body: &[u8]) -> Error {
+pub(crate) fn response_error(action: &str, status: StatusCode, body: &[u8]) -> Error {
     match serde_json::from_slice::<Envelope<'_>>(body) {
         Ok(envelope) if !envelope.error.is_empty() => {
             let code = if envelope.error_code == 0 { status.as_u16() } else { envelope.error_code };
             Error::Api { code, text: envelope.error }
         }
-        _ => Error::Api { code: status.as_u16(), text: format!("{doing}: {status}") },
+        _ => Error::Api { code: status.as_u16(), text: format!("{action}: {status}") },
     }
 }
 
@@ -88,8 +90,8 @@ pub(crate) fn failure(doing: &str, status: StatusCode, body: &[u8]) -> Error {
 mod tests {
     use super::*;
 
-    fn response(status: u16, body: &str) -> Raw {
-        Raw {
+    fn response(status: u16, body: &str) -> RawResponse {
+        RawResponse {
             status: StatusCode::from_u16(status).unwrap(),
             headers: http::HeaderMap::new(),
             body: body.to_owned().into(),
@@ -97,7 +99,7 @@ mod tests {
     }
 
     fn open(status: u16, body: &str) -> Result<Reply> {
-        Reply::open("GET /x".to_owned(), &response(status, body))
+        Reply::decode("GET /x".to_owned(), &response(status, body))
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Errors of calls to a member, one variant for each case that callers treat differently. The cause is in `source()`,
-//! not in the text; [`Error::next_step`] suggests a remedy to the user.
+//! not in the text; [`Error::hint`] suggests a remedy to the user.
 
 use std::io;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl Error {
     pub(crate) fn transport(doing: impl Into<String>, source: impl Into<Cause>) -> Self {
         let source: Cause = source.into();
         // Replace the TLS library's message for an unexpected EOF, which is written for programmers.
-        let source: Cause = if is_cut_off(&*source) {
+        let source: Cause = if is_unexpected_eof(&*source) {
             "the server closed the connection, possibly for a restart".into()
         } else {
             source
@@ -88,7 +88,7 @@ impl Error {
     }
 
     /// A suggested remedy for the user, where one is known.
-    pub fn next_step(&self) -> Option<String> {
+    pub fn hint(&self) -> Option<String> {
         match self {
             Self::Connect { target, source } => Some(connect_hint(target, source)),
             Self::Api { code: 403, text } if text.contains("not authorized") => Some(
@@ -117,7 +117,7 @@ impl Error {
 }
 
 /// Whether the peer closed the connection unexpectedly.
-fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(cause) = next {
         if cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
@@ -129,16 +129,16 @@ fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn connect_hint(target: &str, source: &io::Error) -> String {
-    let socket = target.starts_with("unix:");
+    let is_unix_socket = target.starts_with("unix:");
     match source.kind() {
-        io::ErrorKind::NotFound if socket => {
+        io::ErrorKind::NotFound if is_unix_socket => {
             "is basaltd running on this host? Start it, or set BASALT_SOCKET or BASALT_DIR if it uses another path"
                 .to_owned()
         }
-        io::ErrorKind::PermissionDenied if socket => {
+        io::ErrorKind::PermissionDenied if is_unix_socket => {
             "run it as root, or as a member of the group that owns the socket".to_owned()
         }
-        io::ErrorKind::ConnectionRefused if socket => {
+        io::ErrorKind::ConnectionRefused if is_unix_socket => {
             "the socket exists, but nothing listens on it: is basaltd running?".to_owned()
         }
         io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut => {
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn only_a_missing_leader_is_a_matter_of_elections() {
-        let hint = |text: &str| Error::Api { code: 503, text: text.to_owned() }.next_step();
+        let hint = |text: &str| Error::Api { code: 503, text: text.to_owned() }.hint();
         assert!(hint("the cluster has no leader that can be reached from here").unwrap().contains("electing"));
         assert_eq!(hint("storage pool fast is not available: fast.btrfs is missing"), None);
     }

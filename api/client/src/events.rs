@@ -33,14 +33,18 @@ impl Client {
     pub async fn events(&self, types: &[&str], all_projects: bool) -> Result<Events> {
         let mut path = Path::of("events");
         if !types.is_empty() {
-            path = path.with("type", &types.join(","));
+            path = path.with_query("type", &types.join(","));
         }
         self.subscribe(path, all_projects).await
     }
 
     pub(crate) async fn subscribe<T>(&self, path: Path, all_projects: bool) -> Result<Events<T>> {
-        let path = if all_projects { path.with("all-projects", "true") } else { path.with("project", self.project()) };
-        let socket = self.transport.websocket(&path.to_string()).await?;
+        let path = if all_projects {
+            path.with_query("all-projects", "true")
+        } else {
+            path.with_query("project", self.project())
+        };
+        let socket = self.transport.open_websocket(&path.to_string()).await?;
         Ok(Events { socket, messages: PhantomData })
     }
 }

@@ -14,9 +14,9 @@ use crate::client::Client;
 use crate::envelope::Reply;
 use crate::error::{Error, Result};
 use crate::path::Path;
-use crate::response::Raw;
+use crate::response::RawResponse;
 use crate::transport::{Connection, Payload, StreamedResponse};
-use crate::upload::{self, Builder, Progress, TRANSFER_TIMEOUT};
+use crate::upload::{self, BodyBuilder, Progress, TRANSFER_TIMEOUT};
 
 /// Largest list of names and longest symlink target, in bytes.
 const MAX_BUFFERED_SIZE: usize = 128 << 20;
@@ -75,7 +75,7 @@ pub enum Content {
 pub struct Download {
     /// Size in bytes, as announced by the member.
     pub length: u64,
-    doing: String,
+    action: String,
     chunks: Pin<Box<dyn Stream<Item = Result<Bytes>> + Send>>,
     _connection: Connection,
 }
@@ -92,18 +92,18 @@ impl Download {
     /// # Errors
     /// When the transfer fails or ends early, or when `out` fails.
     pub async fn write_to<W: AsyncWrite + Unpin>(mut self, mut out: W, mut progress: Progress) -> Result<()> {
-        let failed = |source| Error::Io { doing: "write the downloaded file".into(), source };
+        let io_error = |source| Error::Io { doing: "write the downloaded file".into(), source };
         let mut received = 0;
         while let Some(bytes) = self.chunks.next().await {
             let bytes = bytes?;
-            out.write_all(&bytes).await.map_err(failed)?;
+            out.write_all(&bytes).await.map_err(io_error)?;
             received += bytes.len() as u64;
             progress(received, self.length);
         }
         if received < self.length {
-            return Err(Error::protocol(self.doing, format!("received only {received} of {} bytes", self.length)));
+            return Err(Error::protocol(self.action, format!("received only {received} of {} bytes", self.length)));
         }
-        out.flush().await.map_err(failed)
+        out.flush().await.map_err(io_error)
     }
 }
 
@@ -136,13 +136,13 @@ impl Source {
     }
 
     /// The body of a request with this content. A reader reports no progress.
-    pub(crate) async fn payload(self, progress: Progress) -> Result<Payload> {
+    pub(crate) async fn into_payload(self, progress: Progress) -> Result<Payload> {
         Ok(match self {
             Self::Directory => Payload::Empty,
             Self::Symlink(target) => Payload::Bytes(target.into(), OCTET_STREAM),
             Self::Bytes(bytes) => Payload::Bytes(bytes.into(), OCTET_STREAM),
-            Self::File(local) => Payload::Stream(Builder::new().file(&local)?.finish(progress), OCTET_STREAM),
-            Self::Reader(reader) => Payload::Stream(upload::reader(reader), OCTET_STREAM),
+            Self::File(local) => Payload::Stream(BodyBuilder::new().file(&local)?.finish(progress), OCTET_STREAM),
+            Self::Reader(reader) => Payload::Stream(upload::body_from_reader(reader), OCTET_STREAM),
         })
     }
 }
@@ -163,15 +163,15 @@ pub struct NewFile {
     pub source: Source,
 }
 
-fn path(tree: &Tree, file: &str) -> Path {
-    owner(tree).segment("files").with("path", file)
+fn files_path(tree: &Tree, file: &str) -> Path {
+    tree_path(tree).segment("files").with_query("path", file)
 }
 
-fn owner(tree: &Tree) -> Path {
+fn tree_path(tree: &Tree) -> Path {
     match tree {
         Tree::Instance(name) => Path::of("instances").segment(name),
         Tree::Volume { pool, name } => Path::volumes(pool).segment(name),
-        Tree::Snapshot { of, name } => owner(of).segment("snapshots").segment(name),
+        Tree::Snapshot { of, name } => tree_path(of).segment("snapshots").segment(name),
         Tree::Backup { target, id } => Path::of("backup-targets").segment(target).segment("backups").segment(id),
     }
 }
@@ -183,33 +183,34 @@ impl Client {
     /// When it does not exist, or is a device, pipe or socket.
     pub async fn read_file(&self, tree: &Tree, file: &str, links: Links) -> Result<RemoteFile> {
         let follow = (links == Links::Follow).then_some("true");
-        let mut call = self.call(Method::GET, path(tree, file).with_some("follow", follow));
+        let mut call = self.new_call(Method::GET, files_path(tree, file).with_optional_query("follow", follow));
         if matches!(tree, Tree::Backup { .. }) {
             // The member may have to read the entire backup first.
             call = call.deadline(TRANSFER_TIMEOUT);
         }
-        let doing = call.doing();
-        let response = self.transport.streamed(call).await?;
-        let number =
-            |name: &str, radix| header(&response.headers, name).and_then(|v| u32::from_str_radix(v, radix).ok());
+        let action = call.description();
+        let response = self.transport.send_streamed(call).await?;
+        let number = |name: &str, radix| {
+            attribute_header(&response.headers, name).and_then(|v| u32::from_str_radix(v, radix).ok())
+        };
         let uid = number("uid", 10);
         let gid = number("gid", 10);
         let mode = number("mode", 8);
         let (Some(uid), Some(gid), Some(mode)) = (uid, gid, mode) else {
-            return Err(Error::protocol(doing, "the attributes of the file are missing"));
+            return Err(Error::protocol(action, "the attributes of the file are missing"));
         };
-        let content = match header(&response.headers, "type") {
+        let content = match attribute_header(&response.headers, "type") {
             Some("directory") => {
-                let (headers, body) = read_buffered(response, &doing).await?;
-                let response = Raw { status: http::StatusCode::OK, headers, body };
-                Content::Directory(Reply::open(doing, &response)?.metadata()?)
+                let (headers, body) = read_buffered(response, &action).await?;
+                let response = RawResponse { status: http::StatusCode::OK, headers, body };
+                Content::Directory(Reply::decode(action, &response)?.metadata()?)
             }
             Some("symlink") if links == Links::Follow => {
-                return Err(Error::protocol(doing, "the member is too old to follow symbolic links: upgrade it"));
+                return Err(Error::protocol(action, "the member is too old to follow symbolic links: upgrade it"));
             }
-            Some("symlink") => Content::Symlink(read_buffered(response, &doing).await?.1.to_vec()),
-            Some("file") => Content::File(download(response, doing)),
-            other => return Err(Error::protocol(doing, format!("unknown file type {other:?}"))),
+            Some("symlink") => Content::Symlink(read_buffered(response, &action).await?.1.to_vec()),
+            Some("file") => Content::File(into_download(response, action)),
+            other => return Err(Error::protocol(action, format!("unknown file type {other:?}"))),
         };
         Ok(RemoteFile { uid, gid, mode, content })
     }
@@ -218,9 +219,9 @@ impl Client {
     ///
     /// # Errors
     /// When it cannot be written. An interrupted transfer leaves the file unchanged.
-    pub async fn write_file(&self, tree: &Tree, file: &str, new: NewFile, progress: Progress) -> Result<()> {
-        let NewFile { attributes, source } = new;
-        let mut call = self.call(Method::POST, path(tree, file)).deadline(TRANSFER_TIMEOUT);
+    pub async fn write_file(&self, tree: &Tree, file: &str, new_file: NewFile, progress: Progress) -> Result<()> {
+        let NewFile { attributes, source } = new_file;
+        let mut call = self.new_call(Method::POST, files_path(tree, file)).deadline(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static(source.kind()));
         let mode = attributes.mode.map(|mode| format!("{mode:04o}"));
         let uid = attributes.uid.map(|v| v.to_string());
@@ -231,8 +232,8 @@ impl Client {
                 call = call.header(HeaderName::from_static(name), value);
             }
         }
-        call.payload = source.payload(progress).await?;
-        self.reply(call).await.map(drop)
+        call.payload = source.into_payload(progress).await?;
+        self.send(call).await.map(drop)
     }
 
     /// Deletes a file or an empty directory.
@@ -240,23 +241,23 @@ impl Client {
     /// # Errors
     /// When it does not exist, or is a directory that is not empty.
     pub async fn delete_file(&self, tree: &Tree, file: &str) -> Result<()> {
-        self.reply(self.call(Method::DELETE, path(tree, file))).await.map(drop)
+        self.send(self.new_call(Method::DELETE, files_path(tree, file))).await.map(drop)
     }
 }
 
-fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn attribute_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(format!("x-incus-{name}"))?.to_str().ok()
 }
 
-async fn read_buffered(response: StreamedResponse, doing: &str) -> Result<(HeaderMap, Bytes)> {
+async fn read_buffered(response: StreamedResponse, action: &str) -> Result<(HeaderMap, Bytes)> {
     let body = Limited::new(response.body, MAX_BUFFERED_SIZE).collect().await;
-    Ok((response.headers, body.map_err(|e| Error::transport(doing, e))?.to_bytes()))
+    Ok((response.headers, body.map_err(|e| Error::transport(action, e))?.to_bytes()))
 }
 
-fn download(response: StreamedResponse, doing: String) -> Download {
+fn into_download(response: StreamedResponse, action: String) -> Download {
     let length = response.headers.get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse().ok()).unwrap_or(0);
-    let during = doing.clone();
-    let data = BodyStream::new(response.body.map_err(move |e| Error::transport(during.clone(), e)));
+    let error_action = action.clone();
+    let data = BodyStream::new(response.body.map_err(move |e| Error::transport(error_action.clone(), e)));
     let chunks = data.map(|frame| Ok(frame?.into_data().unwrap_or_default()));
-    Download { length, doing, chunks: Box::pin(chunks), _connection: response.connection }
+    Download { length, action, chunks: Box::pin(chunks), _connection: response.connection }
 }

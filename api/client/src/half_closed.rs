@@ -12,20 +12,20 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(crate) struct HalfClosed<S> {
     inner: S,
-    write_broken: bool,
+    is_write_broken: bool,
 }
 
 impl<S> HalfClosed<S> {
     pub(crate) fn new(inner: S) -> Self {
-        Self { inner, write_broken: false }
+        Self { inner, is_write_broken: false }
     }
 
     /// Passes on the result of a write, but turns a broken pipe into a write that stays pending. Reads still wake the
     /// task.
     fn hide_broken_pipe<T>(&mut self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         match result {
-            Poll::Ready(Err(error)) if is_broken(&error) => {
-                self.write_broken = true;
+            Poll::Ready(Err(error)) if is_closed_by_peer(&error) => {
+                self.is_write_broken = true;
                 Poll::Pending
             }
             other => other,
@@ -33,7 +33,7 @@ impl<S> HalfClosed<S> {
     }
 }
 
-fn is_broken(error: &io::Error) -> bool {
+fn is_closed_by_peer(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
@@ -45,7 +45,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.write_broken {
+        if self.is_write_broken {
             return Poll::Pending;
         }
         let result = Pin::new(&mut self.inner).poll_write(cx, bytes);
@@ -53,7 +53,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.write_broken {
+        if self.is_write_broken {
             return Poll::Pending;
         }
         let result = Pin::new(&mut self.inner).poll_flush(cx);
@@ -61,7 +61,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.write_broken { Poll::Ready(Ok(())) } else { Pin::new(&mut self.inner).poll_shutdown(cx) }
+        if self.is_write_broken { Poll::Ready(Ok(())) } else { Pin::new(&mut self.inner).poll_shutdown(cx) }
     }
 
     fn poll_write_vectored(
@@ -69,7 +69,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.write_broken {
+        if self.is_write_broken {
             return Poll::Pending;
         }
         let result = Pin::new(&mut self.inner).poll_write_vectored(cx, parts);

@@ -9,8 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::error::{Error, Result};
 use crate::fingerprint::fingerprint;
 
-const CERTIFICATE: &str = "client.crt";
-const KEY: &str = "client.key";
+const CERTIFICATE_FILE: &str = "client.crt";
+const KEY_FILE: &str = "client.key";
 
 /// A client certificate with its private key.
 pub struct Identity {
@@ -48,14 +48,14 @@ impl Identity {
     /// Creates a self-signed P-256 certificate for `name`, and returns its key as PEM too.
     pub fn generate(name: &str) -> Result<(Self, String)> {
         let (certificate_pem, key_pem) =
-            generate(name).map_err(|e| Error::Invalid(format!("client certificate for {name:?}: {e}")))?;
+            generate_pem_pair(name).map_err(|e| Error::Invalid(format!("client certificate for {name:?}: {e}")))?;
         Ok((Self::from_pem(&certificate_pem, &key_pem)?, key_pem))
     }
 
     /// Loads `client.crt` and `client.key` from `directory`, and creates them if they do not exist.
     pub fn load_or_generate(directory: &Path, name: &str) -> Result<Self> {
-        let certificate = directory.join(CERTIFICATE);
-        let key = directory.join(KEY);
+        let certificate = directory.join(CERTIFICATE_FILE);
+        let key = directory.join(KEY_FILE);
         match crate::text::read(&certificate) {
             Ok(pem) => Self::from_pem(&pem, &crate::text::read(&key).map_err(|e| io_error("read", &key, e))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -101,7 +101,7 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-fn generate(name: &str) -> Result<(String, String), rcgen::Error> {
+fn generate_pem_pair(name: &str) -> Result<(String, String), rcgen::Error> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(first.fingerprint(), second.fingerprint());
         assert_eq!(first.fingerprint().len(), 64);
         use std::os::unix::fs::PermissionsExt;
-        assert_eq!(std::fs::metadata(directory.join(KEY)).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(std::fs::metadata(directory.join(KEY_FILE)).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::remove_dir_all(directory).unwrap();
     }
 }

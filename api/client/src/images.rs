@@ -8,7 +8,7 @@ use std::path::{Path as FilePath, PathBuf};
 use basalt_types::image::{Alias, Image, Post};
 use basalt_types::multipart;
 use basalt_types::operation::Operation;
-use basalt_types::{Map, escaped};
+use basalt_types::{Map, percent_encode};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use http::Method;
@@ -22,7 +22,7 @@ use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
 use crate::path::Path;
 use crate::transport::{Connection, DEFAULT_DEADLINE, Payload, StreamedResponse};
-use crate::upload::{self, Builder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, header};
+use crate::upload::{self, BodyBuilder, Progress, QUEUE_DEPTH, TRANSFER_TIMEOUT, header_value};
 
 /// The files of an image to upload.
 #[derive(Debug, Clone)]
@@ -50,11 +50,11 @@ impl ImageSource {
         };
         let mut hash = Sha256::new();
         for path in files {
-            let failed = |source| Error::Io { doing: format!("read {}", path.display()), source };
-            let mut file = File::open(path).map_err(failed)?;
+            let io_error = |source| Error::Io { doing: format!("read {}", path.display()), source };
+            let mut file = File::open(path).map_err(io_error)?;
             let mut buffer = vec![0; 1 << 20];
             loop {
-                match file.read(&mut buffer).map_err(failed)? {
+                match file.read(&mut buffer).map_err(io_error)? {
                     0 => break,
                     length => hash.update(&buffer[..length]),
                 }
@@ -68,24 +68,24 @@ fn path(fingerprint: &str) -> Path {
     Path::of("images").segment(fingerprint)
 }
 
-fn aliases() -> Path {
+fn aliases_path() -> Path {
     Path::of("images/aliases")
 }
 
 impl Client {
     /// Images; with `filter`, those that match this expression of the API's filter language.
     pub async fn images(&self, filter: Option<&str>) -> Result<Vec<Image>> {
-        self.get(Path::of("images").with("recursion", "1").with_some("filter", filter)).await
+        self.get(Path::of("images").with_query("recursion", "1").with_optional_query("filter", filter)).await
     }
 
     /// Images of a simplestreams server, as the cluster sees them.
     pub async fn remote_images(&self, server: &str) -> Result<Vec<Image>> {
-        self.get(Path::of("remote-images").with("server", server)).await
+        self.get(Path::of("remote-images").with_query("server", server)).await
     }
 
     /// Images of all projects.
     pub async fn images_of_all_projects(&self) -> Result<Vec<Image>> {
-        let all = Path::of("images").with("recursion", "1").with("all-projects", "true");
+        let all = Path::of("images").with_query("recursion", "1").with_query("all-projects", "true");
         self.in_project(None).get(all).await
     }
 
@@ -104,10 +104,10 @@ impl Client {
     }
 
     /// Uploads an image; the operation's metadata has its `fingerprint`.
-    pub async fn upload_image(&self, wanted: &ImageUpload, progress: Progress) -> Result<Operation> {
-        let (body, kind, filename) = match &wanted.source {
+    pub async fn upload_image(&self, request: &ImageUpload, progress: Progress) -> Result<Operation> {
+        let (body, kind, filename) = match &request.source {
             ImageSource::Unified(file) => {
-                (Builder::new().file(file)?, "application/octet-stream".to_owned(), file_name(file))
+                (BodyBuilder::new().file(file)?, "application/octet-stream".to_owned(), file_name(file))
             }
             ImageSource::Split { metadata, rootfs, disk } => {
                 let boundary = format!("basalt-{}", uuid::Uuid::new_v4().simple());
@@ -117,79 +117,80 @@ impl Client {
                 (body, format!("multipart/form-data; boundary={boundary}"), file_name(metadata))
             }
         };
-        let mut call = self.call(Method::POST, Path::of("images")).deadline(TRANSFER_TIMEOUT);
-        call.payload = Payload::Stream(body.finish(progress), header(&kind)?);
-        call = call.header(HeaderName::from_static("x-incus-filename"), header(&filename)?);
-        if wanted.public {
+        let mut call = self.new_call(Method::POST, Path::of("images")).deadline(TRANSFER_TIMEOUT);
+        call.payload = Payload::Stream(body.finish(progress), header_value(&kind)?);
+        call = call.header(HeaderName::from_static("x-incus-filename"), header_value(&filename)?);
+        if request.public {
             call = call.header(HeaderName::from_static("x-incus-public"), HeaderValue::from_static("1"));
         }
-        if !wanted.properties.is_empty() {
-            call = call.header(HeaderName::from_static("x-incus-properties"), header(&urlencoded(&wanted.properties))?);
+        if !request.properties.is_empty() {
+            call = call
+                .header(HeaderName::from_static("x-incus-properties"), header_value(&urlencoded(&request.properties))?);
         }
-        self.started(call).await
+        self.send_for_operation(call).await
     }
 
     /// Creates an image from an instance or a snapshot; the operation's metadata has its `fingerprint`.
-    pub async fn publish_image(&self, wanted: &Post) -> Result<Operation> {
-        self.start(Method::POST, Path::of("images"), Some(wanted)).await
+    pub async fn publish_image(&self, request: &Post) -> Result<Operation> {
+        self.start_operation(Method::POST, Path::of("images"), Some(request)).await
     }
 
-    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first. `place` maps
+    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first. `choose_file` maps
     /// the proposed file name, and its index if there are several files, to a path. The files appear only when all are
     /// complete.
     pub async fn download_image(
         &self,
         fingerprint: &str,
-        place: impl Fn(&str, Option<usize>) -> PathBuf,
+        choose_file: impl Fn(&str, Option<usize>) -> PathBuf,
         progress: Progress,
     ) -> Result<Vec<PathBuf>> {
-        let call = self.call(Method::GET, path(fingerprint).segment("export")).deadline(DEFAULT_DEADLINE);
-        let doing = call.doing();
-        let response = self.transport.streamed(call).await?;
+        let call = self.new_call(Method::GET, path(fingerprint).segment("export")).deadline(DEFAULT_DEADLINE);
+        let action = call.description();
+        let response = self.transport.send_streamed(call).await?;
         let text = |name| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
         let length = text(CONTENT_LENGTH).parse().unwrap_or(0);
         let kind = text(CONTENT_TYPE);
         let disposition = text(CONTENT_DISPOSITION);
-        let (chunks, connection) = chunks(response, length, doing.clone(), progress);
+        let (chunks, connection) = body_chunks(response, length, action.clone(), progress);
         let files = if kind.starts_with("multipart/") {
-            let reader = multipart::Reader::new(chunks, &kind, |why| Error::protocol(doing.clone(), why))?;
-            save_parts(reader, place, fingerprint).await?
+            let reader = multipart::Reader::new(chunks, &kind, |why| Error::protocol(action.clone(), why))?;
+            save_parts(reader, choose_file, fingerprint).await?
         } else {
-            let name = multipart::parameter(&disposition, "filename").unwrap_or_else(|| fingerprint.to_owned());
-            vec![save(chunks, place(&safe_name(&name, fingerprint), None)).await?]
+            let name = multipart::header_parameter(&disposition, "filename").unwrap_or_else(|| fingerprint.to_owned());
+            vec![save_to_file(chunks, choose_file(&safe_file_name(&name, fingerprint), None)).await?]
         };
-        self.transport.keep(connection);
+        self.transport.return_to_pool(connection);
         Ok(files)
     }
 
     /// Deletes an image.
     pub async fn delete_image(&self, fingerprint: &str) -> Result<Operation> {
-        self.start(Method::DELETE, path(fingerprint), None::<&()>).await
+        self.start_operation(Method::DELETE, path(fingerprint), None::<&()>).await
     }
 
     /// All aliases.
     pub async fn image_aliases(&self) -> Result<Vec<Alias>> {
-        self.get(aliases().with("recursion", "1")).await
+        self.get(aliases_path().with_query("recursion", "1")).await
     }
 
     /// One alias.
     pub async fn image_alias(&self, name: &str) -> Result<Tagged<Alias>> {
-        self.get_tagged(aliases().segment(name)).await
+        self.get_tagged(aliases_path().segment(name)).await
     }
 
     /// Creates an alias.
     pub async fn create_image_alias(&self, alias: &Alias) -> Result<()> {
-        self.apply(Method::POST, aliases(), Some(alias)).await
+        self.apply(Method::POST, aliases_path(), Some(alias)).await
     }
 
     /// Renames an alias.
     pub async fn rename_image_alias(&self, name: &str, to: &str) -> Result<()> {
-        self.apply(Method::POST, aliases().segment(name), Some(&serde_json::json!({"name": to}))).await
+        self.apply(Method::POST, aliases_path().segment(name), Some(&serde_json::json!({"name": to}))).await
     }
 
     /// Deletes an alias.
     pub async fn delete_image_alias(&self, name: &str) -> Result<()> {
-        self.apply(Method::DELETE, aliases().segment(name), None::<&()>).await
+        self.apply(Method::DELETE, aliases_path().segment(name), None::<&()>).await
     }
 }
 
@@ -198,25 +199,26 @@ fn file_name(path: &FilePath) -> String {
 }
 
 /// The file name that a member proposed, reduced to its last part: it must not lead out of the directory.
-pub(crate) fn safe_name(proposed: &str, fallback: &str) -> String {
+pub(crate) fn safe_file_name(proposed: &str, fallback: &str) -> String {
     let name = FilePath::new(proposed).file_name().and_then(|name| name.to_str());
     name.filter(|name| !name.starts_with('.')).unwrap_or(fallback).to_owned()
 }
 
 fn urlencoded(map: &Map) -> String {
-    let pairs: Vec<String> = map.iter().map(|(key, value)| format!("{}={}", escaped(key), escaped(value))).collect();
+    let pairs: Vec<String> =
+        map.iter().map(|(key, value)| format!("{}={}", percent_encode(key), percent_encode(value))).collect();
     pairs.join("&")
 }
 
 /// The chunks of a response's body, with reports of progress.
-pub(crate) fn chunks(
+pub(crate) fn body_chunks(
     response: StreamedResponse,
     length: u64,
-    doing: String,
+    action: String,
     mut progress: Progress,
 ) -> (impl Stream<Item = Result<Bytes>> + Unpin, Connection) {
     let mut received = 0;
-    let data = BodyStream::new(response.body.map_err(move |e| Error::transport(doing.clone(), e)));
+    let data = BodyStream::new(response.body.map_err(move |e| Error::transport(action.clone(), e)));
     let chunks = data.map(move |frame| {
         let bytes = frame?.into_data().unwrap_or_default();
         received += bytes.len() as u64;
@@ -228,18 +230,18 @@ pub(crate) fn chunks(
 
 async fn save_parts<S>(
     mut reader: multipart::Reader<S, impl Fn(&str) -> Error>,
-    place: impl Fn(&str, Option<usize>) -> PathBuf,
+    choose_file: impl Fn(&str, Option<usize>) -> PathBuf,
     fallback: &str,
 ) -> Result<Vec<PathBuf>>
 where
     S: Stream<Item = Result<Bytes>> + Unpin,
 {
     let mut files = Vec::new();
-    while let Some(part) = reader.part().await? {
-        let fallback = format!("{fallback}.{}", safe_name(&part.name, "part"));
-        let name = safe_name(part.filename.as_deref().unwrap_or_default(), &fallback);
-        let mut file = PartialFile::create(place(&name, Some(files.len()))).await?;
-        while let Some(bytes) = reader.chunk().await? {
+    while let Some(part) = reader.next_part().await? {
+        let fallback = format!("{fallback}.{}", safe_file_name(&part.name, "part"));
+        let name = safe_file_name(part.filename.as_deref().unwrap_or_default(), &fallback);
+        let mut file = PartialFile::create(choose_file(&name, Some(files.len()))).await?;
+        while let Some(bytes) = reader.next_chunk().await? {
             file.write(bytes).await?;
         }
         files.push(file);
@@ -252,7 +254,10 @@ where
 }
 
 /// Saves a stream to a file, which appears only when it is complete.
-pub(crate) async fn save(mut chunks: impl Stream<Item = Result<Bytes>> + Unpin, path: PathBuf) -> Result<PathBuf> {
+pub(crate) async fn save_to_file(
+    mut chunks: impl Stream<Item = Result<Bytes>> + Unpin,
+    path: PathBuf,
+) -> Result<PathBuf> {
     let mut file = PartialFile::create(path).await?;
     while let Some(bytes) = chunks.next().await {
         file.write(bytes?).await?;
@@ -303,21 +308,21 @@ impl PartialFile {
         match chunks.send(bytes).await {
             Ok(()) => Ok(()),
             // The writer ends early only with an error.
-            Err(_) => self.written().await,
+            Err(_) => self.wait_for_writer().await,
         }
     }
 
     /// Waits until everything is written.
-    async fn written(&mut self) -> Result<()> {
+    async fn wait_for_writer(&mut self) -> Result<()> {
         self.chunks = None;
         let written = (&mut self.writer).await.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
         written.map_err(|source| write_error(&self.path, source))
     }
 
     async fn finish(mut self) -> Result<PathBuf> {
-        self.written().await?;
-        let failed = |source| write_error(&self.path, source);
-        std::fs::rename(&self.temporary, &self.path).map_err(failed)?;
+        self.wait_for_writer().await?;
+        let io_error = |source| write_error(&self.path, source);
+        std::fs::rename(&self.temporary, &self.path).map_err(io_error)?;
         Ok(self.path.clone())
     }
 }

@@ -29,9 +29,9 @@ fn path(name: &str) -> Path {
 impl Client {
     /// Instances with their state; with `filter`, those that match this expression of the API's filter language.
     pub async fn instances(&self, filter: Option<&str>, all_projects: bool) -> Result<Vec<Full>> {
-        let mut list = Path::of("instances").with("recursion", "2").with_some("filter", filter);
+        let mut list = Path::of("instances").with_query("recursion", "2").with_optional_query("filter", filter);
         if all_projects {
-            list = list.with("all-projects", "true");
+            list = list.with_query("all-projects", "true");
         }
         // A list of all projects must not have the parameter `project`.
         let client = if all_projects { self.in_project(None) } else { self.clone() };
@@ -45,54 +45,55 @@ impl Client {
 
     /// One instance with its state and snapshots.
     pub async fn instance_full(&self, name: &str) -> Result<Full> {
-        self.get(path(name).with("recursion", "1")).await
+        self.get(path(name).with_query("recursion", "1")).await
     }
 
     /// Creates an instance, on the client's target if it has one.
-    pub async fn create_instance(&self, wanted: &Post) -> Result<Operation> {
-        self.start(Method::POST, Path::of("instances"), Some(wanted)).await
+    pub async fn create_instance(&self, request: &Post) -> Result<Operation> {
+        self.start_operation(Method::POST, Path::of("instances"), Some(request)).await
     }
 
     /// Where [`Client::create_instance`] would place the instance.
-    pub async fn plan_instance(&self, wanted: &Post) -> Result<basalt_types::placement::Plan> {
-        let call = self.call(Method::POST, Path::of("instance-plan"));
-        self.reply(call.json(crate::client::encode(wanted)?)).await?.metadata()
+    pub async fn plan_instance(&self, request: &Post) -> Result<basalt_types::placement::Plan> {
+        let call = self.new_call(Method::POST, Path::of("instance-plan"));
+        self.send(call.json(crate::client::encode_json(request)?)).await?.metadata()
     }
 
     /// Starts, stops, restarts, freezes or unfreezes an instance.
-    pub async fn set_instance_state(&self, name: &str, wanted: &StatePut) -> Result<Operation> {
-        self.start(Method::PUT, path(name).segment("state"), Some(wanted)).await
+    pub async fn set_instance_state(&self, name: &str, request: &StatePut) -> Result<Operation> {
+        self.start_operation(Method::PUT, path(name).segment("state"), Some(request)).await
     }
 
     /// Replaces configuration, devices and profiles, and waits until that is complete.
-    pub async fn replace_instance(&self, name: &str, wanted: &Put, etag: Option<&str>) -> Result<()> {
-        self.replace(path(name), wanted, etag).await
+    pub async fn replace_instance(&self, name: &str, request: &Put, etag: Option<&str>) -> Result<()> {
+        self.replace(path(name), request, etag).await
     }
 
     /// Renames an instance, or moves it to the client's target.
-    pub async fn move_instance(&self, name: &str, wanted: &Rename) -> Result<Operation> {
-        self.start(Method::POST, path(name), Some(wanted)).await
+    pub async fn move_instance(&self, name: &str, request: &Rename) -> Result<Operation> {
+        self.start_operation(Method::POST, path(name), Some(request)).await
     }
 
     /// Replaces the root file system of a stopped instance with a new one.
-    pub async fn rebuild_instance(&self, name: &str, wanted: &Rebuild) -> Result<Operation> {
-        self.start(Method::POST, path(name).segment("rebuild"), Some(wanted)).await
+    pub async fn rebuild_instance(&self, name: &str, request: &Rebuild) -> Result<Operation> {
+        self.start_operation(Method::POST, path(name).segment("rebuild"), Some(request)).await
     }
 
     /// Deletes a stopped instance.
     pub async fn delete_instance(&self, name: &str, force: bool) -> Result<Operation> {
-        self.start(Method::DELETE, path(name).with_some("force", force.then_some("1")), None::<&()>).await
+        self.start_operation(Method::DELETE, path(name).with_optional_query("force", force.then_some("1")), None::<&()>)
+            .await
     }
 
     /// Starts a program in an instance and attaches to its streams. Sets `wanted.wait_for_websocket`.
-    pub async fn exec(&self, name: &str, wanted: &Exec) -> Result<Session> {
-        let wanted = Exec { wait_for_websocket: true, ..wanted.clone() };
-        let operation = self.start(Method::POST, path(name).segment("exec"), Some(&wanted)).await?;
-        Session::attach(self.clone(), operation, wanted.interactive).await
+    pub async fn exec(&self, name: &str, request: &Exec) -> Result<Session> {
+        let request = Exec { wait_for_websocket: true, ..request.clone() };
+        let operation = self.start_operation(Method::POST, path(name).segment("exec"), Some(&request)).await?;
+        Session::attach(self.clone(), operation, request.interactive).await
     }
 
     /// Runs a program with `input` until it ends, and returns its complete output.
-    pub async fn run<I: AsyncRead + Unpin>(&self, name: &str, command: &[&str], input: I) -> Result<Output> {
+    pub async fn run_program<I: AsyncRead + Unpin>(&self, name: &str, command: &[&str], input: I) -> Result<Output> {
         let command = command.iter().map(|&word| word.to_owned()).collect();
         let session = self.exec(name, &Exec { command, ..Exec::default() }).await?;
         let mut stdout = Vec::new();
@@ -103,21 +104,21 @@ impl Client {
     }
 
     /// Attaches to the text console of an instance; `force` disconnects another user.
-    pub async fn console(&self, name: &str, wanted: &Console) -> Result<Session> {
-        let operation = self.start(Method::POST, path(name).segment("console"), Some(wanted)).await?;
+    pub async fn attach_console(&self, name: &str, request: &Console) -> Result<Session> {
+        let operation = self.start_operation(Method::POST, path(name).segment("console"), Some(request)).await?;
         Session::attach(self.clone(), operation, true).await
     }
 
     /// Attaches to the screen of a virtual machine; `force` disconnects another user.
-    pub async fn screen(&self, name: &str, protocol: ScreenProtocol, force: bool) -> Result<Screen> {
-        let wanted = Console { kind: protocol.console().to_owned(), force, ..Console::default() };
-        let operation = self.start(Method::POST, path(name).segment("console"), Some(&wanted)).await?;
+    pub async fn attach_screen(&self, name: &str, protocol: ScreenProtocol, force: bool) -> Result<Screen> {
+        let request = Console { kind: protocol.console_type().to_owned(), force, ..Console::default() };
+        let operation = self.start_operation(Method::POST, path(name).segment("console"), Some(&request)).await?;
         Screen::attach(self.clone(), &operation).await
     }
 
     /// What the screen of a virtual machine shows, as a PNG image.
     pub async fn screenshot(&self, name: &str) -> Result<Bytes> {
-        self.get_bytes(path(name).segment("console").with("type", "vga")).await
+        self.get_bytes(path(name).segment("console").with_query("type", "vga")).await
     }
 
     /// The log of its console.

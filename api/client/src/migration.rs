@@ -19,8 +19,8 @@ const SOCKET_NAMES: [&str; 2] = ["control", "fs"];
 impl Client {
     /// Returns the details that another cluster needs to connect to `operation`: one entry for each address.
     pub async fn migration_targets(&self, operation: &Operation) -> Result<Vec<Target>> {
-        let secrets = secrets(operation)?;
-        let environment = self.at(None).server().await?.value.environment.unwrap_or_default();
+        let secrets = socket_secrets(operation)?;
+        let environment = self.with_target(None).server().await?.value.environment.unwrap_or_default();
         let endpoint = self.endpoint();
         let addresses = match endpoint.starts_with("https://") {
             true => vec![endpoint],
@@ -39,11 +39,11 @@ impl Client {
     }
 
     /// Connects an operation of this cluster with one of another cluster, until both have closed their websockets.
-    pub async fn relay(&self, operation: &Operation, other: &Client, theirs: &Operation) -> Result<()> {
+    pub async fn relay(&self, operation: &Operation, other: &Client, other_operation: &Operation) -> Result<()> {
         let mut pairs = Vec::new();
         for name in SOCKET_NAMES {
-            let near = self.transport.websocket(&socket_path(operation, name)?).await?;
-            pairs.push((near, other.transport.websocket(&socket_path(theirs, name)?).await?));
+            let near = self.transport.open_websocket(&socket_path(operation, name)?).await?;
+            pairs.push((near, other.transport.open_websocket(&socket_path(other_operation, name)?).await?));
         }
         futures_util::future::join_all(pairs.into_iter().map(|(near, far)| relay_sockets(near, far))).await;
         Ok(())
@@ -61,16 +61,20 @@ async fn relay_sockets(near: WebSocket, far: WebSocket) {
     let _ = tokio::join!(from_near.forward(to_far), from_far.forward(to_near));
 }
 
-fn secrets(operation: &Operation) -> Result<Map> {
+fn socket_secrets(operation: &Operation) -> Result<Map> {
     let secret = |name: &str| {
         let found = operation.metadata.as_ref()?.get(name)?.as_str()?;
         Some((name.to_owned(), found.to_owned()))
     };
-    let missing = || Error::protocol("copy", "the operation has no websockets for another cluster");
-    SOCKET_NAMES.into_iter().map(secret).collect::<Option<Map>>().ok_or_else(missing)
+    let missing_error = || Error::protocol("copy", "the operation has no websockets for another cluster");
+    SOCKET_NAMES.into_iter().map(secret).collect::<Option<Map>>().ok_or_else(missing_error)
 }
 
 fn socket_path(operation: &Operation, name: &str) -> Result<String> {
-    let secrets = secrets(operation)?;
-    Ok(Path::of("operations").segment(&operation.id).segment("websocket").with("secret", &secrets[name]).to_string())
+    let secrets = socket_secrets(operation)?;
+    Ok(Path::of("operations")
+        .segment(&operation.id)
+        .segment("websocket")
+        .with_query("secret", &secrets[name])
+        .to_string())
 }

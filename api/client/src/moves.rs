@@ -6,43 +6,43 @@ use basalt_types::migration::{Migration, Plan};
 use basalt_types::operation::Operation;
 use http::Method;
 
-use crate::client::{Client, encode};
+use crate::client::{Client, encode_json};
 use crate::error::Result;
 use crate::path::Path;
 
-fn moves() -> Path {
+fn migrations_path() -> Path {
     Path::of("migrations")
 }
 
-fn rebalance() -> Path {
+fn rebalance_path() -> Path {
     Path::of("cluster/rebalance")
 }
 
 impl Client {
     /// Moves in progress.
     pub async fn migrations(&self, all_projects: bool) -> Result<Vec<Migration>> {
-        let list = moves().with("recursion", "1");
+        let list = migrations_path().with_query("recursion", "1");
         match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with("all-projects", "true")).await,
+            true => self.in_project(None).get(list.with_query("all-projects", "true")).await,
             false => self.get(list).await,
         }
     }
 
     /// The move of an instance that is in progress.
     pub async fn migration(&self, instance: &str) -> Result<Migration> {
-        self.get(moves().segment(instance)).await
+        self.get(migrations_path().segment(instance)).await
     }
 
     /// Cancels the move of an instance, which stays on its source member.
     pub async fn cancel_migration(&self, instance: &str) -> Result<()> {
-        self.apply(Method::DELETE, moves().segment(instance), None::<&()>).await
+        self.apply(Method::DELETE, migrations_path().segment(instance), None::<&()>).await
     }
 
     /// What [`Client::move_instance`] would do.
-    pub async fn plan_move(&self, name: &str, wanted: &Rename) -> Result<Plan> {
-        let call = self.call(Method::POST, Path::of("instances").segment(name).segment("plan"));
-        self.reply(call.json(encode(wanted)?)).await?.metadata()
+    pub async fn plan_move(&self, name: &str, request: &Rename) -> Result<Plan> {
+        let call = self.new_call(Method::POST, Path::of("instances").segment(name).segment("plan"));
+        self.send(call.json(encode_json(request)?)).await?.metadata()
     }
 
     /// What an evacuation of a member would do to each of its instances.
@@ -61,18 +61,18 @@ impl Client {
     }
 
     async fn plan_action(&self, member: &str, action: &str, mode: &str) -> Result<Vec<Plan>> {
-        let call = self.call(Method::POST, Path::of("cluster/members").segment(member).segment("plan"));
-        let wanted = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan: None };
-        self.reply(call.json(encode(&wanted)?)).await?.metadata()
+        let call = self.new_call(Method::POST, Path::of("cluster/members").segment(member).segment("plan"));
+        let request = MemberStatePost { action: action.to_owned(), mode: mode.to_owned(), plan: None };
+        self.send(call.json(encode_json(&request)?)).await?.metadata()
     }
 
     /// What [`Client::rebalance`] would move.
     pub async fn plan_rebalance(&self) -> Result<Vec<Plan>> {
-        self.get(rebalance()).await
+        self.get(rebalance_path()).await
     }
 
     /// Starts to move running instances from the fullest members to others, or to make the moves of a `plan`.
     pub async fn rebalance(&self, plan: Option<Vec<Plan>>) -> Result<Operation> {
-        self.start(Method::POST, rebalance(), Some(&RebalancePost { plan })).await
+        self.start_operation(Method::POST, rebalance_path(), Some(&RebalancePost { plan })).await
     }
 }

@@ -54,7 +54,7 @@ impl Object for Pool {
 impl Client {
     /// All objects of a kind: `client.list::<Profile>()`.
     pub async fn list<T: Object>(&self) -> Result<Vec<T>> {
-        self.get(Path::of(T::COLLECTION).with("recursion", "1")).await
+        self.get(Path::of(T::COLLECTION).with_query("recursion", "1")).await
     }
 
     /// One object, with its `ETag`.
@@ -63,13 +63,13 @@ impl Client {
     }
 
     /// Creates an object.
-    pub async fn create<T: Object>(&self, wanted: &T::Create) -> Result<()> {
-        self.apply(Method::POST, Path::of(T::COLLECTION), Some(wanted)).await
+    pub async fn create<T: Object>(&self, request: &T::Create) -> Result<()> {
+        self.apply(Method::POST, Path::of(T::COLLECTION), Some(request)).await
     }
 
     /// Replaces the writable fields of an object. With `etag`, it fails if the object has changed since it was read.
-    pub async fn replace_object<T: Object>(&self, name: &str, wanted: &T::Replace, etag: Option<&str>) -> Result<()> {
-        self.replace(T::path(name), wanted, etag).await
+    pub async fn replace_object<T: Object>(&self, name: &str, request: &T::Replace, etag: Option<&str>) -> Result<()> {
+        self.replace(T::path(name), request, etag).await
     }
 
     /// Deletes an object.

@@ -13,15 +13,15 @@ use crate::path::without_secrets;
 pub trait Observer: fmt::Debug + Send + Sync {
     /// A request succeeded with a warning, for example that another member has not applied the change yet. The same
     /// warning may be reported several times.
-    fn warning(&self, text: &str);
+    fn on_warning(&self, text: &str);
 
     /// A request has ended.
-    fn exchange(&self, _exchange: &Exchange<'_>) {}
+    fn on_request_end(&self, _exchange: &RequestSummary<'_>) {}
 }
 
 /// A request that has ended.
 #[derive(Debug, Clone, Copy)]
-pub struct Exchange<'a> {
+pub struct RequestSummary<'a> {
     pub method: &'a Method,
     /// Path and query, without secrets.
     pub path: &'a str,
@@ -36,44 +36,44 @@ pub(crate) struct RequestTimer<'a> {
     observer: &'a dyn Observer,
     method: Method,
     path: String,
-    began: Instant,
-    answered: Option<(StatusCode, Duration)>,
+    started_at: Instant,
+    response: Option<(StatusCode, Duration)>,
 }
 
 impl<'a> RequestTimer<'a> {
     pub(crate) fn start(observer: &'a dyn Observer, method: &Method, path: &str) -> Self {
         let method = method.clone();
         let path = without_secrets(path);
-        Self { observer, method, path, began: Instant::now(), answered: None }
+        Self { observer, method, path, started_at: Instant::now(), response: None }
     }
 
     /// The headers of the response have arrived.
-    pub(crate) fn answered(&mut self, status: StatusCode) {
-        self.answered = Some((status, self.began.elapsed()));
+    pub(crate) fn record_response(&mut self, status: StatusCode) {
+        self.response = Some((status, self.started_at.elapsed()));
     }
 }
 
 impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
-        let (status, time) = match self.answered {
+        let (status, time) = match self.response {
             Some((status, time)) => (Some(status), time),
-            None => (None, self.began.elapsed()),
+            None => (None, self.started_at.elapsed()),
         };
-        self.observer.exchange(&Exchange { method: &self.method, path: &self.path, status, time });
+        self.observer.on_request_end(&RequestSummary { method: &self.method, path: &self.path, status, time });
     }
 }
 
 /// The texts of a response's `Warning` headers. Each header has the form `CODE AGENT "TEXT" ["DATE"], ...` (RFC 7234).
-pub(crate) fn warnings(headers: &HeaderMap) -> Vec<String> {
+pub(crate) fn parse_warning_headers(headers: &HeaderMap) -> Vec<String> {
     let mut texts = Vec::new();
     for header in headers.get_all(WARNING) {
         let header = String::from_utf8_lossy(header.as_bytes());
         let mut rest: &str = &header;
         while let Some((_, quoted)) = rest.split_once('"') {
-            let (text, after) = unquoted(quoted);
+            let (text, after) = parse_quoted(quoted);
             texts.push(text);
             rest = match after.trim_start().strip_prefix('"') {
-                Some(date) => unquoted(date).1,
+                Some(date) => parse_quoted(date).1,
                 None => after,
             };
         }
@@ -82,7 +82,7 @@ pub(crate) fn warnings(headers: &HeaderMap) -> Vec<String> {
 }
 
 /// Unescapes a quoted string up to its closing quote. Returns it and the remaining text.
-fn unquoted(quoted: &str) -> (String, &str) {
+fn parse_quoted(quoted: &str) -> (String, &str) {
     let mut text = String::new();
     let mut rest = quoted.chars();
     while let Some(c) = rest.next() {
@@ -108,7 +108,7 @@ mod tests {
     fn a_header_may_have_several_warnings() {
         let texts = |values: &[&str]| {
             let headers: HeaderMap = values.iter().map(|value| (WARNING, value.parse().unwrap())).collect();
-            warnings(&headers)
+            parse_warning_headers(&headers)
         };
         assert_eq!(texts(&[r#"199 basalt "not yet applied on n2 (offline)""#]), ["not yet applied on n2 (offline)"]);
         let dated = r#"199 - "a \"b\", c" "Wed, 21 Oct 2026 07:28:00 GMT", 110 basalt "d""#;

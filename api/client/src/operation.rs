@@ -21,12 +21,12 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(30);
 /// Number of consecutive failed wait requests after which the wait fails.
 const MAX_FAILURES: u32 = 5;
 /// The error text with which Incus 6.0 ends a wait request while the operation is still running.
-const POLL_EXPIRED: &str = "context deadline exceeded";
+const POLL_EXPIRED_TEXT: &str = "context deadline exceeded";
 
 impl Client {
     /// Any member finds an operation by its id alone, and a target would send the request to the wrong one.
     fn without_target(&self) -> Self {
-        self.at(None)
+        self.with_target(None)
     }
 
     /// One operation.
@@ -36,10 +36,10 @@ impl Client {
 
     /// All operations of the project, or of all projects.
     pub async fn operations(&self, all_projects: bool) -> Result<Vec<Operation>> {
-        let list = Path::of("operations").with("recursion", "1");
+        let list = Path::of("operations").with_query("recursion", "1");
         let by_status: BTreeMap<String, Vec<Operation>> = match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with("all-projects", "true")).await?,
+            true => self.in_project(None).get(list.with_query("all-projects", "true")).await?,
             false => self.get(list).await?,
         };
         Ok(by_status.into_values().flatten().collect())
@@ -55,15 +55,15 @@ impl Client {
     pub async fn wait(&self, operation: &Operation) -> Result<Operation> {
         let mut failures = 0;
         loop {
-            match self.wait_round(&operation.id).await {
-                Ok(now) if now.is_final() => {
-                    if let Some(text) = observe::warning_of(&now) {
+            match self.poll_operation(&operation.id).await {
+                Ok(current) if current.is_final() => {
+                    if let Some(text) = observe::warning_of(&current) {
                         self.transport.warn(text);
                     }
-                    return ended(now);
+                    return into_result(current);
                 }
                 Ok(_) => failures = 0,
-                Err(Error::Api { text, .. }) if text == POLL_EXPIRED => failures = 0,
+                Err(Error::Api { text, .. }) if text == POLL_EXPIRED_TEXT => failures = 0,
                 Err(error @ (Error::Transport { .. } | Error::Deadline { .. } | Error::Connect { .. })) => {
                     failures += 1;
                     if failures >= MAX_FAILURES {
@@ -77,11 +77,13 @@ impl Client {
         }
     }
 
-    async fn wait_round(&self, id: &str) -> Result<Operation> {
-        let path =
-            Path::of("operations").segment(id).segment("wait").with("timeout", &POLL_TIMEOUT.as_secs().to_string());
+    async fn poll_operation(&self, id: &str) -> Result<Operation> {
+        let path = Path::of("operations")
+            .segment(id)
+            .segment("wait")
+            .with_query("timeout", &POLL_TIMEOUT.as_secs().to_string());
         let client = self.without_target();
-        client.reply(client.call(Method::GET, path).deadline(POLL_TIMEOUT + RESPONSE_GRACE)).await?.metadata()
+        client.send(client.new_call(Method::GET, path).deadline(POLL_TIMEOUT + RESPONSE_GRACE)).await?.metadata()
     }
 
     /// Waits like [`Self::wait`], and calls `progress` with each update of the operation.
@@ -91,34 +93,34 @@ impl Client {
         mut progress: impl FnMut(&Operation),
     ) -> Result<Operation> {
         progress(operation);
-        let follow = async {
+        let report_progress = async {
             let Ok(mut events) = self.events(&["operation"], true).await else { return };
             while let Some(Ok(event)) = events.next().await {
-                if let Some(now) = of_operation(&event, &operation.id) {
-                    progress(&now);
+                if let Some(current) = operation_in_event(&event, &operation.id) {
+                    progress(&current);
                 }
             }
         };
-        tokio::pin!(follow);
+        tokio::pin!(report_progress);
         let wait = self.wait(operation);
         tokio::pin!(wait);
         // Polled by reference: the wait continues when the event stream ends.
         tokio::select! {
             ended = &mut wait => return ended,
-            () = &mut follow => {}
+            () = &mut report_progress => {}
         }
         wait.await
     }
 }
 
-fn of_operation(event: &Event, id: &str) -> Option<Operation> {
+fn operation_in_event(event: &Event, id: &str) -> Option<Operation> {
     if event.kind != Kind::Operation {
         return None;
     }
-    let now: Operation = serde_json::from_value(event.metadata.clone()).ok()?;
-    (now.id == id).then_some(now)
+    let current: Operation = serde_json::from_value(event.metadata.clone()).ok()?;
+    (current.id == id).then_some(current)
 }
 
-fn ended(operation: Operation) -> Result<Operation> {
+fn into_result(operation: Operation) -> Result<Operation> {
     if operation.succeeded() { Ok(operation) } else { Err(Error::Operation(Box::new(operation))) }
 }

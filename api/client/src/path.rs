@@ -1,6 +1,6 @@
 //! Paths of the API: each segment and each query parameter is escaped exactly once.
 
-use basalt_types::{escaped, unescaped};
+use basalt_types::{percent_decode, percent_encode};
 
 /// A request path under construction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,23 +29,23 @@ impl Path {
     /// Adds a segment, escaped: any name is one segment.
     pub fn segment(mut self, name: &str) -> Self {
         self.text.push('/');
-        self.text.push_str(&escaped(name));
+        self.text.push_str(&percent_encode(name));
         self
     }
 
     /// Adds a parameter.
-    pub fn with(mut self, key: &str, value: &str) -> Self {
+    pub fn with_query(mut self, key: &str, value: &str) -> Self {
         if !self.query.is_empty() {
             self.query.push('&');
         }
-        self.query.push_str(&format!("{}={}", escaped(key), escaped(value)));
+        self.query.push_str(&format!("{}={}", percent_encode(key), percent_encode(value)));
         self
     }
 
     /// Adds a parameter if there is a value and the path does not have the parameter yet.
-    pub fn with_some(self, key: &str, value: Option<&str>) -> Self {
+    pub fn with_optional_query(self, key: &str, value: Option<&str>) -> Self {
         match value {
-            Some(value) if !self.has(key) => self.with(key, value),
+            Some(value) if !self.has_parameter(key) => self.with_query(key, value),
             _ => self,
         }
     }
@@ -53,10 +53,10 @@ impl Path {
     /// The name at the end of an object's URL, as in the resources of an operation.
     pub fn last_name(url: &str) -> String {
         let path = url.split('?').next().unwrap_or_default();
-        unescaped(path.rsplit('/').next().unwrap_or_default())
+        percent_decode(path.rsplit('/').next().unwrap_or_default())
     }
 
-    fn has(&self, key: &str) -> bool {
+    fn has_parameter(&self, key: &str) -> bool {
         self.query.split('&').any(|pair| pair.split('=').next() == Some(key))
     }
 }
@@ -81,7 +81,10 @@ mod tests {
 
     #[test]
     fn names_stay_one_segment() {
-        let path = Path::of("instances").segment("a/b c?é").with("project", "p&q-._~*+").with_some("target", None);
+        let path = Path::of("instances")
+            .segment("a/b c?é")
+            .with_query("project", "p&q-._~*+")
+            .with_optional_query("target", None);
         assert_eq!(path.to_string(), "/1.0/instances/a%2Fb%20c%3F%C3%A9?project=p%26q-._~%2A%2B");
     }
 
@@ -107,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_parameter_in_a_raw_path_wins() {
-        let path = Path::raw("/1.0/instances?project=a").with_some("project", Some("b"));
+        let path = Path::raw("/1.0/instances?project=a").with_optional_query("project", Some("b"));
         assert_eq!(path.to_string(), "/1.0/instances?project=a");
     }
 }

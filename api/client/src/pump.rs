@@ -27,7 +27,7 @@ pub enum Control {
 }
 
 impl Control {
-    fn message(self) -> String {
+    fn to_json(self) -> String {
         let wire = match self {
             Self::Resize { columns, rows } => instance::Control {
                 command: "window-resize".to_owned(),
@@ -49,10 +49,10 @@ pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) ->
     loop {
         let length =
             input.read(&mut buffer).await.map_err(|source| Error::Io { doing: "read the input".to_owned(), source })?;
-        let end = length == 0;
+        let is_end = length == 0;
         let message =
-            if end { Message::text("") } else { Message::binary(bytes::Bytes::copy_from_slice(&buffer[..length])) };
-        if sink.send(message).await.is_err() || end {
+            if is_end { Message::text("") } else { Message::binary(bytes::Bytes::copy_from_slice(&buffer[..length])) };
+        if sink.send(message).await.is_err() || is_end {
             return Ok(());
         }
     }
@@ -60,21 +60,21 @@ pub(crate) async fn send<I: AsyncRead + Unpin>(mut input: I, sink: &mut Sink) ->
 
 /// Writes received data to `output` until the end marker or the end of the connection.
 pub(crate) async fn receive<O: AsyncWrite + Unpin>(source: &mut Source, mut output: O) -> Result<()> {
-    let failed = |source| Error::Io { doing: "write the output".to_owned(), source };
+    let io_error = |source| Error::Io { doing: "write the output".to_owned(), source };
     while let Some(message) = source.next().await {
         match message.map_err(|e| Error::transport("stream of a running program", e))? {
             Message::Binary(bytes) => {
-                output.write_all(&bytes).await.map_err(failed)?;
-                output.flush().await.map_err(failed)?;
+                output.write_all(&bytes).await.map_err(io_error)?;
+                output.flush().await.map_err(io_error)?;
             }
             // An empty text frame is the end marker; other text is output.
             Message::Text(text) if text.is_empty() => break,
-            Message::Text(text) => output.write_all(text.as_bytes()).await.map_err(failed)?,
+            Message::Text(text) => output.write_all(text.as_bytes()).await.map_err(io_error)?,
             Message::Close(_) => break,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {}
         }
     }
-    output.flush().await.map_err(failed)
+    output.flush().await.map_err(io_error)
 }
 
 /// Reads from a socket on which this client only sends data, because pings are answered only while reading.
@@ -86,13 +86,13 @@ pub(crate) async fn answer_pings(source: &mut Source) {
     }
 }
 
-/// Sends the messages from `wanted` until the socket is closed, and not just until the last message: the member kills
+/// Sends the messages from `messages` until the socket is closed, and not just until the last message: the member kills
 /// the program when its control socket closes.
-pub(crate) async fn control(socket: WebSocket, mut wanted: mpsc::Receiver<Control>) {
+pub(crate) async fn send_control_messages(socket: WebSocket, mut messages: mpsc::Receiver<Control>) {
     let (mut sink, mut source) = socket.split();
     let forward = async {
-        while let Some(control) = wanted.recv().await {
-            if sink.send(Message::text(control.message())).await.is_err() {
+        while let Some(control) = messages.recv().await {
+            if sink.send(Message::text(control.to_json())).await.is_err() {
                 return;
             }
         }
@@ -107,9 +107,9 @@ mod tests {
     #[test]
     fn control_messages_are_those_of_the_contract() {
         assert_eq!(
-            serde_json::from_str::<serde_json::Value>(&Control::Resize { columns: 120, rows: 40 }.message()).unwrap(),
+            serde_json::from_str::<serde_json::Value>(&Control::Resize { columns: 120, rows: 40 }.to_json()).unwrap(),
             serde_json::json!({"command": "window-resize", "args": {"width": "120", "height": "40"}})
         );
-        assert_eq!(Control::Signal(15).message(), r#"{"command":"signal","signal":15}"#);
+        assert_eq!(Control::Signal(15).to_json(), r#"{"command":"signal","signal":15}"#);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_types::recover::{Findings, Post};
 use http::Method;
 
-use crate::client::{Client, encode};
+use crate::client::{Client, encode_json};
 use crate::error::Result;
 use crate::path::Path;
 
@@ -15,17 +15,17 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 impl Client {
     /// Scans the pools of all members for unknown volumes, without importing them.
-    pub async fn find_lost(&self, wanted: &Post) -> Result<Findings> {
-        self.recovery("/internal/recover/validate", wanted, SCAN_TIMEOUT).await
+    pub async fn find_unknown_volumes(&self, request: &Post) -> Result<Findings> {
+        self.send_recovery_request("/internal/recover/validate", request, SCAN_TIMEOUT).await
     }
 
     /// Imports the unknown volumes, and returns the result of the scan.
-    pub async fn recover(&self, wanted: &Post) -> Result<Findings> {
-        self.recovery("/internal/recover/import", wanted, IMPORT_TIMEOUT).await
+    pub async fn recover(&self, request: &Post) -> Result<Findings> {
+        self.send_recovery_request("/internal/recover/import", request, IMPORT_TIMEOUT).await
     }
 
-    async fn recovery(&self, path: &str, wanted: &Post, deadline: Duration) -> Result<Findings> {
-        let call = self.call(Method::POST, Path::raw(path)).json(encode(wanted)?).deadline(deadline);
-        self.reply(call).await?.metadata()
+    async fn send_recovery_request(&self, path: &str, request: &Post, deadline: Duration) -> Result<Findings> {
+        let call = self.new_call(Method::POST, Path::raw(path)).json(encode_json(request)?).deadline(deadline);
+        self.send(call).await?.metadata()
     }
 }

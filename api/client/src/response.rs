@@ -5,7 +5,7 @@ use http::{HeaderMap, StatusCode};
 
 /// A complete HTTP response.
 #[derive(Debug)]
-pub struct Raw {
+pub struct RawResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,

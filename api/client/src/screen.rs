@@ -24,7 +24,7 @@ pub enum ScreenProtocol {
 
 impl ScreenProtocol {
     /// The type of console in the API.
-    pub(crate) fn console(self) -> &'static str {
+    pub(crate) fn console_type(self) -> &'static str {
         match self {
             ScreenProtocol::Spice => "vga",
             ScreenProtocol::Vnc => "vnc",
@@ -49,7 +49,7 @@ impl std::fmt::Debug for Screen {
 impl Screen {
     pub(crate) async fn attach(client: Client, operation: &Operation) -> Result<Self> {
         let path = socket_path(operation, "0")?;
-        let control = client.transport.websocket(&socket_path(operation, "control")?).await?;
+        let control = client.transport.open_websocket(&socket_path(operation, "control")?).await?;
         Ok(Self { client, path, control })
     }
 
@@ -80,18 +80,18 @@ impl Screen {
         let (_sink, mut control) = control.split();
         let ended = pump::answer_pings(&mut control);
         tokio::pin!(ended);
-        let mut open = FuturesUnordered::new();
+        let mut connections = FuturesUnordered::new();
         // All arms are cancel-safe.
         loop {
             tokio::select! {
                 () = &mut ended => return Ok(()),
                 accepted = accept() => {
                     let accepted = accepted.map_err(|source| Error::Io { doing: "accept a viewer".to_owned(), source });
-                    open.push(connect(client.clone(), path.clone(), accepted?));
+                    connections.push(relay_connection(client.clone(), path.clone(), accepted?));
                 }
-                Some(closed) = open.next() => {
+                Some(closed) = connections.next() => {
                     closed?;
-                    if open.is_empty() {
+                    if connections.is_empty() {
                         return Ok(());
                     }
                 }
@@ -101,8 +101,8 @@ impl Screen {
 }
 
 /// Copies one connection of a viewer until either side has closed it.
-async fn connect(client: Client, path: String, viewer: impl AsyncRead + AsyncWrite) -> Result<()> {
-    let (mut sink, mut source) = client.transport.websocket(&path).await?.split();
+async fn relay_connection(client: Client, path: String, viewer: impl AsyncRead + AsyncWrite) -> Result<()> {
+    let (mut sink, mut source) = client.transport.open_websocket(&path).await?.split();
     let (input, output) = tokio::io::split(viewer);
     let copied = tokio::select! {
         sent = pump::send(input, &mut sink) => sent,

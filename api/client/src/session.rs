@@ -44,17 +44,17 @@ impl std::fmt::Debug for Session {
 
 impl Session {
     /// Opens the sockets of a new operation.
-    pub(crate) async fn attach(client: Client, operation: Operation, terminal: bool) -> Result<Self> {
-        let names: &[&str] = if terminal { &["control", "0"] } else { &["control", "0", "1", "2"] };
+    pub(crate) async fn attach(client: Client, operation: Operation, has_terminal: bool) -> Result<Self> {
+        let names: &[&str] = if has_terminal { &["control", "0"] } else { &["control", "0", "1", "2"] };
         let paths = names.iter().map(|name| socket_path(&operation, name)).collect::<Result<Vec<_>>>()?;
-        let opened = try_join_all(paths.iter().map(|path| client.transport.websocket(path))).await;
+        let opened = try_join_all(paths.iter().map(|path| client.transport.open_websocket(path))).await;
         let mut sockets = match opened {
             Ok(sockets) => sockets.into_iter(),
             Err(error) => return Err(explain_attach_error(&client, &operation, error).await),
         };
         let mut next = || sockets.next().expect("one socket per name");
         let control = next();
-        let streams = if terminal {
+        let streams = if has_terminal {
             Streams::Terminal(Box::new(next()))
         } else {
             Streams::Pipes(Box::new([next(), next(), next()]))
@@ -68,15 +68,21 @@ impl Session {
     }
 
     /// Copies the streams until the program exits, and returns its final operation. A terminal has no separate stderr.
-    /// `wanted` delivers signals and terminal size changes.
-    pub async fn run<I, O, E>(self, input: I, output: O, error: E, wanted: mpsc::Receiver<Control>) -> Result<Operation>
+    /// `control_messages` delivers signals and terminal size changes.
+    pub async fn run<I, O, E>(
+        self,
+        input: I,
+        output: O,
+        error: E,
+        control_messages: mpsc::Receiver<Control>,
+    ) -> Result<Operation>
     where
         I: AsyncRead + Unpin,
         O: AsyncWrite + Unpin,
         E: AsyncWrite + Unpin,
     {
         let Self { client, operation, streams, control } = self;
-        let control = pump::control(control, wanted);
+        let control = pump::send_control_messages(control, control_messages);
         match streams {
             Streams::Terminal(socket) => {
                 let (mut sink, mut source) = (*socket).split();
@@ -88,7 +94,7 @@ impl Session {
                         ended => ended,
                     }
                 };
-                drive(inputs, control, outputs, client.wait(&operation)).await
+                run_until_end(inputs, control, outputs, client.wait(&operation)).await
             }
             Streams::Pipes(sockets) => {
                 let [stdin, stdout, stderr] = *sockets;
@@ -102,7 +108,7 @@ impl Session {
                 let outputs = async {
                     try_join(pump::receive(&mut stdout, output), pump::receive(&mut stderr, error)).await.map(drop)
                 };
-                drive(inputs, control, outputs, client.wait(&operation)).await
+                run_until_end(inputs, control, outputs, client.wait(&operation)).await
             }
         }
     }
@@ -110,7 +116,7 @@ impl Session {
 
 /// Sends input and control messages until the outputs and then the operation have ended. An input error ends the
 /// session.
-async fn drive(
+async fn run_until_end(
     inputs: impl Future<Output = Result<()>>,
     control: impl Future<Output = ()>,
     outputs: impl Future<Output = Result<()>>,
@@ -166,7 +172,7 @@ async fn explain_attach_error(client: &Client, operation: &Operation, error: Err
         return error;
     }
     match client.operation(&operation.id).await {
-        Ok(now) if now.is_final() && !now.succeeded() => Error::Operation(Box::new(now)),
+        Ok(current) if current.is_final() && !current.succeeded() => Error::Operation(Box::new(current)),
         Ok(_) | Err(_) => error,
     }
 }
@@ -176,7 +182,7 @@ pub(crate) fn socket_path(operation: &Operation, name: &str) -> Result<String> {
     let fds = operation.metadata.as_ref().and_then(|metadata| metadata.get("fds"));
     let secret = fds.and_then(|fds| fds.get(name)).and_then(serde_json::Value::as_str);
     let secret = secret.ok_or_else(|| Error::protocol("attach", format!("the operation has no socket {name:?}")))?;
-    Ok(Path::of("operations").segment(&operation.id).segment("websocket").with("secret", secret).to_string())
+    Ok(Path::of("operations").segment(&operation.id).segment("websocket").with_query("secret", secret).to_string())
 }
 
 #[cfg(test)]
@@ -190,7 +196,7 @@ mod tests {
         let ends_with = async |code: i32| {
             let lost = async { Err(Error::transport("stream", std::io::Error::other("reset"))) };
             let ended = json!({"status": "Success", "status_code": 200, "metadata": {"return": code}});
-            drive(pending(), pending(), lost, async { Ok(serde_json::from_value(ended).unwrap()) }).await
+            run_until_end(pending(), pending(), lost, async { Ok(serde_json::from_value(ended).unwrap()) }).await
         };
         assert!(matches!(ends_with(0).await, Err(Error::Transport { .. })));
         assert!(ends_with(3).await.is_ok(), "its own exit code says more");

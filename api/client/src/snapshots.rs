@@ -8,36 +8,36 @@ use crate::client::{Client, Tagged};
 use crate::error::Result;
 use crate::path::Path;
 
-fn path(instance: &str) -> Path {
+fn snapshots_path(instance: &str) -> Path {
     Path::of("instances").segment(instance).segment("snapshots")
 }
 
 impl Client {
     /// Snapshots of an instance, oldest first.
     pub async fn snapshots(&self, instance: &str) -> Result<Vec<Snapshot>> {
-        self.get(path(instance).with("recursion", "1")).await
+        self.get(snapshots_path(instance).with_query("recursion", "1")).await
     }
 
     /// One snapshot, with its `ETag`.
     pub async fn snapshot(&self, instance: &str, name: &str) -> Result<Tagged<Snapshot>> {
-        self.get_tagged(path(instance).segment(name)).await
+        self.get_tagged(snapshots_path(instance).segment(name)).await
     }
 
     /// Takes a snapshot. The server chooses a name if there is none.
-    pub async fn create_snapshot(&self, instance: &str, wanted: &SnapshotPost) -> Result<Operation> {
-        self.start(Method::POST, path(instance), Some(wanted)).await
+    pub async fn create_snapshot(&self, instance: &str, request: &SnapshotPost) -> Result<Operation> {
+        self.start_operation(Method::POST, snapshots_path(instance), Some(request)).await
     }
 
     /// Renames a snapshot.
     pub async fn rename_snapshot(&self, instance: &str, name: &str, to: &str) -> Result<()> {
-        let wanted = Rename { name: to.to_owned(), ..Rename::default() };
-        self.apply(Method::POST, path(instance).segment(name), Some(&wanted)).await
+        let request = Rename { name: to.to_owned(), ..Rename::default() };
+        self.apply(Method::POST, snapshots_path(instance).segment(name), Some(&request)).await
     }
 
     /// Restores the instance and its configuration. A running instance is stopped first and restarted afterwards. With
     /// `stateful`, a VM resumes from the memory in the snapshot.
     pub async fn restore_snapshot(&self, instance: &str, name: &str, stateful: bool) -> Result<Operation> {
-        let wanted = Put { restore: Some(name.to_owned()), stateful: Some(stateful), ..Put::default() };
-        self.start(Method::PUT, Path::of("instances").segment(instance), Some(&wanted)).await
+        let request = Put { restore: Some(name.to_owned()), stateful: Some(stateful), ..Put::default() };
+        self.start_operation(Method::PUT, Path::of("instances").segment(instance), Some(&request)).await
     }
 }

@@ -14,18 +14,18 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 }
 
 /// Decodes a file for a parser: CRLF and CR become LF.
-pub fn document(bytes: &[u8]) -> io::Result<String> {
+pub fn decode_document(bytes: &[u8]) -> io::Result<String> {
     // Concatenated files, such as a certificate chain, have a byte order mark each.
     Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
 }
 
-/// Reads a [`document`].
+/// Reads a [`decode_document`].
 pub fn read(path: &Path) -> io::Result<String> {
-    document(&std::fs::read(path)?)
+    decode_document(&std::fs::read(path)?)
 }
 
 /// Returns a token or key without the space and the byte order mark that `$(cat FILE)` leaves around it.
-pub fn trimmed(text: &str) -> &str {
+pub fn trim_token(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
 }
 
@@ -38,7 +38,7 @@ mod tests {
         let saved = "é\r\n🦀\r\u{feff}b\n";
         let wide: Vec<u8> = format!("\u{feff}{saved}").encode_utf16().flat_map(u16::to_be_bytes).collect();
         assert_eq!(decode(&wide).unwrap(), saved);
-        assert_eq!(document(&wide).unwrap(), "é\n🦀\nb\n");
+        assert_eq!(decode_document(&wide).unwrap(), "é\n🦀\nb\n");
     }
 
     #[test]

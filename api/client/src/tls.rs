@@ -17,22 +17,22 @@ use crate::fingerprint::fingerprint;
 use crate::identity::Identity;
 
 /// A client configuration that accepts exactly the certificate with this fingerprint.
-pub fn pinned(pin: &str, identity: Option<&Identity>) -> Result<ClientConfig> {
+pub fn pinned_config(pin: &str, identity: Option<&Identity>) -> Result<ClientConfig> {
     let pin = pin.to_ascii_lowercase();
     if pin.len() != 64 || !pin.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Err(Error::Invalid(format!("{pin:?} is not a certificate fingerprint (64 hex digits)")));
     }
-    config(Expect::Pin(pin), identity)
+    config(AcceptedCertificate::Pin(pin), identity)
 }
 
 /// A client configuration that accepts any certificate and records it, only to show it to the user.
-pub(crate) fn observing(seen: Arc<Mutex<Option<CertificateDer<'static>>>>) -> Result<ClientConfig> {
-    config(Expect::Any(seen), None)
+pub(crate) fn recording_config(presented: Arc<Mutex<Option<CertificateDer<'static>>>>) -> Result<ClientConfig> {
+    config(AcceptedCertificate::Any(presented), None)
 }
 
-fn config(expect: Expect, identity: Option<&Identity>) -> Result<ClientConfig> {
+fn config(accepted: AcceptedCertificate, identity: Option<&Identity>) -> Result<ClientConfig> {
     let provider = basalt_tls::provider();
-    let verifier = Arc::new(Verifier { expect, provider: provider.clone() });
+    let verifier = Arc::new(Verifier { accepted, provider: provider.clone() });
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(|e| Error::Invalid(format!("TLS: {e}")))?
@@ -47,14 +47,14 @@ fn config(expect: Expect, identity: Option<&Identity>) -> Result<ClientConfig> {
 }
 
 #[derive(Debug)]
-enum Expect {
+enum AcceptedCertificate {
     Pin(String),
     Any(Arc<Mutex<Option<CertificateDer<'static>>>>),
 }
 
 #[derive(Debug)]
 struct Verifier {
-    expect: Expect,
+    accepted: AcceptedCertificate,
     provider: Arc<CryptoProvider>,
 }
 
@@ -67,11 +67,11 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match &self.expect {
-            Expect::Pin(pin) if fingerprint(end_entity) == *pin => Ok(ServerCertVerified::assertion()),
-            Expect::Pin(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
-            Expect::Any(seen) => {
-                *seen.lock() = Some(end_entity.clone().into_owned());
+        match &self.accepted {
+            AcceptedCertificate::Pin(pin) if fingerprint(end_entity) == *pin => Ok(ServerCertVerified::assertion()),
+            AcceptedCertificate::Pin(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
+            AcceptedCertificate::Any(presented) => {
+                *presented.lock() = Some(end_entity.clone().into_owned());
                 Ok(ServerCertVerified::assertion())
             }
         }

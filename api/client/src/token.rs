@@ -29,12 +29,12 @@ pub trait Token: Serialize + DeserializeOwned {
 
     /// Reads the text of a token.
     fn decode(text: &str) -> Result<Self> {
-        let bad = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
+        let invalid = |detail: String| Error::Invalid(format!("not a {}: {detail}", Self::KIND_NAME));
         // Ignore whitespace: terminals wrap long tokens.
-        let compact: String = crate::text::trimmed(text).chars().filter(|c| !c.is_whitespace()).collect();
-        let bytes = STANDARD.decode(compact).map_err(|e| bad(e.to_string()))?;
-        let token: Self = serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))?;
-        if token.is_complete() { Ok(token) } else { Err(bad("fields are missing".to_owned())) }
+        let compact: String = crate::text::trim_token(text).chars().filter(|c| !c.is_whitespace()).collect();
+        let bytes = STANDARD.decode(compact).map_err(|e| invalid(e.to_string()))?;
+        let token: Self = serde_json::from_slice(&bytes).map_err(|e| invalid(e.to_string()))?;
+        if token.is_complete() { Ok(token) } else { Err(invalid("fields are missing".to_owned())) }
     }
 }
 
@@ -56,7 +56,7 @@ impl Token for AddToken {
 
 /// The join token in the metadata of an operation of class `token`.
 pub(crate) fn join_token(operation: &Operation) -> Result<JoinToken> {
-    let fields = Fields(operation.metadata.as_ref());
+    let fields = MetadataFields(operation.metadata.as_ref());
     Ok(JoinToken {
         server_name: fields.text("serverName")?,
         fingerprint: fields.text("fingerprint")?,
@@ -68,7 +68,7 @@ pub(crate) fn join_token(operation: &Operation) -> Result<JoinToken> {
 
 /// The trust token in the metadata of an operation of class `token`.
 pub(crate) fn trust_token(operation: &Operation) -> Result<AddToken> {
-    let fields = Fields(operation.metadata.as_ref());
+    let fields = MetadataFields(operation.metadata.as_ref());
     let name = fields.get("request")?.get("name").and_then(Value::as_str).unwrap_or_default();
     Ok(AddToken {
         client_name: name.to_owned(),
@@ -79,9 +79,9 @@ pub(crate) fn trust_token(operation: &Operation) -> Result<AddToken> {
     })
 }
 
-struct Fields<'a>(Option<&'a Map<String, Value>>);
+struct MetadataFields<'a>(Option<&'a Map<String, Value>>);
 
-impl Fields<'_> {
+impl MetadataFields<'_> {
     fn get(&self, key: &str) -> Result<&Value> {
         let value = self.0.and_then(|metadata| metadata.get(key));
         value.ok_or_else(|| Error::protocol("token", format!("the operation has no {key:?}")))

@@ -30,16 +30,16 @@ use crate::error::{Error, Result};
 use crate::half_closed::HalfClosed;
 use crate::observe::{self, Observer, RequestTimer};
 use crate::path::without_secrets;
-use crate::response::Raw;
+use crate::response::RawResponse;
 
 /// Deadline of calls that transfer no files.
 pub(crate) const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
 /// Maximum number of idle connections, and how long they are kept for reuse.
-const MAX_IDLE: usize = 8;
+const MAX_IDLE_CONNECTIONS: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest response that is read into memory, in bytes.
-const RESPONSE_LIMIT: usize = 256 << 20;
-const AGENT: HeaderValue = HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION")));
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+const USER_AGENT_VALUE: HeaderValue = HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION")));
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
@@ -80,14 +80,14 @@ impl Call {
         self
     }
 
-    pub(crate) fn doing(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         format!("{} {}", self.method, without_secrets(&self.path))
     }
 
     /// Builds the HTTP request. A streamed payload is moved out of the call, because it can be sent only once.
-    fn request(&mut self, host: &str, credential: &HeaderMap) -> Result<Request<Body>> {
+    fn build_request(&mut self, host: &str, credential: &HeaderMap) -> Result<Request<Body>> {
         let mut builder = Request::builder().method(&self.method).uri(&self.path);
-        builder = builder.header(HOST, host).header(USER_AGENT, AGENT);
+        builder = builder.header(HOST, host).header(USER_AGENT, USER_AGENT_VALUE);
         for (name, value) in self.headers.iter().map(|(name, value)| (name, value)).chain(credential) {
             builder = builder.header(name, value);
         }
@@ -101,7 +101,7 @@ impl Call {
             Payload::Bytes(bytes, kind) => (builder.header(CONTENT_TYPE, kind), boxed(Full::new(bytes))),
             Payload::Stream(body, kind) => (builder.header(CONTENT_TYPE, kind), body),
         };
-        builder.body(body).map_err(|e| Error::Invalid(format!("request {}: {e}", self.doing())))
+        builder.body(body).map_err(|e| Error::Invalid(format!("request {}: {e}", self.description())))
     }
 }
 
@@ -143,9 +143,9 @@ impl Connection {
 }
 
 /// A failed request; `unsent` when the member cannot have seen it.
-struct Failure {
+struct SendFailure {
     error: hyper::Error,
-    unsent: bool,
+    is_unsent: bool,
 }
 
 /// Connections to one member.
@@ -153,17 +153,17 @@ pub(crate) struct Transport {
     endpoint: Endpoint,
     /// Authentication headers, sent with every request.
     credential: HeaderMap,
-    idle: Mutex<Vec<Connection>>,
+    idle_connections: Mutex<Vec<Connection>>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Transport {
     pub(crate) fn new(endpoint: Endpoint, credential: HeaderMap) -> Self {
-        Self { endpoint, credential, idle: Mutex::default(), observer: None }
+        Self { endpoint, credential, idle_connections: Mutex::default(), observer: None }
     }
 
     /// Returns the same transport with separate connections, which reports requests and warnings to `observer`.
-    pub(crate) fn observed(&self, observer: Arc<dyn Observer>) -> Self {
+    pub(crate) fn with_observer(&self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..Self::new(self.endpoint.clone(), self.credential.clone()) }
     }
 
@@ -172,106 +172,106 @@ impl Transport {
     }
 
     /// Sends `call` and reads the complete response of any status within the deadline.
-    pub(crate) async fn buffered(&self, mut call: Call) -> Result<Raw> {
-        let doing = call.doing();
+    pub(crate) async fn send_buffered(&self, mut call: Call) -> Result<RawResponse> {
+        let action = call.description();
         let deadline = call.deadline;
         let work = async {
             let (response, connection) = self.send(&mut call).await?;
             let (head, body) = response.into_parts();
-            let body = Limited::new(body, RESPONSE_LIMIT).collect().await;
-            let body = body.map_err(|e| Error::transport(call.doing(), e))?.to_bytes();
-            self.keep(connection);
-            Ok(Raw { status: head.status, headers: head.headers, body })
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            let body = body.map_err(|e| Error::transport(call.description(), e))?.to_bytes();
+            self.return_to_pool(connection);
+            Ok(RawResponse { status: head.status, headers: head.headers, body })
         };
-        tokio::time::timeout(deadline, work).await.unwrap_or(Err(Error::Deadline { doing, after: deadline }))
+        tokio::time::timeout(deadline, work).await.unwrap_or(Err(Error::Deadline { doing: action, after: deadline }))
     }
 
     /// Sends `call` and returns when the headers of the response have arrived, within the deadline. An error status is
     /// returned as an error, with the text of its body.
-    pub(crate) async fn streamed(&self, mut call: Call) -> Result<StreamedResponse> {
-        let doing = call.doing();
+    pub(crate) async fn send_streamed(&self, mut call: Call) -> Result<StreamedResponse> {
+        let action = call.description();
         let deadline = call.deadline;
         let sent = tokio::time::timeout(deadline, self.send(&mut call)).await;
         let (response, connection) =
-            sent.unwrap_or_else(|_| Err(Error::Deadline { doing: doing.clone(), after: deadline }))?;
+            sent.unwrap_or_else(|_| Err(Error::Deadline { doing: action.clone(), after: deadline }))?;
         let (head, body) = response.into_parts();
         if head.status.is_success() {
             return Ok(StreamedResponse { headers: head.headers, body, connection });
         }
-        let body = Limited::new(body, RESPONSE_LIMIT).collect();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect();
         let body = tokio::time::timeout(deadline, body)
             .await
-            .map_err(|_| Error::Deadline { doing: doing.clone(), after: deadline })?
-            .map_err(|e| Error::transport(doing.clone(), e))?;
-        Err(envelope::failure(&doing, head.status, &body.to_bytes()))
+            .map_err(|_| Error::Deadline { doing: action.clone(), after: deadline })?
+            .map_err(|e| Error::transport(action.clone(), e))?;
+        Err(envelope::response_error(&action, head.status, &body.to_bytes()))
     }
 
     /// Reports a warning of the member to the observer.
     pub(crate) fn warn(&self, text: &str) {
         if let Some(observer) = &self.observer {
-            observer.warning(text);
+            observer.on_warning(text);
         }
     }
 
-    fn watch(&self, method: &Method, path: &str) -> Option<RequestTimer<'_>> {
+    fn start_timer(&self, method: &Method, path: &str) -> Option<RequestTimer<'_>> {
         self.observer.as_deref().map(|observer| RequestTimer::start(observer, method, path))
     }
 
     async fn send(&self, call: &mut Call) -> Result<(Response<Incoming>, Connection)> {
-        let mut watch = self.watch(&call.method, &call.path);
-        let (response, connection) = self.exchange(call).await?;
-        if let Some(watch) = &mut watch {
-            watch.answered(response.status());
+        let mut timer = self.start_timer(&call.method, &call.path);
+        let (response, connection) = self.send_with_retry(call).await?;
+        if let Some(timer) = &mut timer {
+            timer.record_response(response.status());
         }
-        observe::warnings(response.headers()).iter().for_each(|text| self.warn(text));
+        observe::parse_warning_headers(response.headers()).iter().for_each(|text| self.warn(text));
         Ok((response, connection))
     }
 
-    async fn exchange(&self, call: &mut Call) -> Result<(Response<Incoming>, Connection)> {
+    async fn send_with_retry(&self, call: &mut Call) -> Result<(Response<Incoming>, Connection)> {
         let host = self.endpoint.host();
-        let once = matches!(call.payload, Payload::Stream(..));
-        while let Some(mut idle) = if once { None } else { self.take() } {
+        let is_streamed = matches!(call.payload, Payload::Stream(..));
+        while let Some(mut idle) = if is_streamed { None } else { self.take_idle() } {
             if idle.sender.ready().await.is_err() {
                 continue;
             }
-            match attempt(&mut idle, call.request(&host, &self.credential)?).await {
+            match try_send(&mut idle, call.build_request(&host, &self.credential)?).await {
                 Ok(response) => return Ok((response, idle)),
-                Err(failure) if failure.unsent || call.method == Method::GET => {}
-                Err(failure) => return Err(Error::transport(call.doing(), failure.error)),
+                Err(failure) if failure.is_unsent || call.method == Method::GET => {}
+                Err(failure) => return Err(Error::transport(call.description(), failure.error)),
             }
         }
         let mut fresh = Connection::open(&self.endpoint).await?;
-        let response = attempt(&mut fresh, call.request(&host, &self.credential)?).await;
-        Ok((response.map_err(|failure| Error::transport(call.doing(), failure.error))?, fresh))
+        let response = try_send(&mut fresh, call.build_request(&host, &self.credential)?).await;
+        Ok((response.map_err(|failure| Error::transport(call.description(), failure.error))?, fresh))
     }
 
-    fn take(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock();
+    fn take_idle(&self) -> Option<Connection> {
+        let mut idle = self.idle_connections.lock();
         idle.retain(|connection| !connection.sender.is_closed() && connection.idle_since.elapsed() < IDLE_TIMEOUT);
         idle.pop()
     }
 
-    pub(crate) fn keep(&self, mut connection: Connection) {
+    pub(crate) fn return_to_pool(&self, mut connection: Connection) {
         connection.idle_since = Instant::now();
-        let mut idle = self.idle.lock();
-        if idle.len() < MAX_IDLE && !connection.sender.is_closed() {
+        let mut idle = self.idle_connections.lock();
+        if idle.len() < MAX_IDLE_CONNECTIONS && !connection.sender.is_closed() {
             idle.push(connection);
         }
     }
 
     /// Opens a websocket on a new connection.
-    pub(crate) async fn websocket(&self, path: &str) -> Result<WebSocket> {
-        let doing = format!("websocket {}", without_secrets(path));
-        let mut watch = self.watch(&Method::GET, path);
+    pub(crate) async fn open_websocket(&self, path: &str) -> Result<WebSocket> {
+        let action = format!("websocket {}", without_secrets(path));
+        let mut timer = self.start_timer(&Method::GET, path);
         let mut answered = |status| {
-            if let Some(watch) = &mut watch {
-                watch.answered(status);
+            if let Some(timer) = &mut timer {
+                timer.record_response(status);
             }
         };
         let work = async {
             let stream = self.endpoint.open().await?;
             let host = self.endpoint.host();
-            let mut request = websocket_request(&host, path).map_err(|e| Error::Invalid(format!("{doing}: {e}")))?;
+            let mut request = websocket_request(&host, path).map_err(|e| Error::Invalid(format!("{action}: {e}")))?;
             request.headers_mut().extend(self.credential.clone());
             let config = WebSocketConfig::default()
                 .read_buffer_size(64 << 10)
@@ -287,20 +287,20 @@ impl Transport {
                 Err(tokio_tungstenite::tungstenite::Error::Http(response)) => {
                     answered(response.status());
                     let body = response.body().as_deref().unwrap_or_default();
-                    Err(envelope::failure(&doing, response.status(), body))
+                    Err(envelope::response_error(&action, response.status(), body))
                 }
-                Err(error) => Err(Error::transport(doing.clone(), error)),
+                Err(error) => Err(Error::transport(action.clone(), error)),
             }
         };
-        let late = Error::Deadline { doing: doing.clone(), after: DEFAULT_DEADLINE };
-        tokio::time::timeout(DEFAULT_DEADLINE, work).await.unwrap_or(Err(late))
+        let timeout_error = Error::Deadline { doing: action.clone(), after: DEFAULT_DEADLINE };
+        tokio::time::timeout(DEFAULT_DEADLINE, work).await.unwrap_or(Err(timeout_error))
     }
 }
 
-async fn attempt(connection: &mut Connection, request: Request<Body>) -> Result<Response<Incoming>, Failure> {
+async fn try_send(connection: &mut Connection, request: Request<Body>) -> Result<Response<Incoming>, SendFailure> {
     connection.sender.try_send_request(request).await.map_err(|mut error| {
         let unsent = error.take_message().is_some();
-        Failure { error: error.into_error(), unsent }
+        SendFailure { error: error.into_error(), is_unsent: unsent }
     })
 }
 
@@ -308,7 +308,7 @@ fn websocket_request(host: &str, path: &str) -> Result<Request<()>, http::Error>
     Request::builder()
         .uri(format!("ws://{host}{path}"))
         .header(HOST, host)
-        .header(USER_AGENT, AGENT)
+        .header(USER_AGENT, USER_AGENT_VALUE)
         .header("Connection", "Upgrade")
         .header("Upgrade", "websocket")
         .header("Sec-WebSocket-Version", "13")

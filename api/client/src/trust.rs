@@ -4,25 +4,25 @@ use basalt_types::auth::TlsPost;
 use basalt_types::certificate::{AddToken, Certificate, Post};
 use http::Method;
 
-use crate::client::{Client, encode};
+use crate::client::{Client, encode_json};
 use crate::error::{Error, Result};
 use crate::identity::Identity;
 use crate::path::Path;
 use crate::token::{self, Token};
 
-fn certificates() -> Path {
+fn certificates_path() -> Path {
     Path::of("certificates")
 }
 
 impl Client {
     /// Trusted certificates.
     pub async fn certificates(&self) -> Result<Vec<Certificate>> {
-        self.get(certificates().with("recursion", "1")).await
+        self.get(certificates_path().with_query("recursion", "1")).await
     }
 
     /// Creates a token with which one client can add its certificate, restricted to `projects` if there are any.
-    pub async fn trust_token(&self, name: &str, projects: &[String]) -> Result<AddToken> {
-        let wanted = Post {
+    pub async fn create_trust_token(&self, name: &str, projects: &[String]) -> Result<AddToken> {
+        let request = Post {
             name: name.to_owned(),
             kind: "client".to_owned(),
             token: true,
@@ -30,33 +30,33 @@ impl Client {
             projects: projects.to_vec(),
             ..Post::default()
         };
-        token::trust_token(&self.start(Method::POST, certificates(), Some(&wanted)).await?)
+        token::trust_token(&self.start_operation(Method::POST, certificates_path(), Some(&request)).await?)
     }
 
     /// Creates an identity whose certificate a client adds later, with the returned token.
-    pub async fn pending_identity(&self, wanted: &TlsPost) -> Result<AddToken> {
-        let body = encode(&TlsPost { token: true, ..wanted.clone() })?;
-        self.reply(self.call(Method::POST, Path::of("auth/identities/tls")).json(body)).await?.metadata()
+    pub async fn create_pending_identity(&self, request: &TlsPost) -> Result<AddToken> {
+        let body = encode_json(&TlsPost { token: true, ..request.clone() })?;
+        self.send(self.new_call(Method::POST, Path::of("auth/identities/tls")).json(body)).await?.metadata()
     }
 
     /// Adds the client certificate of this connection to the trusted ones.
     pub async fn redeem_trust_token(&self, text: &str) -> Result<()> {
-        let text = crate::text::trimmed(text);
+        let text = crate::text::trim_token(text);
         // LXD servers expect the token in `password`.
         let trust_token = text.to_owned();
         let password = text.to_owned();
-        let wanted = Post { kind: "client".to_owned(), trust_token, password, ..Post::default() };
-        self.apply(Method::POST, certificates(), Some(&wanted)).await
+        let request = Post { kind: "client".to_owned(), trust_token, password, ..Post::default() };
+        self.apply(Method::POST, certificates_path(), Some(&request)).await
     }
 
     /// Adds a trusted certificate.
-    pub async fn add_certificate(&self, wanted: &Post) -> Result<()> {
-        self.apply(Method::POST, certificates(), Some(wanted)).await
+    pub async fn add_certificate(&self, request: &Post) -> Result<()> {
+        self.apply(Method::POST, certificates_path(), Some(request)).await
     }
 
     /// Removes a trusted certificate.
     pub async fn remove_certificate(&self, fingerprint: &str) -> Result<()> {
-        self.apply(Method::DELETE, certificates().segment(fingerprint), None::<&()>).await
+        self.apply(Method::DELETE, certificates_path().segment(fingerprint), None::<&()>).await
     }
 }
 
@@ -71,12 +71,12 @@ pub struct Redeemed {
 /// Uses the trust token `text` to make its cluster trust `identity`, at the first of its addresses that responds.
 pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
     let token = AddToken::decode(text)?;
-    let done = |client, address: &String| Redeemed {
+    let redeemed = |client, address: &String| Redeemed {
         client,
         address: address.clone(),
         fingerprint: token.fingerprint.clone(),
     };
-    let mut last = Error::Invalid("the token contains no address".to_owned());
+    let mut last_error = Error::Invalid("the token contains no address".to_owned());
     for address in &token.addresses {
         let client = Client::https(address, &token.fingerprint, Some(identity))?;
         match client.redeem_trust_token(&token.encode()).await {
@@ -84,13 +84,13 @@ pub async fn redeem(text: &str, identity: &Identity) -> Result<Redeemed> {
             Err(Error::Api { code: 400, .. })
                 if client.server().await.is_ok_and(|server| server.value.auth == "trusted") =>
             {
-                return Ok(done(client, address));
+                return Ok(redeemed(client, address));
             }
-            Ok(()) => return Ok(done(client, address)),
+            Ok(()) => return Ok(redeemed(client, address)),
             // Try the next address only after a failed connection: the token can be used once.
-            Err(error @ Error::Connect { .. }) => last = error,
+            Err(error @ Error::Connect { .. }) => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    Err(last)
+    Err(last_error)
 }

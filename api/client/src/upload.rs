@@ -31,12 +31,12 @@ pub type Progress = Box<dyn FnMut(u64, u64) + Send>;
 type Chunks = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// Builds a body from bytes and files.
-pub(crate) struct Builder {
+pub(crate) struct BodyBuilder {
     chunks: Chunks,
     length: u64,
 }
 
-impl Builder {
+impl BodyBuilder {
     pub(crate) fn new() -> Self {
         Self { chunks: Box::pin(futures_util::stream::empty()), length: 0 }
     }
@@ -44,29 +44,29 @@ impl Builder {
     pub(crate) fn bytes(self, bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         let length = self.length + bytes.len() as u64;
-        let more = futures_util::stream::once(std::future::ready(Ok(bytes)));
-        Self { chunks: Box::pin(self.chunks.chain(more)), length }
+        let added = futures_util::stream::once(std::future::ready(Ok(bytes)));
+        Self { chunks: Box::pin(self.chunks.chain(added)), length }
     }
 
     pub(crate) fn file(self, path: &Path) -> Result<Self> {
-        self.part(path, None)
+        self.file_range(path, None)
     }
 
     /// Adds a range of a file, or all of it.
-    pub(crate) fn part(self, path: &Path, range: Option<Range<u64>>) -> Result<Self> {
-        let failed = |source| Error::Io { doing: format!("read {}", path.display()), source };
-        let mut file = File::open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
+    pub(crate) fn file_range(self, path: &Path, range: Option<Range<u64>>) -> Result<Self> {
+        let io_error = |source| Error::Io { doing: format!("read {}", path.display()), source };
+        let mut file = File::open(path).map_err(io_error)?;
+        let metadata = file.metadata().map_err(io_error)?;
         if !metadata.is_file() {
             return Err(Error::Invalid(format!("{} is not a regular file", path.display())));
         }
         let Range { start, end } = range.unwrap_or(0..metadata.len());
         let length = end.saturating_sub(start);
-        file.seek(SeekFrom::Start(start)).map_err(failed)?;
+        file.seek(SeekFrom::Start(start)).map_err(io_error)?;
         // Keeps to the announced length if the file grows during the upload. If it shrinks, `ProgressBody` fails the
         // request.
-        let more = read_ahead(file.take(length));
-        Ok(Self { chunks: Box::pin(self.chunks.chain(more)), length: self.length + length })
+        let added = read_ahead(file.take(length));
+        Ok(Self { chunks: Box::pin(self.chunks.chain(added)), length: self.length + length })
     }
 
     pub(crate) fn finish(self, progress: Progress) -> Body {
@@ -92,7 +92,7 @@ fn read_ahead(mut file: impl Read + Send + 'static) -> impl Stream<Item = io::Re
 }
 
 /// A body of unknown length: everything that can be read from `reader`.
-pub(crate) fn reader(reader: impl tokio::io::AsyncRead + Send + 'static) -> Body {
+pub(crate) fn body_from_reader(reader: impl tokio::io::AsyncRead + Send + 'static) -> Body {
     http_body_util::StreamBody::new(ReaderStream::with_capacity(reader, CHUNK_SIZE).map(|piece| piece.map(Frame::data)))
         .boxed_unsync()
 }
@@ -135,7 +135,7 @@ impl hyper::body::Body for ProgressBody {
 }
 
 /// Converts text to a header value for an upload.
-pub(crate) fn header(text: &str) -> Result<HeaderValue> {
+pub(crate) fn header_value(text: &str) -> Result<HeaderValue> {
     HeaderValue::from_str(text).map_err(|_| Error::Invalid(format!("{text:?} cannot be sent as a header")))
 }
 
@@ -145,8 +145,8 @@ pub(crate) fn name_header(name: &str) -> Result<HeaderValue> {
 }
 
 /// The two files of a split image as `multipart/form-data`, in the order that the API requires.
-pub(crate) fn multipart(boundary: &str, parts: &[(&str, PathBuf)]) -> Result<Builder> {
-    let mut body = Builder::new();
+pub(crate) fn multipart(boundary: &str, parts: &[(&str, PathBuf)]) -> Result<BodyBuilder> {
+    let mut body = BodyBuilder::new();
     for (name, path) in parts {
         let file = path.file_name().and_then(|n| n.to_str()).unwrap_or("file").replace(['"', '\r', '\n'], "_");
         let head = format!(

@@ -7,11 +7,11 @@ use basalt_types::volume::{Post, Put, Volume};
 use http::Method;
 use http::header::{HeaderName, HeaderValue};
 
-use crate::client::{Client, encode};
+use crate::client::{Client, encode_json};
 use crate::error::Result;
 use crate::path::Path;
 use crate::transport::Payload;
-use crate::upload::{self, Builder, Progress, TRANSFER_TIMEOUT};
+use crate::upload::{self, BodyBuilder, Progress, TRANSFER_TIMEOUT};
 
 impl Path {
     /// Path of the custom volumes of a pool.
@@ -28,24 +28,24 @@ impl Path {
 impl Client {
     /// All volumes of a pool, also those of instances and images. Their snapshots are entries of their own.
     pub async fn volumes(&self, pool: &str, all_projects: bool) -> Result<Vec<Volume>> {
-        let list = Path::of("storage-pools").segment(pool).segment("volumes").with("recursion", "1");
+        let list = Path::of("storage-pools").segment(pool).segment("volumes").with_query("recursion", "1");
         match all_projects {
             // A list of all projects must not have the parameter `project`.
-            true => self.in_project(None).get(list.with("all-projects", "true")).await,
+            true => self.in_project(None).get(list.with_query("all-projects", "true")).await,
             false => self.get(list).await,
         }
     }
 
     /// Creates an empty volume, on the client's target if it has one. Copies are started with [`Self::start`].
-    pub async fn create_volume(&self, pool: &str, wanted: &Post) -> Result<()> {
-        self.apply(Method::POST, Path::volumes(pool), Some(wanted)).await
+    pub async fn create_volume(&self, pool: &str, request: &Post) -> Result<()> {
+        self.apply(Method::POST, Path::volumes(pool), Some(request)).await
     }
 
     /// Restores a volume from one of its snapshots, and waits for completion.
     pub async fn restore_volume(&self, volume: Path, snapshot: &str) -> Result<()> {
-        let wanted = Put { restore: Some(snapshot.to_owned()), ..Put::default() };
-        let call = self.call(Method::PUT, volume).json(encode(&wanted)?);
-        self.reply(call.deadline(TRANSFER_TIMEOUT)).await.map(drop)
+        let request = Put { restore: Some(snapshot.to_owned()), ..Put::default() };
+        let call = self.new_call(Method::PUT, volume).json(encode_json(&request)?);
+        self.send(call.deadline(TRANSFER_TIMEOUT)).await.map(drop)
     }
 
     /// Makes a volume of an ISO image. The operation ends when virtual machines can use it.
@@ -53,11 +53,11 @@ impl Client {
     /// # Errors
     /// When the file cannot be read or sent, or the name is taken.
     pub async fn upload_iso(&self, pool: &str, name: &str, file: &FilePath, progress: Progress) -> Result<Operation> {
-        let mut call = self.call(Method::POST, Path::volumes(pool)).deadline(TRANSFER_TIMEOUT);
+        let mut call = self.new_call(Method::POST, Path::volumes(pool)).deadline(TRANSFER_TIMEOUT);
         call = call.header(HeaderName::from_static("x-incus-type"), HeaderValue::from_static("iso"));
         call = call.header(HeaderName::from_static("x-incus-name"), upload::name_header(name)?);
-        let body = Builder::new().file(file)?.finish(progress);
+        let body = BodyBuilder::new().file(file)?.finish(progress);
         call.payload = Payload::Stream(body, HeaderValue::from_static("application/octet-stream"));
-        self.started(call).await
+        self.send_for_operation(call).await
     }
 }

@@ -16,6 +16,6 @@ impl Client {
 
     /// Past usage of an object of `instances`, `cluster/members` or `storage-pools`. `range` is hour, day, month or year.
     pub async fn history(&self, collection: &str, name: &str, range: &str) -> Result<History> {
-        self.get(Path::of(collection).segment(name).segment("history").with("range", range)).await
+        self.get(Path::of(collection).segment(name).segment("history").with_query("range", range)).await
     }
 }

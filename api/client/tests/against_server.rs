@@ -303,7 +303,7 @@ async fn exec_transfers_all_input_and_output() {
     let (client, _directory) = server.serve();
     const LENGTH: u64 = 64 << 20;
     let zeros = tokio::io::AsyncReadExt::take(tokio::io::repeat(0), LENGTH);
-    let done = client.run("c1", &["cat"], zeros).await.unwrap();
+    let done = client.run_program("c1", &["cat"], zeros).await.unwrap();
     assert_eq!(input.load(Ordering::SeqCst) as u64, LENGTH);
     // 99 would mean that the server's ping was not answered while input was flowing.
     assert_eq!(done.code, 7);
@@ -313,8 +313,8 @@ async fn exec_transfers_all_input_and_output() {
 #[tokio::test]
 async fn a_socket_refused_after_the_end_gives_the_error_of_the_operation() {
     let (client, _directory) = Server::new().serve();
-    let error = client.run("c1", &["late"], tokio::io::empty()).await.unwrap_err();
-    assert_eq!((error.to_string().as_str(), error.next_step()), ("Instance is not running", None));
+    let error = client.run_program("c1", &["late"], tokio::io::empty()).await.unwrap_err();
+    assert_eq!((error.to_string().as_str(), error.hint()), ("Instance is not running", None));
 }
 
 /// Endless input that counts the bytes read from it.
@@ -362,7 +362,7 @@ async fn a_console_has_input_output_and_a_size() {
     let server = Server::new();
     let controls = server.controls.clone();
     let (client, _directory) = server.serve();
-    let session = client.console("c1", &Console::default()).await.unwrap();
+    let session = client.attach_console("c1", &Console::default()).await.unwrap();
     let (sender, control) = mpsc::channel(1);
     let (mut typed, input) = tokio::io::duplex(64);
     let mut shown = Vec::new();
@@ -385,7 +385,7 @@ async fn a_viewer_has_a_websocket_for_each_connection() {
     let (client, directory) = Server::new().serve();
     let path = directory.path().join("viewer");
     let listener = UnixListener::bind(&path).unwrap();
-    let screen = client.screen("v1", basalt_client::ScreenProtocol::Spice, false).await.unwrap();
+    let screen = client.attach_screen("v1", basalt_client::ScreenProtocol::Spice, false).await.unwrap();
     let viewer = async {
         let connect = || tokio::net::UnixStream::connect(&path);
         let mut open = [connect().await.unwrap(), connect().await.unwrap()];
@@ -422,7 +422,7 @@ async fn the_outcome_is_unknown_after_a_restart_of_the_member() {
     let begun: Operation = serde_json::from_value(operation(LOST, 103, json!({}))).unwrap();
     let error = client.wait(&begun).await.unwrap_err();
     assert!(matches!(error, Error::Forgotten), "{error:?}");
-    assert!(error.next_step().unwrap().contains("may have been made"));
+    assert!(error.hint().unwrap().contains("may have been made"));
 }
 
 /// Keeps the warnings of members.
@@ -430,7 +430,7 @@ async fn the_outcome_is_unknown_after_a_restart_of_the_member() {
 struct Ear(Mutex<Vec<String>>);
 
 impl Observer for Ear {
-    fn warning(&self, text: &str) {
+    fn on_warning(&self, text: &str) {
         self.0.lock().push(text.to_owned());
     }
 }
@@ -439,7 +439,7 @@ impl Observer for Ear {
 async fn warnings_of_members_reach_the_observer() {
     let (client, _directory) = Server::new().serve();
     let ear = Arc::new(Ear::default());
-    let client = client.observed(ear.clone());
+    let client = client.with_observer(ear.clone());
     client.delete::<Network>("lan").await.unwrap();
     let begun: Operation = serde_json::from_value(operation(TASK, 103, json!({}))).unwrap();
     client.wait(&begun).await.unwrap();
@@ -551,7 +551,7 @@ mod tls {
         let wrong = Client::https(&address, &identity.fingerprint(), None).unwrap();
         let error = wrong.server().await.unwrap_err();
         assert!(matches!(error, Error::Connect { .. }), "{error:?}");
-        assert!(error.next_step().unwrap().contains("certificate"), "{error:?}");
+        assert!(error.hint().unwrap().contains("certificate"), "{error:?}");
         assert!(Client::https(&address, "abc", None).is_err());
     }
 }

@@ -21,12 +21,12 @@ pub struct StoredSeries {
     pub id: VolumeId,
     /// Index of the newest backup, which describes the instance or volume.
     pub index: Index,
-    pub backups: Vec<Stored>,
+    pub backups: Vec<StoredBackup>,
 }
 
 /// A backup in a target.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Stored {
+pub struct StoredBackup {
     /// Identifier of the backup in the backup target.
     pub id: String,
     pub created_at: Timestamp,
@@ -49,8 +49,8 @@ pub struct StoredFile {
 
 /// The content of a directory, a link or a regular file.
 pub enum StoredContent {
-    Names(Vec<String>),
-    Target(Vec<u8>),
+    DirectoryEntries(Vec<String>),
+    LinkTarget(Vec<u8>),
     Data(BoxStream<'static, io::Result<Bytes>>),
 }
 
@@ -65,7 +65,7 @@ impl fmt::Debug for StoredContent {
 pub trait BackupTargets: Send + Sync {
     /// Checks that this member can use a new or changed target, and initializes its directory or bucket if that is
     /// empty.
-    async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
+    async fn check_and_initialize(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
     /// Returns what a target holds.
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
     /// Opens a backup for a restore on this member. With `check`, the restore fails unless the result matches the saved
@@ -77,7 +77,8 @@ pub trait BackupTargets: Send + Sync {
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError>;
     /// Opens a file in a backup. The first call for a volume may read all of its backup.
-    async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError>;
+    async fn open_file(&self, backup_target: &BackupTargetName, id: &str, path: &Path)
+    -> Result<StoredFile, FileError>;
     /// Removes a backup. [`PortError::Conflict`] if others build on it.
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError>;
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  handler --index--> export --chunks--> client          client --file--> open --index--> handler: checks, makes a record
-//!                                                                           '--> restore: an Arrival for that
+//!                                                                           '--> restore: an IncomingVolume for that record
 //! ```
 //! Nothing is written beside the volume, in either direction.
 
@@ -21,7 +21,7 @@ use crate::error::PortError;
 use crate::volumes::IncomingVolume;
 
 /// The content of a file as a stream of chunks. The stream ends at the first error.
-pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
+pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 
 /// Parameters for exporting a backup file.
 #[derive(Debug, Clone)]
@@ -39,11 +39,11 @@ pub struct Export {
 /// How far a restored volume may exceed its size. Saved data can be larger than the size that was saved with it: files that
 /// shared their blocks no longer do, and a size may have been lowered.
 #[derive(Debug)]
-pub struct Growth {
+pub struct GrowthAllowance {
     /// Bytes still available under the project's limits; `None` if the project has no limit.
-    pub spare: Option<u64>,
+    pub spare_bytes: Option<u64>,
     /// Receives the new size before the restore ends, if the volume had to be enlarged.
-    pub raised: oneshot::Sender<u64>,
+    pub new_size: oneshot::Sender<u64>,
 }
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
@@ -52,7 +52,7 @@ pub trait BackupFile: Send {
     fn index(&self) -> &Index;
     /// Returns the files of the storage volumes that this one encloses. They can be restored only in this order, and
     /// before this file.
-    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+    fn enclosed_files(&self) -> Vec<Box<dyn BackupFile>> {
         Vec::new()
     }
     /// Makes the restore fail if the pool cannot store an attribute, because the original is about to be deleted. Only
@@ -60,14 +60,19 @@ pub trait BackupFile: Send {
     fn mark_as_move(&mut self) {}
     /// Restores the rest of the file as the content of volume `id`. `snapshots` are the ids for the snapshots in the
     /// index.
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
+    fn restore(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        growth: GrowthAllowance,
+    ) -> Box<dyn IncomingVolume>;
 }
 
 /// Access to backup files. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Backups: Send + Sync {
     /// Starts an export. Returns once the first chunk is available.
-    async fn export(&self, export: Export) -> Result<Pieces, PortError>;
+    async fn export(&self, export: Export) -> Result<ChunkStream, PortError>;
     /// Reads the index at the start of an untrusted backup file.
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError>;
 }

@@ -41,13 +41,13 @@ pub fn now_text() -> String {
 
 /// Parses RFC 3339. As in YAML, which people write, a time without a zone is in UTC, and a date without a time is its
 /// first moment. Empty text and times before 1970, such as the zero time, mean "never".
-pub fn parse(given: &str) -> Result<Timestamp, String> {
-    if given.is_empty() {
+pub fn parse(input: &str) -> Result<Timestamp, String> {
+    if input.is_empty() {
         return Ok(Timestamp::NEVER);
     }
-    let texts = ["", "Z", "T00:00:00Z"].map(|missing| format!("{given}{missing}"));
+    let texts = ["", "Z", "T00:00:00Z"].map(|missing| format!("{input}{missing}"));
     let time = texts.iter().find_map(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    let time = time.ok_or_else(|| format!("{given:?} is not a time such as 2030-01-31T00:00:00Z"))?;
+    let time = time.ok_or_else(|| format!("{input:?} is not a time such as 2030-01-31T00:00:00Z"))?;
     let micros = time.unix_timestamp_nanos() / 1000;
     Ok(u64::try_from(micros).map_or(Timestamp::NEVER, Timestamp))
 }

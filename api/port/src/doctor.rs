@@ -15,7 +15,7 @@ pub trait Doctor: Send + Sync {
     /// Checks the host. The findings have no location.
     async fn examine(&self, view: &StateView, facts: &HostFacts) -> Checkup;
     /// Connects to the addresses of another member.
-    async fn link(&self, cluster_address: &str, api_address: &str) -> Link;
+    async fn probe_link(&self, cluster_address: &str, api_address: &str) -> Link;
     /// Returns the last lines of the agent's log, without the fields that may quote configuration.
-    fn log(&self) -> String;
+    fn recent_log(&self) -> String;
 }

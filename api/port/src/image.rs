@@ -35,16 +35,16 @@ pub struct ImageFacts {
 #[async_trait]
 pub trait ImageUpload: Send {
     /// Appends to the unified or metadata file.
-    async fn metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
+    async fn write_metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
     /// Appends to the root file system of a split image.
-    async fn rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
+    async fn write_rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
     /// Checks the complete image and stores it.
     async fn finish(self: Box<Self>) -> Result<ImageFacts, PortError>;
 }
 
 /// Parameters for creating an image from an instance.
 #[derive(Debug, Clone)]
-pub struct Publish {
+pub struct PublishRequest {
     pub instance: InstanceId,
     /// Snapshot to use; `None` for the current state of the instance.
     pub snapshot: Option<SnapshotId>,
@@ -60,12 +60,16 @@ pub struct Publish {
 #[async_trait]
 pub trait Images: Send + Sync {
     /// Creates an image from an instance that this member owns, and stores its files. Returns [`PortError::Conflict`]
-    /// if the instance is running, even if it was started meanwhile. Calls `say` periodically with the number of bytes
+    /// if the instance is running, even if it was started meanwhile. Calls `report_progress` periodically with the number of bytes
     /// processed.
-    async fn publish(&self, wanted: Publish, say: &(dyn Fn(u64) + Send + Sync)) -> Result<ImageFacts, PortError>;
-    async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError>;
+    async fn publish(
+        &self,
+        request: PublishRequest,
+        report_progress: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<ImageFacts, PortError>;
+    async fn begin_upload(&self) -> Result<Box<dyn ImageUpload>, PortError>;
     /// Makes sure that this member has the files of an image, and keeps them until another project has the image too.
-    async fn keep(&self, image: &Image) -> Result<(), PortError>;
+    async fn fetch_and_protect(&self, image: &Image) -> Result<(), PortError>;
     /// Releases files that were received, or kept, for an image that was not added to the cluster after all.
     fn release(&self, fingerprint: &Fingerprint);
     /// Returns the files of an image, fetched from another holder if this member has none.

@@ -211,7 +211,7 @@ impl HostPart {
     }
 
     /// Returns the part of that name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let all = [HostPart::Networks, HostPart::Tunnels, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
         all.into_iter().find(|part| part.as_str() == name)
     }
@@ -222,9 +222,9 @@ impl HostPart {
 pub trait Telemetry: Send + Sync {
     /// Returns the live states of running guests in the whole cluster, as far as this member knows them: its own from
     /// memory, others as last reported by their owners. Guests that are not running have none.
-    async fn live(&self) -> BTreeMap<InstanceId, LiveState>;
+    async fn live_states(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Returns live states of this member's own guests from memory, without asking other members.
-    fn here(&self) -> BTreeMap<InstanceId, LiveState>;
+    fn local_live_states(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Measures one guest of this member now.
     async fn measure(&self, id: InstanceId) -> Option<LiveState>;
     /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as reported.
@@ -234,7 +234,7 @@ pub trait Telemetry: Send + Sync {
     /// Returns free and total bytes of this member's share of each pool.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;
     /// Returns the device number of each pool that is a directory. Pools with the same one report the same space.
-    fn pool_disks(&self) -> BTreeMap<String, u64> {
+    fn pool_device_numbers(&self) -> BTreeMap<String, u64> {
         BTreeMap::new()
     }
     /// Returns the load of a member, if known. Every member knows its own load; the leader knows all.
@@ -304,13 +304,13 @@ pub struct JoinTicket {
 #[async_trait]
 pub trait Membership: Send + Sync {
     /// Creates a cluster with this node as its only member.
-    async fn bootstrap(&self, wanted: Bootstrap) -> Result<(), PortError>;
-    /// Joins the cluster of `ticket` with the settings in `wanted`.
-    async fn join(&self, ticket: JoinTicket, wanted: Bootstrap) -> Result<(), PortError>;
+    async fn bootstrap(&self, settings: Bootstrap) -> Result<(), PortError>;
+    /// Joins the cluster of `ticket` with the settings in `settings`.
+    async fn join(&self, ticket: JoinTicket, settings: Bootstrap) -> Result<(), PortError>;
     /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are forgotten.
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError>;
     /// Makes a CA that can replace the cluster's.
     fn new_authority(&self) -> Result<Authority, PortError>;
     /// Returns facts about this host.
-    fn host(&self) -> HostFacts;
+    fn host_facts(&self) -> HostFacts;
 }

@@ -1,9 +1,9 @@
 //! Instances and storage volumes in transit to or from another Basalt, LXD or Incus server.
 //!
 //! ```text
-//!  source: handler --Payload-> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
-//!                                                                        handler: what of it is wanted, makes records
-//!                                                                        '--> bring: their content, then end
+//!  source: handler --Payload-> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> IncomingCopy: the offer
+//!                                                                        handler: selects snapshots, makes records
+//!                                                                        '--> receive_as, then report_result
 //! ```
 //! Either side may be the one that connects.
 
@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::error::PortError;
-use crate::remote::{Notify, ServerPolicy};
+use crate::remote::{ProgressCallback, ServerPolicy};
 use crate::volumes::IncomingVolume;
 
 /// The kind of volume that is transferred.
@@ -33,14 +33,14 @@ pub enum PayloadKind {
 
 /// An operation of another server that waits for this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct RemoteOperation {
     /// Its URL: `https://host:port/1.0/operations/ID`.
-    pub operation: String,
+    pub url: String,
     /// PEM of the only certificate accepted from the server; empty to trust authorities.
     pub certificate: String,
     /// Secrets of its two websockets.
-    pub control: String,
-    pub files: String,
+    pub control_secret: String,
+    pub files_secret: String,
     pub policy: ServerPolicy,
 }
 
@@ -50,7 +50,7 @@ pub enum Transport {
     /// The other server, or its client, connects to an operation of this member.
     Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
     /// This member connects.
-    Dialled(Peer),
+    Dialled(RemoteOperation),
 }
 
 /// The volume and snapshots to send.
@@ -61,18 +61,18 @@ pub struct Payload {
     pub volume: VolumeId,
     pub pool: PoolName,
     /// Snapshot that is sent as the volume itself; `None` for its present state.
-    pub point: Option<SnapshotId>,
+    pub source_snapshot: Option<SnapshotId>,
     /// Snapshots that are sent along, oldest first, as the configuration names them.
     pub snapshots: Vec<SnapshotId>,
     /// Configuration for the other server.
     pub config: Config,
     /// Whether a running container may write to the volume during the transfer.
-    pub runs: bool,
+    pub is_running: bool,
 }
 
 /// A snapshot that the other server has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offered {
+pub struct OfferedSnapshot {
     pub name: String,
     /// Creation time. Other programs give it in whole seconds for instances. `NEVER` if the server omits it.
     pub created_at: Timestamp,
@@ -80,21 +80,26 @@ pub struct Offered {
 
 /// An instance or volume that another server is about to send. Dropping it closes the connection.
 #[async_trait]
-pub trait Incoming: Send {
+pub trait IncomingCopy: Send {
     /// Returns the snapshots that the other server offers, oldest first.
-    fn snapshots(&self) -> &[Offered];
+    fn snapshots(&self) -> &[OfferedSnapshot];
     /// Whether files arrive with their hard links and ACLs. The protocol of LXD and Incus has neither.
     fn keeps_hard_links(&self) -> bool;
     /// Makes the transfer fail if the pool cannot store an attribute, because the original is about to be deleted.
     fn mark_as_move(&mut self);
     /// Requests the named snapshots. `refresh` means that an earlier copy exists here. Returns the configuration of the
     /// instance or volume and of these snapshots, which is not validated.
-    async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
+    async fn request_snapshots(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
     /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
-    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume>;
+    fn receive_as(
+        &self,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume>;
     /// Reports the result to the other server. Report success only after it is committed: in push mode the client waits
     /// for the source alone, and then uses the copy or deletes the original.
-    async fn end(self: Box<Self>, failure: Option<String>);
+    async fn report_result(self: Box<Self>, failure: Option<String>);
 }
 
 /// Callback for progress messages during a transfer.
@@ -107,16 +112,16 @@ pub type OmissionSink<'a> = &'a (dyn Fn(String) -> BoxFuture<'static, Result<(),
 #[async_trait]
 pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
-    fn check(&self, peer: &Peer) -> Result<(), PortError>;
+    fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError>;
     /// Sends a volume, and returns once the other server has received it. If the server's protocol cannot represent
     /// some data, such as hard links, `omits` is called before the other server can finish.
     async fn send(
         &self,
-        way: Transport,
+        transport: Transport,
         payload: Payload,
-        notify: Notify<'_>,
+        notify: ProgressCallback<'_>,
         omits: OmissionSink<'_>,
     ) -> Result<(), PortError>;
     /// Waits for the sending server to connect and to describe its payload.
-    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
+    async fn open(&self, transport: Transport, payload_kind: PayloadKind) -> Result<Box<dyn IncomingCopy>, PortError>;
 }

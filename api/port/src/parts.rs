@@ -7,7 +7,7 @@ use basalt_types::image_metadata::ImageMetadata;
 use crate::error::PortError;
 
 /// Largest template, in bytes.
-pub const MAX_TEMPLATE: usize = 1 << 20;
+pub const MAX_TEMPLATE_SIZE: usize = 1 << 20;
 
 /// Image parts of instances. The API calls it only on the instance's owner.
 #[async_trait]
@@ -19,7 +19,7 @@ pub trait ImageParts: Send + Sync {
     async fn templates(&self, id: InstanceId) -> Result<Vec<String>, PortError>;
     /// Returns the content of a template; [`PortError::NotFound`] if there is none of that name.
     async fn template(&self, id: InstanceId, name: &str) -> Result<Vec<u8>, PortError>;
-    /// Creates or replaces a template of at most [`MAX_TEMPLATE`] bytes.
+    /// Creates or replaces a template of at most [`MAX_TEMPLATE_SIZE`] bytes.
     async fn set_template(&self, id: InstanceId, name: &str, content: Vec<u8>) -> Result<(), PortError>;
     async fn remove_template(&self, id: InstanceId, name: &str) -> Result<(), PortError>;
 }

@@ -26,7 +26,7 @@ pub struct Rates {
 
 impl Counters {
     /// Returns the average rates since `earlier`. A counter that has restarted counts as idle.
-    pub fn since(self, earlier: Counters, elapsed: Duration) -> Option<Rates> {
+    pub fn rates_since(self, earlier: Counters, elapsed: Duration) -> Option<Rates> {
         let rate = |now: u64, then: u64| now.saturating_sub(then) as f32 / elapsed.as_secs_f32();
         (!elapsed.is_zero()).then(|| Rates {
             cpu: rate(self.cpu_ns, earlier.cpu_ns) / 1e9,

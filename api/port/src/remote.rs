@@ -26,16 +26,18 @@ pub struct RemoteImage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerPolicy {
     /// The only servers that a download may name, as `HOST` or `HOST:PORT`; `None` for all. They may redirect to others.
-    pub listed: Option<BTreeSet<String>>,
+    pub allowed_servers: Option<BTreeSet<String>>,
     /// Whether servers that are not listed must have public addresses.
     pub public_only: bool,
 }
 
 impl ServerPolicy {
     /// Returns the policy of a project. `by_tenant` says that a restricted client has chosen the server.
-    pub fn of(state: &ClusterState, project: &ProjectName, by_tenant: bool) -> Self {
-        match state.projects.get(project).filter(|project| restriction::restricted(project)) {
-            Some(project) => ServerPolicy { listed: restriction::image_servers(project), public_only: by_tenant },
+    pub fn of_project(state: &ClusterState, project: &ProjectName, by_tenant: bool) -> Self {
+        match state.projects.get(project).filter(|project| restriction::is_restricted(project)) {
+            Some(project) => {
+                ServerPolicy { allowed_servers: restriction::allowed_image_servers(project), public_only: by_tenant }
+            }
             None => ServerPolicy::default(),
         }
     }
@@ -76,7 +78,7 @@ pub struct ListedImage {
 }
 
 /// Callback for the progress of a transfer, in the form that clients show: `rootfs: 42% (3.40MB/s)`.
-pub type Notify<'a> = &'a (dyn Fn(String) + Send + Sync);
+pub type ProgressCallback<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 /// The server and project to upload an image to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,13 +98,18 @@ pub struct PushTarget {
 #[async_trait]
 pub trait Remotes: Send + Sync {
     /// Checks, without connecting, that requests to `url` are allowed.
-    fn check(&self, url: &str) -> Result<(), PortError>;
+    fn check_url(&self, url: &str) -> Result<(), PortError>;
     /// Looks up an image. Cancel-safe.
-    async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError>;
+    async fn look_up(&self, image: &RemoteImage) -> Result<Offer, PortError>;
     /// Lists the newest images of a simplestreams server, for the architectures of the members.
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError>;
     /// Downloads an offered image into this member's store and verifies it. Cancelling removes the data written so far.
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError>;
+    async fn pull(
+        &self,
+        image: &RemoteImage,
+        offer: &Offer,
+        notify: ProgressCallback<'_>,
+    ) -> Result<ImageFacts, PortError>;
     /// Uploads an image to another server.
-    async fn push(&self, image: &Image, target: &PushTarget, notify: Notify<'_>) -> Result<(), PortError>;
+    async fn push(&self, image: &Image, target: &PushTarget, notify: ProgressCallback<'_>) -> Result<(), PortError>;
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Says how much of `what` is done, and how fast it goes: `rootfs: 42% (3.40MB/s)`. Without a total, it says how many
 /// bytes are done.
-pub fn text(what: &str, done: u64, total: Option<u64>, took: Duration) -> String {
-    let rate = size(done as f64 / took.as_secs_f64().max(0.001));
+pub fn progress_text(what: &str, done: u64, total: Option<u64>, elapsed: Duration) -> String {
+    let rate = size(done as f64 / elapsed.as_secs_f64().max(0.001));
     match total {
         Some(total) => format!("{what}: {}% ({rate}/s)", (done.saturating_mul(100) / total.max(1)).min(100)),
         None => format!("{what}: {} ({rate}/s)", size(done as f64)),
@@ -13,11 +13,11 @@ pub fn text(what: &str, done: u64, total: Option<u64>, took: Duration) -> String
 }
 
 /// Estimates the remaining time at the current rate; `None` if there is no estimate yet.
-pub fn left(done: u64, total: u64, took: Duration) -> Option<String> {
+pub fn time_left_text(done: u64, total: u64, elapsed: Duration) -> Option<String> {
     if done == 0 || total == 0 {
         return None;
     }
-    let seconds = took.as_secs_f64() * total.saturating_sub(done) as f64 / done as f64;
+    let seconds = elapsed.as_secs_f64() * total.saturating_sub(done) as f64 / done as f64;
     let seconds = Duration::try_from_secs_f64(seconds).ok()?.as_secs();
     Some(match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
         (0, 0, seconds) => format!("{seconds}s left"),
@@ -46,15 +46,15 @@ mod tests {
 
     #[test]
     fn says_share_and_speed() {
-        assert_eq!(text("rootfs", 1_230_000, Some(12_300_000), SECOND), "rootfs: 10% (1.23MB/s)");
-        assert_eq!(text("rootfs", 999, None, SECOND), "rootfs: 999.00B (999.00B/s)");
-        assert_eq!(text("rootfs", 20, Some(10), SECOND), "rootfs: 100% (20.00B/s)");
+        assert_eq!(progress_text("rootfs", 1_230_000, Some(12_300_000), SECOND), "rootfs: 10% (1.23MB/s)");
+        assert_eq!(progress_text("rootfs", 999, None, SECOND), "rootfs: 999.00B (999.00B/s)");
+        assert_eq!(progress_text("rootfs", 20, Some(10), SECOND), "rootfs: 100% (20.00B/s)");
     }
 
     #[test]
     fn says_how_long_the_rest_takes() {
-        let rest = |total| left(10, total, SECOND).unwrap();
+        let rest = |total| time_left_text(10, total, SECOND).unwrap();
         assert_eq!([rest(10), rest(130), rest(750), rest(40_000)], ["0s left", "12s left", "1m14s left", "1h06m left"]);
-        assert_eq!((left(0, 10, SECOND), left(10, 0, SECOND)), (None, None));
+        assert_eq!((time_left_text(0, 10, SECOND), time_left_text(10, 0, SECOND)), (None, None));
     }
 }

@@ -13,7 +13,7 @@ pub struct Transfer {
     pub done: u64,
     /// 0 while unknown.
     pub total: u64,
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
 /// Precopy rounds of a running guest's volume during a migration.
@@ -22,7 +22,7 @@ pub struct Rounds {
     /// Number of rounds that have ended.
     pub count: u64,
     /// Duration of the last round, which approximates the duration of the final transfer.
-    pub last: Duration,
+    pub last_duration: Duration,
 }
 
 /// Queries the progress of transfers on any member.
@@ -30,7 +30,7 @@ pub struct Rounds {
 pub trait Transfers: Debug + Send + Sync {
     /// Returns the progress of member `node` in receiving a volume or sending the memory of its VM; `None` if it does
     /// neither, or is unreachable.
-    async fn to(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
+    async fn progress(&self, node: NodeId, volume: VolumeId) -> Option<Transfer>;
 
     /// Returns the rounds of a move to member `node`, also for a while after it has ended. `None` if there are none, or if the
     /// member cannot be asked.

@@ -1,7 +1,7 @@
 //! Storage volumes of this member: the space that they take, and content that comes from outside the cluster.
 //!
 //! ```text
-//!  upload, backup, other server --> Arrival ------------------------.
+//!  upload, backup, other server --> IncomingVolume -----------------.
 //!                                                                    +--> deliver: the agent makes the volume of it
 //!  handler --> Command (Origin::External, this member is the owner) --'
 //! ```
@@ -51,17 +51,17 @@ pub trait Volumes: Send + Sync {
     async fn bytes_to_move(&self, id: VolumeId, to: basalt_model::NodeId, pool: &PoolName) -> Option<u64>;
     /// Returns the minimum size of an instance's root disk. The instance may be on any member; `None` if its owner does
     /// not answer.
-    async fn least_size(&self, id: VolumeId) -> Option<u64>;
+    async fn minimum_size(&self, id: VolumeId) -> Option<u64>;
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived here.
     fn flattened_subvolumes(&self, id: VolumeId) -> u64;
     /// Says why a detached volume of this member is still in use, if a running VM is known to hold it.
-    async fn unreleased(&self, id: VolumeId) -> Option<String>;
+    async fn in_use_reason(&self, id: VolumeId) -> Option<String>;
     /// Whether the pool can limit the size of file systems here. Disks always have a size.
-    fn limits_files(&self, pool: &PoolName) -> bool;
+    fn can_limit_files(&self, pool: &PoolName) -> bool;
     /// Starts receiving an ISO image that will become this volume. It has no record yet.
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError>;
     /// Returns the images that are unpacked in `pool` here.
-    async fn images(&self, pool: &PoolName) -> Vec<Fingerprint>;
+    async fn unpacked_images(&self, pool: &PoolName) -> Vec<Fingerprint>;
     /// Removes an unpacked image from `pool`. It is unpacked again when the next instance is created from it.
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError>;
     /// Enlarges the loop file that holds this member's part of `pool`. A repeated call completes one that was interrupted.

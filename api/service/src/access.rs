@@ -8,31 +8,37 @@ use basalt_types::access::Entry;
 use crate::call::Call;
 use crate::error::Error;
 use crate::identity;
-use crate::outcome::{self, Shown};
+use crate::outcome::{self, ObjectResult};
 
 /// Returns the highest role that an identity has in the project now. Tenants do not learn who administers the server.
-fn entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
+fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
-    let is_staff = rights.on_server(Need::View) || rights.anywhere(Need::Tenancy);
-    if is_staff && !call.who.has_full_access() && call.who.id().as_ref() != Some(&id) {
+    let is_staff = rights.has_on_server(Need::View) || rights.has_anywhere(Need::Tenancy);
+    if is_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
         return None;
     }
     let mut roles = [Role::Admin, Role::ProjectManager].into_iter().chain(Role::ON_PROJECT);
-    let role = roles.find(|role| role.needs().iter().all(|need| rights.may(need, project)))?;
+    let role = roles.find(|role| role.needs().iter().all(|need| rights.has_in_project(need, project)))?;
     Some(Entry { identifier: id.id, role: role.as_str().into(), provider: id.method.as_str().into() })
 }
 
-fn answer(call: &Call, project: &ProjectName) -> Shown<Vec<Entry>> {
-    outcome::shown(identity::all(&call.view).into_iter().filter_map(|id| entry(call, id, project)).collect())
+fn list_entries(call: &Call, project: &ProjectName) -> ObjectResult<Vec<Entry>> {
+    outcome::without_etag(
+        identity::all_identity_ids(&call.view).into_iter().filter_map(|id| access_entry(call, id, project)).collect(),
+    )
 }
 
-pub async fn instance(call: Call, name: String) -> Shown<Vec<Entry>> {
-    let instance = call.instance(&name)?;
-    answer(&call, &instance.project)
+pub async fn list_for_instance(call: Call, name: String) -> ObjectResult<Vec<Entry>> {
+    let instance = call.find_instance(&name)?;
+    list_entries(&call, &instance.project)
 }
 
-pub async fn project(call: Call, name: String) -> Shown<Vec<Entry>> {
+pub async fn list_for_project(call: Call, name: String) -> ObjectResult<Vec<Entry>> {
     let missing = || Error::NotFound("Project".into());
     let name = ProjectName::new(name).map_err(|_| missing())?;
-    if call.view.projects.contains_key(&name) && call.who.sees(&name) { answer(&call, &name) } else { Err(missing()) }
+    if call.view.projects.contains_key(&name) && call.caller.is_allowed_in(&name) {
+        list_entries(&call, &name)
+    } else {
+        Err(missing())
+    }
 }

@@ -50,10 +50,10 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Errors of a member, by network key or instance id in text form.
-type Errors = BTreeMap<String, String>;
+type ErrorsByObject = BTreeMap<String, String>;
 
 /// A member's answer: the error says why it has not applied the change yet.
-type Answer = Result<Errors, String>;
+type ApplyResponse = Result<ErrorsByObject, String>;
 
 /// Members that have not applied a change yet, each with the reason.
 #[derive(Debug, Default)]
@@ -67,8 +67,8 @@ impl PendingMembers {
 
     /// Adds a warning that names the pending members to the response.
     pub(crate) fn add_warning(&self, done: Outcome) -> Outcome {
-        let late = || format!("saved, but not yet applied on {}", self.0.join(", "));
-        outcome::warned(done, (!self.0.is_empty()).then(late))
+        let pending = || format!("saved, but not yet applied on {}", self.0.join(", "));
+        outcome::with_warnings(done, (!self.0.is_empty()).then(pending))
     }
 }
 
@@ -79,13 +79,14 @@ impl Call {
     /// # Errors
     /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
     pub(crate) async fn check_members_can_apply(&self, is_affected: impl Fn(NodeId) -> bool) -> Result<(), Error> {
-        let members = self.view.members.values().filter(|member| is_affected(member.id) && self.can_ask(member));
-        let members: Vec<&Member> = members.filter(|member| self.view.online(member.id)).collect();
+        let members =
+            self.view.members.values().filter(|member| is_affected(member.id) && self.can_query_member(member));
+        let members: Vec<&Member> = members.filter(|member| self.view.is_online(member.id)).collect();
         // Every member has the first version, so it answers at once.
-        let questions =
+        let requests =
             members.iter().map(|member| self.wait_for_member(member.id, HostPart::Networks, Version::default()));
-        let answers = join_all(questions.map(|answer| timeout(READINESS_TIMEOUT, answer))).await;
-        for (member, answer) in members.into_iter().zip(answers) {
+        let responses = join_all(requests.map(|answer| timeout(READINESS_TIMEOUT, answer))).await;
+        for (member, answer) in members.into_iter().zip(responses) {
             if let Ok(Some(Err(why))) = answer {
                 let name = &member.name;
                 return Err(Error::Refused(format!("nothing was changed, as member {name} cannot apply it: {why}")));
@@ -106,22 +107,22 @@ impl Call {
     ///
     /// # Errors
     /// A member cannot set up the network.
-    pub(crate) async fn network_created(
+    pub(crate) async fn await_network_or_undo(
         &self,
         network: NetworkKey,
         version: Version,
         removal: Command,
     ) -> Result<PendingMembers, Error> {
         // Another client may delete the network right away.
-        let Some(kind) = self.latest().networks.get(&network).map(|network| network.kind) else {
+        let Some(kind) = self.latest_view().networks.get(&network).map(|network| network.kind) else {
             return Ok(PendingMembers::default());
         };
         let call = self.clone();
         run_to_completion(&self.service, async move {
             match call.wait_for_networks(version, &BTreeSet::from([network])).await {
-                Ok(late) => Ok(late),
+                Ok(pending) => Ok(pending),
                 Err(why) => {
-                    let (removed, error) = call.undo(removal, why).await;
+                    let (removed, error) = call.undo_creation(removal, why).await;
                     if let Some(version) = removed {
                         // Wait for the removal, but report only the original error to the client.
                         let _late = call.wait_for_all(host_part_for(kind), version).await;
@@ -135,7 +136,7 @@ impl Call {
 
     /// Waits until `version`, which deleted a network of this kind, is applied everywhere: while its bridge exists, it
     /// would be listed as an interface of the host.
-    pub(crate) async fn network_deleted(&self, kind: NetworkKind, version: Version) -> PendingMembers {
+    pub(crate) async fn await_network_deletion(&self, kind: NetworkKind, version: Version) -> PendingMembers {
         self.wait_for_all(host_part_for(kind), version).await.1
     }
 
@@ -143,18 +144,18 @@ impl Call {
     ///
     /// # Errors
     /// A member cannot apply the change. The change stays saved, and the member keeps trying.
-    pub(crate) async fn networks_changed(
+    pub(crate) async fn await_network_changes(
         &self,
         networks: impl IntoIterator<Item = NetworkKey>,
         version: Version,
     ) -> Result<PendingMembers, Error> {
         // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
-        let saved = |why| Error::Internal(format!("saved, but cannot be applied: {why}"));
-        self.wait_for_networks(version, &networks.into_iter().collect()).await.map_err(saved)
+        let not_applied_error = |why| Error::Internal(format!("saved, but cannot be applied: {why}"));
+        self.wait_for_networks(version, &networks.into_iter().collect()).await.map_err(not_applied_error)
     }
 
     /// Waits until every member that serves zones has applied `version`.
-    pub(crate) async fn zones_changed(&self, version: Version) -> PendingMembers {
+    pub(crate) async fn await_zone_changes(&self, version: Version) -> PendingMembers {
         self.wait_for_all(HostPart::Zones, version).await.1
     }
 
@@ -164,10 +165,10 @@ impl Call {
     }
 
     /// Waits until this member has applied `version`. Fails with the reason if it cannot apply anything at the moment.
-    pub async fn applied_here(&self, part: HostPart, version: Version) -> Answer {
+    pub async fn await_applied_locally(&self, part: HostPart, version: Version) -> ApplyResponse {
         let errors = self.ports.telemetry.await_applied(part, version).await.map_err(|error| error.to_string())?;
         Ok(match part {
-            HostPart::Guests => profile::failures(&self.latest(), self.me()),
+            HostPart::Guests => profile::guest_errors(&self.latest_view(), self.local_member_id()),
             HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => {
                 errors.into_iter().map(|(network, why)| (network.to_string(), why)).collect()
             }
@@ -180,12 +181,12 @@ impl Call {
             let uplink = || network.uplink().is_some_and(|uplink| networks.contains(&uplink));
             host_part_for(network.kind) == part && (networks.contains(&network.id()) || uplink())
         };
-        self.latest().networks.values().filter(changed).map(|network| network.id().to_string()).collect()
+        self.latest_view().networks.values().filter(changed).map(|network| network.id().to_string()).collect()
     }
 
     /// Removes an object that a member could not create. Returns the version that removed it, and the error for the
     /// client.
-    async fn undo(&self, removal: Command, why: String) -> (Option<Version>, Error) {
+    async fn undo_creation(&self, removal: Command, why: String) -> (Option<Version>, Error) {
         match self.propose(removal).await {
             Ok(removed) => (Some(removed.version), Error::Refused(why)),
             Err(error) => (None, Error::Internal(format!("{why}; cannot undo the change: {error}"))),
@@ -200,17 +201,17 @@ impl Call {
         networks: &BTreeSet<NetworkKey>,
     ) -> Result<PendingMembers, String> {
         let mut failures = Vec::new();
-        let mut late = PendingMembers::default();
+        let mut pending = PendingMembers::default();
         for part in [HostPart::Networks, HostPart::Northbound] {
-            let concerned = self.affected_networks(part, networks);
-            if concerned.is_empty() {
+            let affected = self.affected_networks(part, networks);
+            if affected.is_empty() {
                 continue;
             }
-            let (errors, slow) = self.wait_for_all(part, version).await;
-            late.0.extend(slow.0);
-            let view = self.latest();
+            let (errors, pending_for_part) = self.wait_for_all(part, version).await;
+            pending.0.extend(pending_for_part.0);
+            let view = self.latest_view();
             for (node, errors) in errors {
-                let failed = errors.into_iter().filter(|(network, _)| concerned.contains(network));
+                let failed = errors.into_iter().filter(|(network, _)| affected.contains(network));
                 failures.extend(failed.map(|(_, why)| match part {
                     HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Guests => {
                         with_member_name(&view, node, &why)
@@ -220,11 +221,11 @@ impl Call {
                 }));
             }
         }
-        if failures.is_empty() { Ok(late) } else { Err(failures.join("; ")) }
+        if failures.is_empty() { Ok(pending) } else { Err(failures.join("; ")) }
     }
 
     /// Waits until every member that sets up `part` has applied `version` to it.
-    async fn wait_for_all(&self, part: HostPart, version: Version) -> (Vec<(NodeId, Errors)>, PendingMembers) {
+    async fn wait_for_all(&self, part: HostPart, version: Version) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
         match part {
             HostPart::Networks | HostPart::Tunnels | HostPart::Guests => {
                 self.wait_for_members(part, version, |_| true).await
@@ -243,40 +244,40 @@ impl Call {
         part: HostPart,
         version: Version,
         is_selected: impl Fn(&Member) -> bool,
-    ) -> (Vec<(NodeId, Errors)>, PendingMembers) {
-        let me = self.me();
-        let view = self.latest();
-        let concerned = view.members.values().filter(|member| is_selected(member) && self.can_ask(member));
+    ) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
+        let me = self.local_member_id();
+        let view = self.latest_view();
+        let concerned = view.members.values().filter(|member| is_selected(member) && self.can_query_member(member));
         let (online, offline): (Vec<&Member>, Vec<&Member>) =
-            concerned.partition(|member| member.id == me || view.online(member.id));
-        let asked = online.iter().map(|member| self.wait_for_member(member.id, part, version));
-        let answers = join_all(asked).await;
+            concerned.partition(|member| member.id == me || view.is_online(member.id));
+        let requests = online.iter().map(|member| self.wait_for_member(member.id, part, version));
+        let responses = join_all(requests).await;
         let mut errors = Vec::new();
-        let mut late = PendingMembers::default();
-        offline.into_iter().for_each(|member| late.add(member, "offline"));
-        for (member, answer) in online.into_iter().zip(answers) {
+        let mut pending = PendingMembers::default();
+        offline.into_iter().for_each(|member| pending.add(member, "offline"));
+        for (member, answer) in online.into_iter().zip(responses) {
             match answer {
                 Some(Ok(found)) => errors.push((member.id, found)),
-                Some(Err(why)) => late.add(member, &why),
-                None => late.add(member, "no answer"),
+                Some(Err(why)) => pending.add(member, &why),
+                None => pending.add(member, "no answer"),
             }
         }
-        (errors, late)
+        (errors, pending)
     }
 
     /// Waits until the leader has written `version` to the northbound database. If another member takes over, that one
     /// writes it.
-    async fn wait_for_leader(&self, version: Version) -> (Vec<(NodeId, Errors)>, PendingMembers) {
-        let leader = || self.tasks.cluster.standing().leader;
-        let view = self.latest();
+    async fn wait_for_leader(&self, version: Version) -> (Vec<(NodeId, ErrorsByObject)>, PendingMembers) {
+        let leader = || self.tasks.cluster.raft_status().leader;
+        let view = self.latest_view();
         let answered = async {
             loop {
                 let Some(member) = leader().and_then(|node| view.members.get(&node)) else {
                     sleep(LEADER_POLL_INTERVAL).await;
                     continue;
                 };
-                if !self.can_ask(member) {
-                    return (member, Ok(Errors::new()));
+                if !self.can_query_member(member) {
+                    return (member, Ok(ErrorsByObject::new()));
                 }
                 let replaced = async {
                     while leader() == Some(member.id) {
@@ -293,34 +294,36 @@ impl Call {
             }
         };
         let mut errors = Vec::new();
-        let mut late = PendingMembers::default();
+        let mut pending = PendingMembers::default();
         match timeout(APPLY_TIMEOUT, answered).await {
             Ok((member, Ok(found))) => errors.push((member.id, found)),
-            Ok((member, Err(why))) => late.add(member, &why),
-            Err(_) => late.0.push("OVN (no answer)".into()),
+            Ok((member, Err(why))) => pending.add(member, &why),
+            Err(_) => pending.0.push("OVN (no answer)".into()),
         }
-        (errors, late)
+        (errors, pending)
     }
 
     /// Whether a member can report what it has applied. A request from another member is not forwarded again.
-    fn can_ask(&self, member: &Member) -> bool {
-        member.id == self.me() || !self.who.from_member
+    fn can_query_member(&self, member: &Member) -> bool {
+        member.id == self.local_member_id() || !self.caller.is_from_member
     }
 
     /// Waits until a member has applied `version`; `None` if it does not answer in time.
-    async fn wait_for_member(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
+    async fn wait_for_member(&self, node: NodeId, part: HostPart, version: Version) -> Option<ApplyResponse> {
         let waited = async {
-            if node == self.me() {
-                return Ok(self.applied_here(part, version).await);
+            if node == self.local_member_id() {
+                return Ok(self.await_applied_locally(part, version).await);
             }
             let path = format!("/1.0/applied/{}/{}", part.as_str(), version.0);
             match self.get_from_member(node, &path).await? {
                 (status, bytes) if status.is_success() => members::metadata(&bytes).map(Ok),
-                (StatusCode::SERVICE_UNAVAILABLE, bytes) => Ok(Err(members::envelope::<Errors>(&bytes)?.error)),
-                (status, _) => Err(members::unexpected_status(status)),
+                (StatusCode::SERVICE_UNAVAILABLE, bytes) => {
+                    Ok(Err(members::parse_envelope::<ErrorsByObject>(&bytes)?.error))
+                }
+                (status, _) => Err(members::unexpected_status_error(status)),
             }
         };
-        match timeout(limit(part), waited).await {
+        match timeout(apply_timeout(part), waited).await {
             Ok(Ok(answer)) => Some(answer),
             Ok(Err(error)) => {
                 tracing::warn!(%node, %error, "cannot determine whether a member has applied a change");
@@ -332,7 +335,7 @@ impl Call {
 }
 
 /// Returns how long a response waits for a member to apply a change to `part`.
-pub fn limit(part: HostPart) -> Duration {
+pub fn apply_timeout(part: HostPart) -> Duration {
     match part {
         HostPart::Guests => GUEST_TIMEOUT,
         HostPart::Networks | HostPart::Tunnels | HostPart::Zones | HostPart::Northbound => APPLY_TIMEOUT,
@@ -351,9 +354,9 @@ fn host_part_for(kind: NetworkKind) -> HostPart {
 /// Members ignore the description and the `user.*` keys, which all kinds of objects have. If nothing changes, the
 /// client may be retrying a change that could not be applied, and wants to know whether it is now in effect.
 pub(crate) fn affects_hosts(old_description: &str, old_config: &Map, description: &str, config: &Map) -> bool {
-    let used = |(key, _): &(&String, &String)| bridge::USER.rest(key).is_none();
+    let is_read_by_hosts = |(key, _): &(&String, &String)| bridge::USER.wildcard_part(key).is_none();
     let is_unchanged = old_description == description && old_config == config;
-    is_unchanged || old_config.iter().filter(used).ne(config.iter().filter(used))
+    is_unchanged || old_config.iter().filter(is_read_by_hosts).ne(config.iter().filter(is_read_by_hosts))
 }
 
 /// Runs `work` to completion even if the client disconnects, so that a change that cannot be applied is still reverted.

@@ -24,10 +24,10 @@ use basalt_types::{Map, backup_target as wire};
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, protection, spec};
 
-pub const ROOT: &str = "/1.0/backup-targets";
+pub const COLLECTION_URL: &str = "/1.0/backup-targets";
 
 /// Finds a backup target by name.
 pub fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
@@ -37,10 +37,10 @@ pub fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
 }
 
 fn url(name: &BackupTargetName) -> String {
-    format!("{ROOT}/{name}")
+    format!("{COLLECTION_URL}/{name}")
 }
 
-fn show(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
+fn to_wire(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
     let view = &call.view;
     let owner = backup_target.owner.and_then(|owner| view.members.get(&owner));
     let runs = view.series.iter().filter(|((_, of), _)| *of == backup_target.name);
@@ -50,9 +50,9 @@ fn show(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
         driver: backup_target.kind.as_str().into(),
         config: backup_target.config.clone(),
         location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
-        verdict: protection::backup::of_target(view, &call.tasks.cluster.standing(), backup_target),
+        verdict: protection::backup::assess_target(view, &call.tasks.cluster.raft_status(), backup_target),
         used_by: view.backup_target_users(&backup_target.name),
-        runs: runs.filter_map(|((volume, _), series)| show_run(view, *volume, series)).collect(),
+        runs: runs.filter_map(|((volume, _), series)| run_to_wire(view, *volume, series)).collect(),
         verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
             at: clock::text(verified.at),
             backup: verified.what.clone(),
@@ -61,9 +61,9 @@ fn show(call: &Call, backup_target: &BackupTarget) -> wire::BackupTarget {
     }
 }
 
-fn show_run(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire::Run> {
+fn run_to_wire(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire::Run> {
     let volume = view.volume(volume)?;
-    let source = format!("{}{}", volume.path(), volume.project().suffix());
+    let source = format!("{}{}", volume.path(), volume.project().query_suffix());
     Some(wire::Run {
         source,
         running: series.current.is_some(),
@@ -72,28 +72,28 @@ fn show_run(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire:
     })
 }
 
-fn tag(backup_target: &BackupTarget) -> String {
+fn compute_etag(backup_target: &BackupTarget) -> String {
     etag::of(&(&backup_target.description, &backup_target.config))
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::BackupTarget> {
-    filter.select(call.view.backup_targets.values().map(|target| (url(&target.name), show(&call, target))))
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::BackupTarget> {
+    filter.select(call.view.backup_targets.values().map(|target| (url(&target.name), to_wire(&call, target))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::BackupTarget> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::BackupTarget> {
     let backup_target = find(&call, &name)?;
-    outcome::tagged(show(&call, &backup_target), &tag(&backup_target))
+    outcome::with_etag(to_wire(&call, &backup_target), &compute_etag(&backup_target))
 }
 
-/// Checks the configuration that replaces the `present` one, and removes unset keys.
-fn check_config(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
-    spec::check_new(&call.view, keys::TABLE, &config, present)?;
+/// Checks the configuration that replaces the `old_config` one, and removes unset keys.
+fn check_config(call: &Call, config: Map, old_config: &Map) -> Result<Map, Error> {
+    spec::check_changed_config(&call.view, keys::TABLE, &config, old_config)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
 /// The member that handles the request owns the directory.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
-    call.on_target()?;
+    call.forward_to_target()?;
     let kind = match body.driver.as_str() {
         "dir" => BackupTargetKind::Dir,
         "s3" => BackupTargetKind::S3,
@@ -102,7 +102,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let backup_target = BackupTarget {
         name: BackupTargetName::new(body.name).map_err(|why| Error::invalid("name", why))?,
         kind,
-        owner: (kind == BackupTargetKind::Dir).then(|| call.me()),
+        owner: (kind == BackupTargetKind::Dir).then(|| call.local_member_id()),
         description: body.description,
         config: check_config(&call, body.config, &Map::new())?,
         generation: Generation(1),
@@ -117,7 +117,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         }
     };
     validate_target(&call, &backup_target)?;
-    call.ports.backup_targets.begin(&backup_target).await?;
+    call.ports.backup_targets.check_and_initialize(&backup_target).await?;
     let location = url(&backup_target.name);
     call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
         .await?;
@@ -128,7 +128,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
 /// Validates a target's configuration before its directory or bucket is accessed.
 fn validate_target(call: &Call, backup_target: &BackupTarget) -> Result<(), Error> {
     basalt_model::backup_target::check(backup_target, call.view.feature_level)
-        .map_err(|wrong| Error::invalid(format!("config.{}", wrong.key), wrong.why))
+        .map_err(|invalid_key| Error::invalid(format!("config.{}", invalid_key.key), invalid_key.why))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
@@ -141,32 +141,32 @@ pub async fn put(call: Call, name: String, body: Put) -> Outcome {
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
     let backup_target = find(&call, &name)?;
     let description = body.description.unwrap_or_else(|| backup_target.description.clone());
-    let config = spec::merged(&backup_target.config, body.config.unwrap_or_default());
+    let config = spec::config_after_patch(&backup_target.config, body.config.unwrap_or_default());
     update(&call, &backup_target, description, config).await
 }
 
-async fn update(call: &Call, present: &BackupTarget, description: String, config: Map) -> Outcome {
-    call.check_tag(|| tag(present))?;
-    let config = check_config(call, config, &present.config)?;
-    if keys::PATH.text(&config) != keys::PATH.text(&present.config) {
+async fn update(call: &Call, old_target: &BackupTarget, description: String, config: Map) -> Outcome {
+    call.check_etag(|| compute_etag(old_target))?;
+    let config = check_config(call, config, &old_target.config)?;
+    if keys::PATH.text(&config) != keys::PATH.text(&old_target.config) {
         let why =
             "cannot be changed: create another backup target with this directory; it takes over the backups there";
         return Err(Error::invalid(format!("config.{}", keys::PATH), why));
     }
-    let place = |config: &Map| -> Map {
+    let s3_settings = |config: &Map| -> Map {
         let of_store = config.iter().filter(|(key, _)| keys::is_s3_key(key));
         of_store.map(|(key, value)| (key.clone(), value.clone())).collect()
     };
-    let is_moved = place(&config) != place(&present.config);
-    let backup_target = BackupTarget { description, config, ..present.clone() };
+    let is_moved = s3_settings(&config) != s3_settings(&old_target.config);
+    let backup_target = BackupTarget { description, config, ..old_target.clone() };
     validate_target(call, &backup_target)?;
     if is_moved {
-        call.ports.backup_targets.begin(&backup_target).await?;
+        call.ports.backup_targets.check_and_initialize(&backup_target).await?;
     }
-    let expect = Expect::Present(call.expected_generation(present.generation));
+    let expect = Expect::Present(call.expected_generation(old_target.generation));
     call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
         .await?;
-    call.publish_event("backup-target-updated", url(&present.name), None);
+    call.publish_event("backup-target-updated", url(&old_target.name), None);
     outcome::done()
 }
 

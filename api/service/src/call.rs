@@ -18,17 +18,17 @@ use crate::etag;
 use crate::event::LifecycleEvent;
 use crate::host_access;
 use crate::identity::Identity;
-use crate::identity::lease::Lease;
+use crate::identity::lease::RightsLease;
 use crate::load;
-use crate::operation::{Handle, New};
-use crate::outcome::{self, Metadata, Outcome};
+use crate::operation::{OperationHandle, OperationSpec};
+use crate::outcome::{self, OperationResult, Outcome};
 use crate::service::Service;
 
 /// Context of one request.
 #[derive(Debug, Clone)]
 pub struct Call {
     pub service: Arc<Service>,
-    pub who: Identity,
+    pub caller: Identity,
     /// State when the request arrived.
     pub view: StateView,
     pub parameters: Parameters,
@@ -47,11 +47,11 @@ pub struct Parameters {
     /// Restricts the request to instances of one kind.
     pub kind: Option<Kind>,
     /// Whether the request, or a stream that it opens, can change anything.
-    pub writes: bool,
+    pub can_write: bool,
     /// ETag of the version that a change is based on.
-    pub tag: Option<String>,
+    pub if_match: Option<String>,
     /// Whether the change depends on the current version of the object: it has an ETag, or is merged into that version.
-    pub conditional: bool,
+    pub is_conditional: bool,
 }
 
 impl Deref for Call {
@@ -67,10 +67,10 @@ impl Call {
     ///
     /// # Errors
     /// There is no quorum, or the caller has lost its rights.
-    pub async fn confirm(&mut self) -> Result<(), Error> {
-        self.view = self.confirmed().await?;
+    pub async fn refresh_with_quorum(&mut self) -> Result<(), Error> {
+        self.view = self.confirmed_view().await?;
         // A project that has just been created may be within the reach of a project manager.
-        if self.who.seen.checked_at.is_some() { self.who.check_again(&self.view) } else { Ok(()) }
+        if self.caller.principal.checked_at.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
     }
 
     /// Authorizes the request again for `need`, when its body asks for something that the right of its route does not
@@ -78,9 +78,9 @@ impl Call {
     ///
     /// # Errors
     /// The caller does not have that right in `project`.
-    pub(crate) fn require(&mut self, need: Need, project: &ProjectName) -> Result<(), Error> {
-        self.who = self.who.clone().admitted(need, &self.view);
-        self.reach(project.clone()).map(|_| ())
+    pub(crate) fn require_right(&mut self, need: Need, project: &ProjectName) -> Result<(), Error> {
+        self.caller = self.caller.clone().with_rights_for(need, &self.view);
+        self.authorize_project(project.clone()).map(|_| ())
     }
 
     /// Returns the project of the request.
@@ -92,19 +92,19 @@ impl Call {
         let missing = || Error::NotFound(format!("Project {given:?}"));
         let name = match ProjectName::new(given) {
             Ok(name) if self.view.projects.contains_key(&name) => name,
-            Ok(_) | Err(_) if means_default(given) => ProjectName::default_project(),
+            Ok(_) | Err(_) if means_default_project(given) => ProjectName::default_project(),
             Ok(_) | Err(_) => return Err(missing()),
         };
-        self.reach(name)
+        self.authorize_project(name)
     }
 
     /// Checks that the caller has the right that its request needs in a project. Only callers who may view the project
     /// learn that it exists.
-    fn reach(&self, name: ProjectName) -> Result<ProjectName, Error> {
-        if self.who.sees(&name) {
+    fn authorize_project(&self, name: ProjectName) -> Result<ProjectName, Error> {
+        if self.caller.is_allowed_in(&name) {
             Ok(name)
-        } else if self.who.may(Need::View, &name) {
-            Err(self.who.lacks(self.who.need, Some(&name)))
+        } else if self.caller.has_right(Need::View, &name) {
+            Err(self.caller.missing_right_error(self.caller.required_right, Some(&name)))
         } else {
             Err(Error::NotFound(format!("Project {:?}", name.as_str())))
         }
@@ -112,16 +112,16 @@ impl Call {
 
     /// Returns the policy for connections to servers that the request names.
     pub(crate) fn server_policy(&self) -> Result<ServerPolicy, Error> {
-        let by_tenant = !self.who.has_full_access();
+        let is_tenant = !self.caller.has_full_access();
         // Tenants are limited to public addresses even in an unrestricted project, because the member would connect
         // from within the management network.
-        Ok(ServerPolicy { public_only: by_tenant, ..ServerPolicy::of(&self.view, &self.project()?, by_tenant) })
+        Ok(ServerPolicy { public_only: is_tenant, ..ServerPolicy::of_project(&self.view, &self.project()?, is_tenant) })
     }
 
     /// Returns another project that a request names, if the caller may see it.
     pub(crate) fn project_named(&self, name: &str) -> Result<ProjectName, Error> {
         let found = ProjectName::new(name).ok().filter(|p| self.view.projects.contains_key(p));
-        self.reach(found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))?)
+        self.authorize_project(found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))?)
     }
 
     /// Returns the project whose networks, access control lists and address sets the request uses.
@@ -145,8 +145,8 @@ impl Call {
     }
 
     /// Whether the caller, who already has access to the images of `project`, may change them.
-    pub fn changes_images_of(&self, project: &ProjectName) -> bool {
-        self.who.has_full_access() || !project.is_default()
+    pub fn may_change_images_of(&self, project: &ProjectName) -> bool {
+        self.caller.has_full_access() || !project.is_default()
     }
 
     /// Returns the projects whose access control lists and address sets a list request covers.
@@ -165,43 +165,43 @@ impl Call {
         if self.parameters.project.is_some() {
             return Err(Error::invalid("project", "cannot be combined with all-projects"));
         }
-        Ok(self.view.projects.keys().filter(|p| self.who.sees(p)).cloned().collect())
+        Ok(self.view.projects.keys().filter(|p| self.caller.is_allowed_in(p)).cloned().collect())
     }
 
     /// Keeps only the URLs of objects whose project the caller may see.
     pub fn visible_urls(&self, urls: Vec<String>) -> Vec<String> {
         let sees = |url: &String| match url.split_once("?project=") {
-            Some((_, project)) => ProjectName::new(project).is_ok_and(|project| self.who.sees(&project)),
-            None => self.who.sees(&ProjectName::default_project()),
+            Some((_, project)) => ProjectName::new(project).is_ok_and(|project| self.caller.is_allowed_in(&project)),
+            None => self.caller.is_allowed_in(&ProjectName::default_project()),
         };
         urls.into_iter().filter(sees).collect()
     }
 
     /// Returns this member's id, if it has one.
-    pub fn me(&self) -> NodeId {
-        self.tasks.cluster.standing().me
+    pub fn local_member_id(&self) -> NodeId {
+        self.tasks.cluster.raft_status().me
     }
 
     /// Returns this member's name, or the host name if it is not in the member list.
-    pub fn my_name(&self) -> String {
-        let me = self.me();
+    pub fn local_member_name(&self) -> String {
+        let me = self.local_member_id();
         match self.view.members.get(&me) {
             Some(member) => member.name.to_string(),
-            None => self.ports.membership.host().hostname,
+            None => self.ports.membership.host_facts().hostname,
         }
     }
 
     /// Returns the member named by `target=`, unless it is this one.
-    pub fn other_target(&self) -> Result<Option<NodeId>, Error> {
+    pub fn remote_target_member(&self) -> Result<Option<NodeId>, Error> {
         let Some(name) = self.target() else { return Ok(None) };
         let found = self.view.members.values().find(|m| m.name.as_str() == name);
         let member = found.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?;
-        Ok(Some(member.id).filter(|id| *id != self.me()))
+        Ok(Some(member.id).filter(|id| *id != self.local_member_id()))
     }
 
     /// Returns the rights that a stream of this caller depends on.
-    pub fn lease(&self) -> Lease {
-        Lease::new(self.tasks.cluster.clone(), &self.who)
+    pub fn rights_lease(&self) -> RightsLease {
+        RightsLease::new(self.tasks.cluster.clone(), &self.caller)
     }
 
     /// Proposes a command and waits for its outcome. Refuses a command that adds snapshots that their project blocks,
@@ -210,8 +210,8 @@ impl Call {
     /// # Errors
     /// The command is refused, or there is no quorum.
     pub async fn propose(&self, command: Command) -> Result<Applied, Error> {
-        self.latest().check_new_snapshots(&command).map_err(Error::Forbidden)?;
-        host_access::check_command(&self.who, &self.latest(), &command)?;
+        self.latest_view().check_new_snapshots(&command).map_err(Error::Forbidden)?;
+        host_access::check_command(&self.caller, &self.latest_view(), &command)?;
         self.tasks.propose(command).await
     }
 
@@ -223,28 +223,28 @@ impl Call {
 
     /// Publishes a lifecycle event.
     pub fn publish_event(&self, action: &str, source: String, project: Option<&ProjectName>) {
-        self.tasks.events.lifecycle(self.event(action, source, project));
+        self.tasks.events.publish_lifecycle(self.prepare_event(action, source, project));
     }
 
     /// Prepares a lifecycle event that the caller of this request causes.
-    pub(crate) fn event(&self, action: &str, source: String, project: Option<&ProjectName>) -> LifecycleEvent {
+    pub(crate) fn prepare_event(&self, action: &str, source: String, project: Option<&ProjectName>) -> LifecycleEvent {
         let name = source.rsplit('/').next().unwrap_or_default().to_owned();
         LifecycleEvent {
             action: action.into(),
             source,
             name,
             project: project.cloned(),
-            requestor: Some(self.who.requestor()),
+            requestor: Some(self.caller.requestor()),
             context: Map::new(),
         }
     }
 
     /// Requests a state of an instance, and returns the number of the request. A guest that has to stop is killed.
-    pub(crate) async fn force_run(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
+    pub(crate) async fn force_run_intent(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
         let stop = StopMode { force: true, timeout_secs: None };
         let at = clock::now();
         self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
-        Ok(self.latest().instances.get(&id).map_or(0, |instance| instance.run.request))
+        Ok(self.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request))
     }
 
     /// Publishes a lifecycle event of an instance.
@@ -257,46 +257,50 @@ impl Call {
     }
 
     /// Checks that this member is `node`. Otherwise returns [`Error::Elsewhere`], so that the request is forwarded.
-    pub fn on(&self, node: NodeId) -> Result<(), Error> {
-        if node == self.me() { Ok(()) } else { Err(Error::Elsewhere(node)) }
+    pub fn forward_unless_local(&self, node: NodeId) -> Result<(), Error> {
+        if node == self.local_member_id() { Ok(()) } else { Err(Error::Elsewhere(node)) }
     }
 
-    /// Like [`Call::on`], for the member in `target=`.
-    pub fn on_target(&self) -> Result<(), Error> {
-        match self.other_target()? {
-            Some(node) if !self.who.from_member => self.on(node),
+    /// Like [`Call::forward_unless_local`], for the member in `target=`.
+    pub fn forward_to_target(&self) -> Result<(), Error> {
+        match self.remote_target_member()? {
+            Some(node) if !self.caller.is_from_member => self.forward_unless_local(node),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Checks that the object still has the ETag that the request is based on.
-    pub fn check_tag(&self, present: impl FnOnce() -> String) -> Result<(), Error> {
-        etag::check(self.parameters.tag.as_deref(), present)
+    pub fn check_etag(&self, current_etag: impl FnOnce() -> String) -> Result<(), Error> {
+        etag::check(self.parameters.if_match.as_deref(), current_etag)
     }
 
     /// Returns the generation that a conditional change must match; `None` for an unconditional change.
-    pub fn expected_generation(&self, present: Generation) -> Option<Generation> {
-        self.parameters.conditional.then_some(present)
+    pub fn expected_generation(&self, current: Generation) -> Option<Generation> {
+        self.parameters.is_conditional.then_some(current)
     }
 
     /// Continues the request in an operation.
-    pub(crate) fn start<Fut>(&self, new: New, run: impl FnOnce(Call, Handle) -> Fut) -> Outcome
+    pub(crate) fn continue_in_operation<Fut>(
+        &self,
+        new: OperationSpec,
+        run: impl FnOnce(Call, OperationHandle) -> Fut,
+    ) -> Outcome
     where
-        Fut: Future<Output = Metadata> + Send + 'static,
+        Fut: Future<Output = OperationResult> + Send + 'static,
     {
-        let new = New { requestor: Some(self.who.requestor()), ..new };
-        let who = self.who.clone();
-        let shown = move |error: Error| load::shown_error(&who, error);
-        outcome::started(&self.start_operation(new, |handle| run(self.clone(), handle).map_err(shown)))
+        let new = OperationSpec { requestor: Some(self.caller.requestor()), ..new };
+        let who = self.caller.clone();
+        let error_for_caller = move |error: Error| load::redact_error(&who, error);
+        outcome::started(&self.start_operation(new, |handle| run(self.clone(), handle).map_err(error_for_caller)))
     }
 
     /// Returns an operation for a change that is already complete, where clients expect one.
-    pub(crate) fn finished(&self, new: New) -> Outcome {
-        self.start(new, |_, _| async { Ok(Map::new()) })
+    pub(crate) fn completed_operation(&self, new: OperationSpec) -> Outcome {
+        self.continue_in_operation(new, |_, _| async { Ok(Map::new()) })
     }
 }
 
 /// Whether a `?project=` value means the default project. Some tools send their language's null value.
-pub fn means_default(project: &str) -> bool {
+pub fn means_default_project(project: &str) -> bool {
     matches!(project, "" | "None")
 }

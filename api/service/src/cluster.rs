@@ -19,18 +19,18 @@ use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::operation::New;
-use crate::outcome::{self, Outcome, Shown};
+use crate::operation::OperationSpec;
+use crate::outcome::{self, ObjectResult, Outcome};
 use crate::{bootstrap, etag, token};
 
-pub async fn get(call: Call) -> Shown<Cluster> {
+pub async fn get(call: Call) -> ObjectResult<Cluster> {
     let cluster = Cluster {
-        server_name: if call.view.initialised() { call.my_name() } else { String::new() },
-        enabled: call.view.initialised(),
+        server_name: if call.view.is_initialised() { call.local_member_name() } else { String::new() },
+        enabled: call.view.is_initialised(),
         member_config: Vec::new(),
     };
     let etag = etag::of(&cluster);
-    outcome::tagged(cluster, &etag)
+    outcome::with_etag(cluster, &etag)
 }
 
 pub async fn put(call: Call, body: Put) -> Outcome {
@@ -38,14 +38,14 @@ pub async fn put(call: Call, body: Put) -> Outcome {
         return leave(call).await;
     }
     let token = [&body.cluster_token, &body.cluster_password].into_iter().find(|t| !t.is_empty()).cloned();
-    if call.view.initialised() {
+    if call.view.is_initialised() {
         return match token {
             // A single node is already a cluster, so enabling clustering on it changes nothing.
-            None => call.finished(new_operation("Creating cluster")),
+            None => call.completed_operation(new_operation("Creating cluster")),
             Some(_) => Err(Error::Refused("This server is already part of a cluster".into())),
         };
     }
-    let ticket = token.map(|text| ticket(&text)).transpose()?;
+    let ticket = token.map(|text| parse_join_token(&text)).transpose()?;
     let given = match (&ticket, body.server_name.is_empty()) {
         (Some(ticket), true) => ticket.name.to_string(),
         (Some(_) | None, _) => body.server_name,
@@ -60,25 +60,25 @@ pub async fn put(call: Call, body: Put) -> Outcome {
     let listen = call.ports.listen;
     let api_address = match (given, &ticket) {
         (Some(given), _) => given,
-        (None, None) => bootstrap::address(listen),
-        (None, Some(_)) => check_own_address(listen, bootstrap::address(listen))?,
+        (None, None) => bootstrap::reachable_address(listen),
+        (None, Some(_)) => check_own_address(listen, bootstrap::reachable_address(listen))?,
     };
-    let wanted = Bootstrap { name, api_address };
+    let request = Bootstrap { name, api_address };
     match ticket {
-        None => call.start(new_operation("Creating cluster"), |call, _| async move {
-            call.ports.membership.bootstrap(wanted).await?;
+        None => call.continue_in_operation(new_operation("Creating cluster"), |call, _| async move {
+            call.ports.membership.bootstrap(request).await?;
             call.publish_event("cluster-enabled", "/1.0/cluster".into(), None);
             Ok(Map::new())
         }),
-        Some(ticket) => call.start(new_operation("Joining cluster"), |call, _| async move {
-            call.ports.membership.join(ticket, wanted).await?;
+        Some(ticket) => call.continue_in_operation(new_operation("Joining cluster"), |call, _| async move {
+            call.ports.membership.join(ticket, request).await?;
             Ok(Map::new())
         }),
     }
 }
 
-fn new_operation(description: &'static str) -> New {
-    New { description, ..New::default() }
+fn new_operation(description: &'static str) -> OperationSpec {
+    OperationSpec { description, ..OperationSpec::default() }
 }
 
 /// Checks the address that this host has detected for itself before it joins a cluster.
@@ -86,8 +86,8 @@ fn new_operation(description: &'static str) -> New {
 /// # Errors
 /// The other members could not reach it there.
 fn check_own_address(listen: SocketAddr, own: String) -> Result<String, Error> {
-    let loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
-    if listen.ip().is_unspecified() && loopback {
+    let is_loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
+    if listen.ip().is_unspecified() && is_loopback {
         Err(Error::invalid(
             "server_address",
             "is missing: specify an address at which other members can reach this one",
@@ -97,10 +97,10 @@ fn check_own_address(listen: SocketAddr, own: String) -> Result<String, Error> {
     }
 }
 
-fn ticket(text: &str) -> Result<JoinTicket, Error> {
-    let bad = || Error::invalid("cluster_token", "is not a join token");
-    let token: JoinToken = token::decode(text).ok_or_else(bad)?;
-    token::split_secret(&token.secret).ok_or_else(bad)?;
+fn parse_join_token(text: &str) -> Result<JoinTicket, Error> {
+    let invalid_token_error = || Error::invalid("cluster_token", "is not a join token");
+    let token: JoinToken = token::decode(text).ok_or_else(invalid_token_error)?;
+    token::split_secret(&token.secret).ok_or_else(invalid_token_error)?;
     if token.addresses.is_empty() || token.addresses.len() > 5 {
         return Err(Error::invalid("cluster_token", "must contain one to five member addresses"));
     }
@@ -113,35 +113,35 @@ fn ticket(text: &str) -> Result<JoinTicket, Error> {
 }
 
 async fn leave(call: Call) -> Outcome {
-    if !call.view.initialised() {
+    if !call.view.is_initialised() {
         return Err(Error::NotInitialised);
     }
     if call.view.members.len() == 1 {
         return Err(Error::Refused("the last member cannot leave its cluster".into()));
     }
-    call.start(new_operation("Leaving cluster"), |call, _| async move {
-        call.ports.membership.remove(call.me(), false).await?;
+    call.continue_in_operation(new_operation("Leaving cluster"), |call, _| async move {
+        call.ports.membership.remove(call.local_member_id(), false).await?;
         Ok(Map::new())
     })
 }
 
 /// Replaces the certificate that every member presents to clients. One log entry holds both certificate and key, so
 /// members present either the old or the new certificate, each with the matching key. `check_pair` validates the pair.
-pub async fn certificate<E: ToString>(
+pub async fn set_api_certificate<E: ToString>(
     call: Call,
     body: Certificate,
     check_pair: fn(&str, &str) -> Result<(), E>,
 ) -> Outcome {
     let key = body.cluster_certificate_key;
     let pair = [("cluster_certificate", body.cluster_certificate.as_str()), ("cluster_certificate_key", key.as_str())];
-    let certificate = checked_chain(pair, check_pair)?;
+    let certificate = validate_chain_and_key(pair, check_pair)?;
     call.propose(Command::Cluster(ClusterCommand::SetApiCertificate { certificate, key })).await?;
     call.publish_event("cluster-certificate-updated", "/1.0/cluster/certificate".into(), None);
     outcome::done()
 }
 
 /// Replaces the certificate that the members present at `core.web_address`. `check_pair` validates the pair.
-pub async fn web_certificate<E: ToString>(
+pub async fn set_web_certificate<E: ToString>(
     call: Call,
     WebCertificate { certificate, key }: WebCertificate,
     check_pair: fn(&str, &str) -> Result<(), E>,
@@ -149,7 +149,7 @@ pub async fn web_certificate<E: ToString>(
     if ACME_DOMAIN.of(&call.view.config).is_some() {
         return Err(Error::invalid("certificate", format!("ACME would replace it: unset {ACME_DOMAIN} first")));
     }
-    let certificate = checked_chain([("certificate", &certificate), ("key", &key)], check_pair)?;
+    let certificate = validate_chain_and_key([("certificate", &certificate), ("key", &key)], check_pair)?;
     let uploaded = secrets::WebCertificate { certificate, key, order: String::new() };
     call.propose(Command::Cluster(ClusterCommand::SetWebCertificate(uploaded))).await?;
     call.publish_event("cluster-certificate-updated", "/1.0/cluster/web-certificate".into(), None);
@@ -158,7 +158,7 @@ pub async fn web_certificate<E: ToString>(
 
 /// Checks a certificate and its key, each given with the name of its field. Returns only the certificate chain, without
 /// other PEM blocks such as the key.
-fn checked_chain<E: ToString>(
+fn validate_chain_and_key<E: ToString>(
     pair: [(&str, &str); 2],
     check_pair: fn(&str, &str) -> Result<(), E>,
 ) -> Result<String, Error> {
@@ -167,7 +167,7 @@ fn checked_chain<E: ToString>(
     }
     let [(certificate_field, certificate), (key_field, key)] = pair;
     let chain = pem::certificates(certificate);
-    let der = token::pem_der(&chain).ok_or_else(|| Error::invalid(certificate_field, "is not PEM"))?;
+    let der = token::pem_to_der(&chain).ok_or_else(|| Error::invalid(certificate_field, "is not PEM"))?;
     crate::identity::check_certificate(&der).map_err(|why| Error::invalid(certificate_field, why))?;
     check_pair(&chain, key).map_err(|why| Error::invalid(key_field, why))?;
     Ok(chain)

@@ -18,34 +18,37 @@ mod warnings;
 
 use std::collections::BTreeMap;
 
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{ClusterState, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::Checkup;
 
-pub use members::{Answer, Answers};
+pub use members::{HostCheckResponse, HostCheckResponses};
 
 /// Maximum number of listed findings with the same check, severity and location.
 const MAX_LISTED_FINDINGS: usize = 20;
 
 /// Combines the state and the members' answers into findings. With a `target`, only that member has been asked, and
 /// only findings about it are reported.
-pub fn conclude(
+pub fn build_checkup(
     state: &ClusterState,
-    standing: &Standing,
-    answers: &Answers,
+    standing: &RaftStatus,
+    answers: &HostCheckResponses,
     target: Option<&str>,
     now: Timestamp,
 ) -> Checkup {
     let mut checkup = Checkup::default();
-    members::merge(state, answers, &mut checkup);
-    if state.initialised() {
+    members::merge_host_checkups(state, answers, &mut checkup);
+    if state.is_initialised() {
         members::compare(state, answers, &mut checkup);
-        checkup.add("quorum", members::quorum(state, standing, answers));
-        let own = |finding: &Finding| target.is_none_or(|member| finding.location == member);
+        checkup.add("quorum", members::check_quorum(state, standing, answers));
+        let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
         checkup.add("pools", []);
-        checkup.add("warnings", warnings::open(state, standing, answers, now).into_iter().filter(own));
-        checkup.add("certificates", certificates::expiring(state, now).into_iter().filter(own));
+        checkup.add(
+            "warnings",
+            warnings::findings_from_open_warnings(state, standing, answers, now).into_iter().filter(is_about_target),
+        );
+        checkup.add("certificates", certificates::find_expiring(state, now).into_iter().filter(is_about_target));
         if target.is_none() {
             checkup.add("backups", backups::check(state, now));
         }
@@ -69,7 +72,7 @@ fn truncate_findings(findings: &mut Vec<Finding>) {
     });
     for ([severity, check, location], count) in counts.into_iter().filter(|(_, count)| *count > MAX_LISTED_FINDINGS) {
         let what = format!("{} more findings of this check are not listed", count - MAX_LISTED_FINDINGS);
-        findings.push(Finding::new(&severity, &check, what, "fix the others first").at(&location));
+        findings.push(Finding::new(&severity, &check, what, "fix the others first").with_location(&location));
     }
 }
 

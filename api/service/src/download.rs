@@ -17,12 +17,12 @@ use crate::spawner::Spawner;
 
 /// Running downloads of this member.
 #[derive(Debug, Default)]
-pub(crate) struct Downloads(Mutex<BTreeMap<Origin, Weak<Download>>>);
+pub(crate) struct Downloads(Mutex<BTreeMap<DownloadKey, Weak<Download>>>);
 
 /// Identity of a download. It includes the server, because a server can falsely claim the fingerprint of another
 /// server's image.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Origin {
+struct DownloadKey {
     server: String,
     protocol: Protocol,
     certificate: String,
@@ -54,19 +54,19 @@ enum Stage {
 
 impl Downloads {
     /// Returns the running download of `offer`, or starts one.
-    pub(crate) fn join(
+    pub(crate) fn join_or_start(
         &self,
         remotes: &Arc<dyn Remotes>,
         spawner: &Spawner,
-        wanted: &RemoteImage,
+        remote_image: &RemoteImage,
         offer: &Offer,
     ) -> Arc<Download> {
-        let key = Origin {
-            server: wanted.source.server.clone(),
-            protocol: wanted.source.protocol,
-            certificate: wanted.source.certificate.clone(),
+        let key = DownloadKey {
+            server: remote_image.source.server.clone(),
+            protocol: remote_image.source.protocol,
+            certificate: remote_image.source.certificate.clone(),
             fingerprint: offer.fingerprint.clone(),
-            policy: wanted.policy.clone(),
+            policy: remote_image.policy.clone(),
         };
         let mut running = self.0.lock();
         running.retain(|_, download| download.strong_count() > 0);
@@ -78,13 +78,13 @@ impl Downloads {
         running.insert(key, Arc::downgrade(&download));
         let cancel = download.cancel.clone();
         let remotes = remotes.clone();
-        let wanted = wanted.clone();
+        let remote_image = remote_image.clone();
         let offer = offer.clone();
         spawner.spawn("image download", async move {
             let notify = |text: String| drop(sender.send_replace(Stage::Running(text)));
             let done = tokio::select! {
                 () = cancel.cancelled() => return,
-                done = remotes.pull(&wanted, &offer, &notify) => done,
+                done = remotes.pull(&remote_image, &offer, &notify) => done,
             };
             sender.send_replace(Stage::Done(done.map_err(Error::from)));
         });
@@ -95,7 +95,7 @@ impl Downloads {
 impl Download {
     /// Waits for the result and reports progress. Dropping the future cancels the download only if nothing else waits
     /// for it.
-    pub(crate) async fn end(&self, progress: impl Fn(String)) -> Result<ImageFacts, Error> {
+    pub(crate) async fn wait_for_result(&self, progress: impl Fn(String)) -> Result<ImageFacts, Error> {
         let mut stage = self.stage.clone();
         loop {
             let now = stage.borrow_and_update().clone();

@@ -59,14 +59,14 @@ impl Error {
     }
 
     /// Creates one error for all invalid keys of a configuration.
-    pub fn keys(field: &str, wrong: &[InvalidKey]) -> Self {
-        let why: Vec<String> = wrong.iter().map(ToString::to_string).collect();
+    pub fn invalid_keys(field: &str, invalid_keys: &[InvalidKey]) -> Self {
+        let why: Vec<String> = invalid_keys.iter().map(ToString::to_string).collect();
         Error::Invalid { field: field.into(), why: why.join("; ") }
     }
 }
 
 /// Returns the error in `reason`, if there is one.
-pub(crate) fn refuse(reason: Option<Error>) -> Result<(), Error> {
+pub(crate) fn fail_if_some(reason: Option<Error>) -> Result<(), Error> {
     reason.map_or(Ok(()), Err)
 }
 

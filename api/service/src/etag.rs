@@ -13,7 +13,7 @@ pub fn of(editable: &impl Serialize) -> String {
 }
 
 /// Returns the part of an ETag that stands for the user-editable part of the object.
-fn edited(tag: &str) -> &str {
+fn without_suffix(tag: &str) -> &str {
     tag.split_once('-').map_or(tag, |(edited, _)| edited)
 }
 
@@ -21,13 +21,13 @@ fn edited(tag: &str) -> &str {
 ///
 /// # Errors
 /// [`Error::Changed`] when the object has changed.
-pub(crate) fn check(given: Option<&str>, present: impl FnOnce() -> String) -> Result<(), Error> {
+pub(crate) fn check(given: Option<&str>, current: impl FnOnce() -> String) -> Result<(), Error> {
     let Some(given) = given.filter(|given| !given.is_empty() && *given != "*") else { return Ok(()) };
-    let present = present();
-    if edited(given) == edited(&present) {
+    let current = current();
+    if without_suffix(given) == without_suffix(&current) {
         Ok(())
     } else {
-        Err(Error::Changed(format!("{given:?} is not {present:?}")))
+        Err(Error::Changed(format!("{given:?} is not {current:?}")))
     }
 }
 

@@ -6,7 +6,7 @@
 //!                                            '------------> listeners that are clients
 //! ```
 //! Every listener receives the events of one member in the order in which that member published them. A listener that
-//! is more than [`BACKLOG`] events behind is disconnected rather than served with a gap.
+//! is more than [`MAX_LISTENER_BACKLOG`] events behind is disconnected rather than served with a gap.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ use tokio::sync::broadcast;
 use crate::identity::Identity;
 
 /// Maximum number of events that a listener may lag behind.
-const BACKLOG: usize = 8192;
+const MAX_LISTENER_BACKLOG: usize = 8192;
 
 /// A change to an object, to be published as a lifecycle event.
 #[derive(Debug, Clone)]
 pub struct LifecycleEvent {
-    /// Action name, such as `instance-started` (§2.13 of the contract).
+    /// Action name, such as `instance-started`.
     pub action: String,
     /// URL of the object.
     pub source: String,
@@ -37,8 +37,8 @@ pub struct LifecycleEvent {
 /// An audit record of what a request has done to an object other than the one at its path. Only the audit log receives
 /// it.
 #[derive(Debug)]
-pub struct Trace {
-    pub who: Identity,
+pub struct AuditTrace {
+    pub caller: Identity,
     pub action: &'static str,
     /// URL of the object.
     pub object: String,
@@ -48,30 +48,30 @@ pub struct Trace {
 
 /// An event and its JSON text, serialised once for all listeners.
 #[derive(Debug)]
-pub struct Published {
+pub struct SerializedEvent {
     pub kind: Kind,
     /// Empty for events that belong to no project.
     pub project: String,
     /// URL of the object that a lifecycle event is about; empty for other events.
     pub source: String,
     /// Whether it is a lifecycle event that names its requestor.
-    pub is_requested: bool,
-    pub text: Arc<str>,
+    pub has_requestor: bool,
+    pub json: Arc<str>,
 }
 
-impl Published {
+impl SerializedEvent {
     fn new(event: Event, text: &str) -> Self {
         let source = match event.kind {
             Kind::Lifecycle => event.metadata.get("source").and_then(|source| source.as_str()).unwrap_or_default(),
             Kind::Operation | Kind::Logging | Kind::NetworkAcl => "",
         };
         let is_requested = event.kind == Kind::Lifecycle && !event.metadata["requestor"].is_null();
-        Published {
+        SerializedEvent {
             kind: event.kind,
             source: source.to_owned(),
-            is_requested,
+            has_requestor: is_requested,
             project: event.project,
-            text: text.into(),
+            json: text.into(),
         }
     }
 }
@@ -80,9 +80,9 @@ impl Published {
 #[derive(Debug, Clone)]
 pub struct EventHub {
     cluster: Arc<dyn Cluster>,
-    local: broadcast::Sender<Arc<Published>>,
-    everywhere: broadcast::Sender<Arc<Published>>,
-    traces: broadcast::Sender<Arc<Trace>>,
+    local_events: broadcast::Sender<Arc<SerializedEvent>>,
+    cluster_events: broadcast::Sender<Arc<SerializedEvent>>,
+    traces: broadcast::Sender<Arc<AuditTrace>>,
 }
 
 impl EventHub {
@@ -90,24 +90,24 @@ impl EventHub {
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
         EventHub {
             cluster,
-            local: broadcast::Sender::new(BACKLOG),
-            everywhere: broadcast::Sender::new(BACKLOG),
-            traces: broadcast::Sender::new(BACKLOG),
+            local_events: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
+            cluster_events: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
+            traces: broadcast::Sender::new(MAX_LISTENER_BACKLOG),
         }
     }
 
-    pub(crate) fn trace(&self, trace: Trace) {
+    pub(crate) fn publish_trace(&self, trace: AuditTrace) {
         // Sending fails only if there is no audit log.
         let _ = self.traces.send(Arc::new(trace));
     }
 
     /// Subscribes to the traces of this member.
-    pub fn traces(&self) -> broadcast::Receiver<Arc<Trace>> {
+    pub fn subscribe_to_traces(&self) -> broadcast::Receiver<Arc<AuditTrace>> {
         self.traces.subscribe()
     }
 
     /// Publishes a lifecycle event.
-    pub fn lifecycle(&self, details: LifecycleEvent) {
+    pub fn publish_lifecycle(&self, details: LifecycleEvent) {
         let project = details.project.as_ref().map(ToString::to_string).unwrap_or_default();
         let metadata = Lifecycle {
             action: details.action,
@@ -118,29 +118,34 @@ impl EventHub {
             project: project.clone(),
         };
         let metadata = serde_json::to_value(metadata).unwrap_or_default();
-        if let Some(event) = self.event(Kind::Lifecycle, metadata, project) {
+        if let Some(event) = self.build_event(Kind::Lifecycle, metadata, project) {
             self.publish(event);
         }
     }
 
-    /// Publishes an event created by [`EventHub::event`].
-    pub(crate) fn publish(&self, event: Arc<Published>) {
+    /// Publishes an event created by [`EventHub::build_event`].
+    pub(crate) fn publish(&self, event: Arc<SerializedEvent>) {
         // Sending fails only if there are no listeners.
-        let _ = self.local.send(event.clone());
-        let _ = self.everywhere.send(event);
+        let _ = self.local_events.send(event.clone());
+        let _ = self.cluster_events.send(event);
     }
 
     /// Creates an event of this member, with the current time.
-    pub(crate) fn event(&self, kind: Kind, metadata: serde_json::Value, project: String) -> Option<Arc<Published>> {
+    pub(crate) fn build_event(
+        &self,
+        kind: Kind,
+        metadata: serde_json::Value,
+        project: String,
+    ) -> Option<Arc<SerializedEvent>> {
         let event = Event { kind, timestamp: clock::now_text(), metadata, location: self.location(), project };
         let text = serde_json::to_string(&event).ok()?;
-        Some(Arc::new(Published::new(event, &text)))
+        Some(Arc::new(SerializedEvent::new(event, &text)))
     }
 
     /// Returns the name of this member, or `none` if it is the only one.
     pub fn location(&self) -> String {
         let view = self.cluster.view();
-        let me = view.members.get(&self.cluster.standing().me);
+        let me = view.members.get(&self.cluster.raft_status().me);
         match me {
             Some(member) if view.members.len() > 1 => member.name.to_string(),
             Some(_) | None => "none".to_owned(),
@@ -148,13 +153,13 @@ impl EventHub {
     }
 
     /// Publishes an event received from another member as JSON.
-    pub fn pass_on(&self, text: &str) {
+    pub fn publish_relayed(&self, text: &str) {
         let Ok(event) = serde_json::from_str::<Event>(text) else { return };
-        let _ = self.everywhere.send(Arc::new(Published::new(event, text)));
+        let _ = self.cluster_events.send(Arc::new(SerializedEvent::new(event, text)));
     }
 
     /// Subscribes to the events of all members, or only to those of this member.
-    pub fn subscribe(&self, everywhere: bool) -> broadcast::Receiver<Arc<Published>> {
-        if everywhere { self.everywhere.subscribe() } else { self.local.subscribe() }
+    pub fn subscribe(&self, from_all_members: bool) -> broadcast::Receiver<Arc<SerializedEvent>> {
+        if from_all_members { self.cluster_events.subscribe() } else { self.local_events.subscribe() }
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::outcome::Listed;
+use crate::outcome::ListResult;
 
 /// Compiled filter.
 #[derive(Debug, Default)]
@@ -18,20 +18,20 @@ pub struct Filter(Vec<Clause>);
 #[derive(Debug)]
 struct Clause {
     /// Whether the clause is joined to the previous ones by `or` instead of `and`.
-    or: bool,
-    negated: bool,
+    is_or: bool,
+    is_negated: bool,
     field: String,
     pattern: Regex,
 }
 
 /// Memory limit for the compiled form of a pattern, in bytes.
-const MAX_PATTERN: usize = 1 << 20;
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 impl Filter {
     /// Compiles a filter; an empty one matches everything.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let bad = |why: String| Error::invalid("filter", why);
-        let mut words = split(text).map_err(bad)?.into_iter().peekable();
+        let filter_error = |why: String| Error::invalid("filter", why);
+        let mut words = split_words(text).map_err(filter_error)?.into_iter().peekable();
         let mut clauses = Vec::new();
         while words.peek().is_some() {
             let or = match clauses.is_empty() {
@@ -39,39 +39,39 @@ impl Filter {
                 false => match words.next().as_deref() {
                     Some("and") => false,
                     Some("or") => true,
-                    Some(other) => return Err(bad(format!("expected \"and\" or \"or\", found {other:?}"))),
+                    Some(other) => return Err(filter_error(format!("expected \"and\" or \"or\", found {other:?}"))),
                     None => break,
                 },
             };
-            clauses.push(clause(&mut words, or).map_err(bad)?);
+            clauses.push(parse_clause(&mut words, or).map_err(filter_error)?);
         }
         Ok(Filter(clauses))
     }
 
     /// Whether the filter is empty, so that callers can skip rendering objects to test them.
-    pub fn matches_all(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Keeps the objects that match, each with its URL.
-    pub(crate) fn select<T: Serialize>(&self, all: impl Iterator<Item = (String, T)>) -> Listed<T> {
+    pub(crate) fn select<T: Serialize>(&self, all: impl Iterator<Item = (String, T)>) -> ListResult<T> {
         Ok(all.filter(|(_, object)| self.matches(object)).collect())
     }
 
     /// Whether an object matches.
     pub fn matches(&self, object: &impl Serialize) -> bool {
-        if self.matches_all() {
+        if self.is_empty() {
             return true;
         }
         let Ok(object) = serde_json::to_value(object) else { return false };
         self.0.iter().fold(true, |so_far, clause| {
-            let matches = clause.matches(&object) != clause.negated;
-            if clause.or { so_far || matches } else { so_far && matches }
+            let matches = clause.matches(&object) != clause.is_negated;
+            if clause.is_or { so_far || matches } else { so_far && matches }
         })
     }
 }
 
-fn clause(words: &mut impl Iterator<Item = String>, or: bool) -> Result<Clause, String> {
+fn parse_clause(words: &mut impl Iterator<Item = String>, or: bool) -> Result<Clause, String> {
     let mut negated = false;
     let mut field = words.next().ok_or("expected a field after \"and\" or \"or\"")?;
     if field == "not" {
@@ -87,14 +87,14 @@ fn clause(words: &mut impl Iterator<Item = String>, or: bool) -> Result<Clause, 
     let value = words.next().ok_or_else(|| format!("{field:?} needs a value"))?;
     let pattern = RegexBuilder::new(&format!("^(?:{value})$"))
         .case_insensitive(true)
-        .size_limit(MAX_PATTERN)
+        .size_limit(MAX_PATTERN_BYTES)
         .build()
         .map_err(|_| format!("{value:?} is not a regular expression"))?;
-    Ok(Clause { or, negated, field, pattern })
+    Ok(Clause { is_or: or, is_negated: negated, field, pattern })
 }
 
 /// Splits at blanks outside double quotes. Inside them, a backslash escapes the next character.
-fn split(text: &str) -> Result<Vec<String>, String> {
+fn split_words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quoted = false;
@@ -116,7 +116,7 @@ fn split(text: &str) -> Result<Vec<String>, String> {
 
 impl Clause {
     fn matches(&self, object: &Value) -> bool {
-        match find(object, &self.field) {
+        match value_at_path(object, &self.field) {
             None | Some(Value::Null) => false,
             Some(Value::String(text)) => self.pattern.is_match(text),
             Some(Value::Array(items)) => items.iter().any(|i| i.as_str().is_some_and(|t| self.pattern.is_match(t))),
@@ -127,12 +127,12 @@ impl Clause {
 }
 
 /// Finds the value at a path. Dots may separate fields or be part of a key.
-fn find<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
+fn value_at_path<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
     let fields = object.as_object()?;
     if let Some(value) = fields.get(path) {
         return Some(value);
     }
-    path.match_indices('.').find_map(|(at, _)| find(fields.get(&path[..at])?, &path[at + 1..]))
+    path.match_indices('.').find_map(|(at, _)| value_at_path(fields.get(&path[..at])?, &path[at + 1..]))
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ pub fn is_marked_ready(instance: &Instance) -> bool {
 pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -> Result<(), Error> {
     let Instance { id, name, project, placement, .. } = instance;
     // Serializes requests that the guest sends on several connections at once.
-    let _lock = service.locks.take(format!("status of {id}")).await?;
-    if service.latest().instances.get(id).is_none_or(|now| is_ready == is_marked_ready(now)) {
+    let _lock = service.locks.acquire(format!("status of {id}")).await?;
+    if service.latest_view().instances.get(id).is_none_or(|current| is_ready == is_marked_ready(current)) {
         return Ok(());
     }
     if !is_ready {
@@ -35,7 +35,7 @@ pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -
     let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
     service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
     if is_ready {
-        service.tasks.events.lifecycle(LifecycleEvent {
+        service.tasks.events.publish_lifecycle(LifecycleEvent {
             action: "instance-ready".into(),
             source: format!("/1.0/instances/{name}"),
             name: name.to_string(),

@@ -94,13 +94,13 @@ impl Protocol {
 /// Caller of a request.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    pub seen: ForwardedIdentity,
+    pub principal: ForwardedIdentity,
     /// Whether another member sent the request, for itself or for its caller. If so, answer for this member alone.
-    pub from_member: bool,
+    pub is_from_member: bool,
     /// Certificate of a TLS caller connected directly to this member.
     pub certificate: Option<Arc<PeerCertificate>>,
     /// The right that the request needs.
-    pub need: Need,
+    pub required_right: Need,
     pub rights: Arc<Rights>,
     /// Set for a login that exists only in this member's memory. Other members treat the caller as the unix socket, so
     /// this member must end its streams when the login ends.
@@ -111,15 +111,22 @@ impl Identity {
     /// Returns a caller that is connected to this member and has the rights of its trust.
     pub fn new(seen: ForwardedIdentity) -> Self {
         let rights = Arc::new(seen.access.rights());
-        Identity { seen, from_member: false, certificate: None, need: Need::Nothing, rights, local_login: None }
+        Identity {
+            principal: seen,
+            is_from_member: false,
+            certificate: None,
+            required_right: Need::Nothing,
+            rights,
+            local_login: None,
+        }
     }
 
     /// Returns a caller with these rights and no other details.
-    pub fn with(trust: Trust) -> Self {
-        Identity::new(seen(trust, Protocol::Tls, String::new(), String::new()))
+    pub fn with_trust(trust: Trust) -> Self {
+        Identity::new(new_forwarded_identity(trust, Protocol::Tls, String::new(), String::new()))
     }
 
-    /// Returns a caller that has proved to be `id`. It has no rights until it is [admitted](Identity::admitted).
+    /// Returns a caller that has proved to be `id`. It has no rights until it is [admitted](Identity::with_rights_for).
     pub fn authenticated(id: &IdentityId, login: Option<LoginId>, address: String) -> Self {
         let protocol = match id.method {
             Method::Tls => Protocol::Tls,
@@ -128,44 +135,50 @@ impl Identity {
             Method::Bearer => Protocol::Bearer,
             Method::Unix => Protocol::Unix,
         };
-        let seen = seen(Trust::Projects(std::collections::BTreeSet::new()), protocol, id.id.clone(), address);
+        let seen = new_forwarded_identity(
+            Trust::Projects(std::collections::BTreeSet::new()),
+            protocol,
+            id.id.clone(),
+            address,
+        );
         Identity { rights: Arc::default(), ..Identity::new(ForwardedIdentity { login, ..seen }) }
     }
 
     /// Returns who the caller is; `None` if it is untrusted, or is a member.
     pub fn id(&self) -> Option<IdentityId> {
-        if self.seen.access == Trust::Untrusted { None } else { self.seen.id() }
+        if self.principal.access == Trust::Untrusted { None } else { self.principal.id() }
     }
 
     /// Returns the name to show for the caller.
     pub fn name(&self, view: &StateView) -> String {
-        self.id().map_or_else(|| self.seen.username.clone(), |id| name(view, &id))
+        self.id().map_or_else(|| self.principal.username.clone(), |id| display_name(view, &id))
     }
 
     /// Whether the caller is authenticated. It may have no rights at all.
-    pub fn trusted(&self) -> bool {
-        matches!(self.seen.access, Trust::Full | Trust::Projects(_))
+    pub fn is_trusted(&self) -> bool {
+        matches!(self.principal.access, Trust::Full | Trust::Projects(_))
     }
 
     /// Whether the caller has the right that its request needs on the whole server. For [`Need::View`], that includes
     /// viewers.
     pub fn has_full_access(&self) -> bool {
-        self.seen.access == Trust::Full
+        self.principal.access == Trust::Full
     }
 
-    pub fn may(&self, need: Need, project: &ProjectName) -> bool {
-        self.rights.may(need, project)
+    pub fn has_right(&self, need: Need, project: &ProjectName) -> bool {
+        self.rights.has_in_project(need, project)
     }
 
     /// Whether the caller's rights come from the state, and may be withdrawn without this member knowing yet.
     pub fn is_revocable(&self) -> bool {
-        let permanent = matches!(self.seen.protocol, Protocol::Unix | Protocol::Cluster) && self.seen.login.is_none();
-        !permanent && self.seen.access != Trust::Untrusted
+        let permanent =
+            matches!(self.principal.protocol, Protocol::Unix | Protocol::Cluster) && self.principal.login.is_none();
+        !permanent && self.principal.access != Trust::Untrusted
     }
 
     /// Whether the caller has the right that its request needs in a project.
-    pub fn sees(&self, project: &ProjectName) -> bool {
-        match &self.seen.access {
+    pub fn is_allowed_in(&self, project: &ProjectName) -> bool {
+        match &self.principal.access {
             Trust::Full => true,
             Trust::Projects(projects) => projects.contains(project),
             // Public images are in the default project.
@@ -174,18 +187,22 @@ impl Identity {
     }
 
     /// Returns the projects whose metrics the caller is restricted to.
-    pub fn restriction<'a>(&'a self, view: &'a StateView) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
-        match &self.seen.access {
+    pub fn metrics_projects<'a>(&'a self, view: &'a StateView) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
+        match &self.principal.access {
             Trust::Projects(projects) => (!self.rights.metrics).then_some(projects),
-            Trust::Metrics => self.seen.certificate(view).filter(|known| known.restricted).map(|known| &known.projects),
+            Trust::Metrics => {
+                self.principal.certificate(view).filter(|known| known.restricted).map(|known| &known.projects)
+            }
             Trust::Full | Trust::Untrusted => None,
         }
     }
 
     /// Returns the error for a request that the caller has no right to.
-    pub fn refusal(&self) -> Error {
-        match &self.seen.access {
-            Trust::Projects(_) if self.seen.checked_at.is_some() => self.lacks(self.need, None),
+    pub fn forbidden_error(&self) -> Error {
+        match &self.principal.access {
+            Trust::Projects(_) if self.principal.checked_at.is_some() => {
+                self.missing_right_error(self.required_right, None)
+            }
             Trust::Projects(projects) => {
                 let names: Vec<&str> = projects.iter().map(ProjectName::as_str).collect();
                 let own = match names[..] {
@@ -200,49 +217,56 @@ impl Identity {
     }
 
     /// Returns the error for a caller that lacks the right `need`, in a project or everywhere.
-    pub fn lacks(&self, need: Need, project: Option<&ProjectName>) -> Error {
-        let place = project.map(|project| format!(" in project {project}")).unwrap_or_default();
+    pub fn missing_right_error(&self, need: Need, project: Option<&ProjectName>) -> Error {
+        let project_suffix = project.map(|project| format!(" in project {project}")).unwrap_or_default();
         Error::Forbidden(format!(
-            "this request needs the right {:?}{place}: ask an administrator for a role that includes it",
+            "this request needs the right {:?}{project_suffix}: ask an administrator for a role that includes it",
             need.as_str()
         ))
     }
 
     /// Whether this is the caller that an operation belongs to. Some client libraries open streams without their
     /// certificate: for them, the address decides.
-    pub fn is(&self, owner: &Requestor) -> bool {
+    pub fn is_requestor(&self, requestor: &Requestor) -> bool {
         let host = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip());
-        if self.seen.username.is_empty() {
-            host(&self.seen.address).is_some_and(|here| host(&owner.address) == Some(here))
+        if self.principal.username.is_empty() {
+            host(&self.principal.address).is_some_and(|caller_ip| host(&requestor.address) == Some(caller_ip))
         } else {
-            self.trusted() && self.seen.protocol.as_str() == owner.protocol && self.seen.username == owner.username
+            self.is_trusted()
+                && self.principal.protocol.as_str() == requestor.protocol
+                && self.principal.username == requestor.username
         }
     }
 
     pub fn requestor(&self) -> Requestor {
         Requestor {
-            username: self.seen.username.clone(),
-            protocol: self.seen.protocol.as_str().into(),
-            address: self.seen.address.clone(),
+            username: self.principal.username.clone(),
+            protocol: self.principal.protocol.as_str().into(),
+            address: self.principal.address.clone(),
         }
     }
 
     /// Returns the header value that identifies this caller to another member.
-    pub fn encode(&self) -> String {
-        match self.seen.checked_at {
+    pub fn to_header_value(&self) -> String {
+        match self.principal.checked_at {
             // The receiver derives the trust, which may be too long for a header.
-            Some(_) => token::encode(&ForwardedIdentity { access: Trust::Untrusted, ..self.seen.clone() }),
-            None => token::encode(&self.seen),
+            Some(_) => token::encode(&ForwardedIdentity { access: Trust::Untrusted, ..self.principal.clone() }),
+            None => token::encode(&self.principal),
         }
     }
 }
 
-pub fn seen(access: Trust, protocol: Protocol, username: String, address: String) -> ForwardedIdentity {
+pub fn new_forwarded_identity(
+    access: Trust,
+    protocol: Protocol,
+    username: String,
+    address: String,
+) -> ForwardedIdentity {
     ForwardedIdentity { access, protocol, username, address, login: None, checked_at: None }
 }
 
 /// Returns all identities, including the certificates that have no record.
-pub fn all(view: &StateView) -> std::collections::BTreeSet<IdentityId> {
+pub fn all_identity_ids(view: &StateView) -> std::collections::BTreeSet<IdentityId> {
     let certificates = view.certificates.keys().map(|fingerprint| IdentityId::new(Method::Tls, fingerprint));
     view.access.identities.keys().cloned().chain(certificates).collect()
 }
@@ -256,16 +280,16 @@ pub fn certificate<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Certi
 }
 
 /// Returns the name to show for an identity.
-pub fn name(view: &StateView, id: &IdentityId) -> String {
+pub fn display_name(view: &StateView, id: &IdentityId) -> String {
     let of_certificate = certificate(view, id).map(|known| &known.name);
     of_certificate.or_else(|| Some(&view.access.identities.get(id)?.name)).unwrap_or(&id.id).clone()
 }
 
-pub fn granted(known: Option<&Certificate>) -> Trust {
-    let Some(known) = known else { return Trust::Untrusted };
-    match known.kind {
+pub fn certificate_trust(certificate: Option<&Certificate>) -> Trust {
+    let Some(certificate) = certificate else { return Trust::Untrusted };
+    match certificate.kind {
         CertificateKind::Metrics => Trust::Metrics,
-        CertificateKind::Client if known.restricted => Trust::Projects(known.projects.clone()),
+        CertificateKind::Client if certificate.restricted => Trust::Projects(certificate.projects.clone()),
         CertificateKind::Client => Trust::Full,
     }
 }

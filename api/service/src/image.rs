@@ -21,8 +21,8 @@ use serde_json::Map;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::operation::New;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::operation::OperationSpec;
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::pull::{self, url};
 use crate::{etag, spec};
 
@@ -69,19 +69,19 @@ impl Call {
     ///
     /// # Errors
     /// No image matches, or more than one does.
-    pub(crate) fn image(&self, text: &str) -> Result<Image, Error> {
+    pub(crate) fn find_image(&self, text: &str) -> Result<Image, Error> {
         let missing = || Error::NotFound("Image".into());
         if text.is_empty() {
             return Err(missing());
         }
-        if self.parameters.writes {
+        if self.parameters.can_write {
             // Callers that cannot see the project may read its public images, but not change them.
             self.project()?;
         }
         let scope = self.image_scope()?;
-        let visible = |image: &&Image| scope.shows(image) && image.fingerprint.as_str().starts_with(text);
-        let mut fits = self.view.images.values().filter(visible);
-        match (fits.next(), fits.next()) {
+        let visible = |image: &&Image| scope.includes(image) && image.fingerprint.as_str().starts_with(text);
+        let mut matching = self.view.images.values().filter(visible);
+        match (matching.next(), matching.next()) {
             (Some(only), None) => Ok(only.clone()),
             (Some(_), Some(_)) => Err(Error::invalid("fingerprint", format!("{text:?} matches more than one image"))),
             (None, _) => Err(missing()),
@@ -90,7 +90,7 @@ impl Call {
 }
 
 /// Returns the fields that users may change, with their current values.
-fn editable(image: &Image) -> Edit {
+fn editable_fields(image: &Image) -> Edit {
     Edit {
         public: image.public,
         auto_update: image.auto_update,
@@ -101,65 +101,65 @@ fn editable(image: &Image) -> Edit {
     }
 }
 
-fn tag(image: &Image) -> String {
-    etag::of(&Edit { cached: false, ..editable(image) })
+fn compute_etag(image: &Image) -> String {
+    etag::of(&Edit { cached: false, ..editable_fields(image) })
 }
 
 /// Parses the profiles of an image, which must exist in the caller's project.
-pub fn profiles(call: &Call, given: Option<&[String]>) -> Result<Option<Vec<ProfileName>>, Error> {
-    profiles_in(&call.view, &call.project()?, given)
+pub fn parse_profiles(call: &Call, given: Option<&[String]>) -> Result<Option<Vec<ProfileName>>, Error> {
+    parse_profiles_in(&call.view, &call.project()?, given)
 }
 
-pub fn profiles_in(
+pub fn parse_profiles_in(
     view: &StateView,
     project: &ProjectName,
     given: Option<&[String]>,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
     let given = given.filter(|given| *given != ["default"]);
-    given.map(|given| spec::profiles(view, project, given)).transpose()
+    given.map(|given| spec::resolve_profiles(view, project, given)).transpose()
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Image> {
-    let scope = call.listed_images()?;
-    let visible = call.view.images.values().filter(|i| scope.shows(i));
-    filter.select(visible.map(|i| (url(&i.fingerprint) + &i.project.suffix(), render(&call.view, i))))
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Image> {
+    let scope = call.image_list_scope()?;
+    let visible = call.view.images.values().filter(|i| scope.includes(i));
+    filter.select(visible.map(|i| (url(&i.fingerprint) + &i.project.query_suffix(), render(&call.view, i))))
 }
 
-pub async fn get(call: Call, text: String) -> Shown<wire::Image> {
-    let image = call.readable(&text)?;
-    outcome::tagged(render(&call.view, &image), &tag(&image))
+pub async fn get(call: Call, text: String) -> ObjectResult<wire::Image> {
+    let image = call.find_readable_image(&text)?;
+    outcome::with_etag(render(&call.view, &image), &compute_etag(&image))
 }
 
 pub async fn put(call: Call, text: String, body: wire::Put) -> Outcome {
-    let image = call.image(&text)?;
+    let image = call.find_image(&text)?;
     let edit = Edit {
         public: body.public.unwrap_or_default(),
         auto_update: body.auto_update.unwrap_or_default(),
         properties: body.properties.unwrap_or_default(),
-        profiles: profiles(&call, body.profiles.as_deref())?,
-        expires_at: expires_at(&image, body.expires_at.as_deref())?,
-        ..editable(&image)
+        profiles: parse_profiles(&call, body.profiles.as_deref())?,
+        expires_at: parse_expiry(&image, body.expires_at.as_deref())?,
+        ..editable_fields(&image)
     };
     update(&call, &image, edit).await
 }
 
 pub async fn patch(call: Call, text: String, body: wire::Put) -> Outcome {
-    let image = call.image(&text)?;
+    let image = call.find_image(&text)?;
     let edit = Edit {
         public: body.public.unwrap_or(image.public),
         auto_update: body.auto_update.unwrap_or(image.auto_update),
-        properties: spec::merged(&image.properties, body.properties.unwrap_or_default()),
+        properties: spec::config_after_patch(&image.properties, body.properties.unwrap_or_default()),
         profiles: match &body.profiles {
             None => image.profiles.clone(),
-            given => profiles(&call, given.as_deref())?,
+            given => parse_profiles(&call, given.as_deref())?,
         },
-        expires_at: expires_at(&image, body.expires_at.as_deref())?,
-        ..editable(&image)
+        expires_at: parse_expiry(&image, body.expires_at.as_deref())?,
+        ..editable_fields(&image)
     };
     update(&call, &image, edit).await
 }
 
-fn expires_at(image: &Image, given: Option<&str>) -> Result<Timestamp, Error> {
+fn parse_expiry(image: &Image, given: Option<&str>) -> Result<Timestamp, Error> {
     match given {
         None => Ok(image.expires_at),
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e)),
@@ -167,8 +167,8 @@ fn expires_at(image: &Image, given: Option<&str>) -> Result<Timestamp, Error> {
 }
 
 async fn update(call: &Call, image: &Image, edit: Edit) -> Outcome {
-    call.check_tag(|| tag(image))?;
-    spec::plain_text("properties", &edit.properties)?;
+    call.check_etag(|| compute_etag(image))?;
+    spec::check_plain_text("properties", &edit.properties)?;
     if edit.auto_update && image.update_source.is_none() {
         return Err(Error::invalid("auto_update", "the image did not come from another server"));
     }
@@ -180,16 +180,16 @@ async fn update(call: &Call, image: &Image, edit: Edit) -> Outcome {
 
 /// Looks for a newer version of an image at its source.
 pub async fn refresh(call: Call, text: String) -> Outcome {
-    let image = call.image(&text)?;
+    let image = call.find_image(&text)?;
     let location = url(&image.fingerprint);
-    let new = New {
+    let new = OperationSpec {
         description: "Refreshing image",
         resources: vec![("images", location.clone())],
         project: Some(call.project()?),
         may_cancel: true,
-        ..New::default()
+        ..OperationSpec::default()
     };
-    call.start(new, |call, handle| async move {
+    call.continue_in_operation(new, |call, handle| async move {
         let newer = pull::refresh(&call.tasks, &image, &handle).await?;
         call.publish_project_event("image-refreshed", location, &image.project);
         let mut metadata = Map::new();
@@ -202,16 +202,16 @@ pub async fn refresh(call: Call, text: String) -> Outcome {
 }
 
 pub async fn delete(call: Call, text: String) -> Outcome {
-    let image = call.image(&text)?;
+    let image = call.find_image(&text)?;
     call.propose(Command::Image(ImageCommand::Remove(image.id()))).await?;
     let url = url(&image.fingerprint);
     call.publish_project_event("image-deleted", url.clone(), &image.project);
-    let new = New {
+    let new = OperationSpec {
         description: "Deleting image",
         resources: vec![("images", url)],
         project: Some(call.project()?),
-        ..New::default()
+        ..OperationSpec::default()
     };
     // The image is already deleted with its record; its holders remove the files on their own.
-    call.finished(new)
+    call.completed_operation(new)
 }

@@ -11,24 +11,26 @@ use crate::error::Error;
 pub struct ImageQuota {
     project: ProjectName,
     /// Bytes left under the tightest limit, and that limit's resource; `None` without limits.
-    left: Option<(u64, Resource)>,
-    taken: u64,
+    tightest_limit: Option<(u64, Resource)>,
+    counted_bytes: u64,
 }
 
 impl ImageQuota {
-    pub(crate) fn of(state: &ClusterState, project: &ProjectName) -> Self {
+    pub(crate) fn for_project(state: &ClusterState, project: &ProjectName) -> Self {
         let limits = [Resource::Disk, Resource::Images].into_iter();
         let left = limits.filter_map(|resource| Some((quota::remaining(state, project, &resource)?, resource))).min();
-        ImageQuota { project: project.clone(), left, taken: 0 }
+        ImageQuota { project: project.clone(), tightest_limit: left, counted_bytes: 0 }
     }
 
     /// Counts more bytes of the image.
     ///
     /// # Errors
     /// The image exceeds a limit, which the error names.
-    pub fn take(&mut self, bytes: u64) -> Result<(), Error> {
-        self.taken = self.taken.saturating_add(bytes);
-        let Some((left, resource)) = self.left.as_ref().filter(|(left, _)| self.taken > *left) else { return Ok(()) };
+    pub fn count_bytes(&mut self, bytes: u64) -> Result<(), Error> {
+        self.counted_bytes = self.counted_bytes.saturating_add(bytes);
+        let Some((left, resource)) = self.tightest_limit.as_ref().filter(|(left, _)| self.counted_bytes > *left) else {
+            return Ok(());
+        };
         let project = self.project.as_str();
         let why = format!(
             "the image is larger than the {left} bytes that project {project:?} has left: delete unused images, or \

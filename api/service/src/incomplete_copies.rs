@@ -19,19 +19,23 @@ use crate::error::Error;
 /// Time after a transfer in which a deletion counts as the end of a move. The other server may still be busy with the copy.
 const MOVE_WINDOW_SECS: u64 = 600;
 
-/// Records that the copy of a volume lacks `what`.
+/// Records that the copy of a volume lacks `omission`.
 ///
 /// # Errors
 /// The warning could not be stored, so the transfer must not complete.
-pub(crate) async fn record(tasks: Arc<TaskContext>, volume: VolumeId, what: String) -> Result<(), PortError> {
-    raise(&tasks, volume, &what).await.map_err(|error| {
+pub(crate) async fn record_omission(
+    tasks: Arc<TaskContext>,
+    volume: VolumeId,
+    omission: String,
+) -> Result<(), PortError> {
+    raise_warning(&tasks, volume, &omission).await.map_err(|error| {
         PortError::Unavailable(format!(
-            "the copy would lack {what}, and the original cannot be protected from the deletion that ends a move: {error}"
+            "the copy would lack {omission}, and the original cannot be protected from the deletion that ends a move: {error}"
         ))
     })
 }
 
-async fn raise(tasks: &TaskContext, volume: VolumeId, what: &str) -> Result<(), Error> {
+async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) -> Result<(), Error> {
     let view = tasks.view();
     let id = WarningId(volume.0);
     let volume = view.volume(volume).ok_or_else(|| Error::NotFound("Storage volume".into()))?;
@@ -47,13 +51,13 @@ async fn raise(tasks: &TaskContext, volume: VolumeId, what: &str) -> Result<(), 
     for outdated_id in outdated {
         tasks.propose(Command::Warning(WarningCommand::Remove(outdated_id))).await?;
     }
-    let message = format!("the copy that was sent to LXD or Incus lacks {what}");
+    let message = format!("the copy that was sent to LXD or Incus lacks {omission}");
     tasks.propose(Command::Warning(WarningCommand::Raise { id, cause, message, at: clock::now() })).await?;
     Ok(())
 }
 
 /// Records the end of an incomplete transfer.
-pub(crate) async fn record_end(tasks: &TaskContext, volume: VolumeId) {
+pub(crate) async fn record_transfer_end(tasks: &TaskContext, volume: VolumeId) {
     let resolve = WarningCommand::Resolve { id: WarningId(volume.0), at: clock::now() };
     // A refused deletion may have removed the warning already. Otherwise it stays open, which only extends the protection.
     let _ = tasks.propose(Command::Warning(resolve)).await;

@@ -39,7 +39,7 @@ use serde_json::{Map, Value, json};
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance_resource::instance_resources;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::{self, Outcome};
 use crate::spec;
 use migrate::send;
@@ -49,125 +49,126 @@ impl Call {
     ///
     /// # Errors
     /// The project has no instance of that name, or the caller may not see it.
-    pub fn instance(&self, name: &str) -> Result<Instance, Error> {
+    pub fn find_instance(&self, name: &str) -> Result<Instance, Error> {
         let project = self.project()?;
         let missing = || Error::NotFound("Instance".into());
         let valid = InstanceName::new(name).map_err(|_| missing())?;
         let found =
             self.view.instance(&project, &valid).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
         let instance = found.ok_or_else(missing)?;
-        crate::host_access::check_instance(&self.who, &self.view, instance)?;
+        crate::host_access::check_instance(&self.caller, &self.view, instance)?;
         Ok(instance.clone())
     }
 
     /// Returns the parameters of an operation on an instance.
-    pub fn instance_operation(&self, description: &'static str, instance: &Instance) -> New {
-        New {
+    pub fn instance_operation(&self, description: &'static str, instance: &Instance) -> OperationSpec {
+        OperationSpec {
             description,
             project: Some(instance.project.clone()),
             resources: instance_resources(&instance.name),
-            ..New::default()
+            ..OperationSpec::default()
         }
     }
 }
 
 pub async fn put(mut call: Call, name: String, body: Put) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     if let Some(snapshot) = body.restore.as_deref().filter(|name| !name.is_empty()) {
         return restore::restore(&call, &instance, snapshot, body.stateful.unwrap_or_default()).await;
     }
-    call.require(Need::Edit, &instance.project)?;
+    call.require_right(Need::Edit, &instance.project)?;
     let mut given = body.config.unwrap_or_default();
     let mut devices = body.devices.unwrap_or_default();
-    let warning = volatile::leave_out(&call, &instance, &mut given, &mut devices)?;
+    let warning = volatile::strip_volatile_keys(&call, &instance, &mut given, &mut devices)?;
     let changed = Spec {
         architecture: match body.architecture.as_deref() {
             Some("") | None => instance.spec.architecture.clone(),
-            Some(text) => spec::architecture(text)?,
+            Some(text) => spec::parse_architecture(text)?,
         },
         description: body.description.unwrap_or_default(),
         ephemeral: body.ephemeral.unwrap_or_default(),
-        config: spec::config(&call.view, spec::replaced_config(&instance.spec.config, given))?,
-        devices: spec::edited_devices(&call.view, devices, &instance.spec.devices)?,
+        config: spec::validate_config(&call.view, spec::config_after_put(&instance.spec.config, given))?,
+        devices: spec::validate_edited_devices(&call.view, devices, &instance.spec.devices)?,
         profiles: match &body.profiles {
-            Some(names) => spec::profiles(&call.view, &instance.project, names)?,
+            Some(names) => spec::resolve_profiles(&call.view, &instance.project, names)?,
 
-            None => spec::profiles(&call.view, &instance.project, &["default".to_owned()])?,
+            None => spec::resolve_profiles(&call.view, &instance.project, &["default".to_owned()])?,
         },
         ..instance.spec.clone()
     };
-    let (concerns_guest, warnings) = update(&call, &instance, changed).await?;
+    let (guest_change, warnings) = update(&call, &instance, changed).await?;
     let mut new = call.instance_operation("Updating instance", &instance);
     new.metadata.extend(warning.clone().map(|warning| ("warning".to_owned(), Value::from(warning))));
-    let operation = call.start(new, |call, _| async move {
-        let Some(generation) = concerns_guest else { return Ok(Map::new()) };
-        let late = call.instance_changed(instance, generation).await?;
-        let all = late.map(|late| warning.into_iter().chain([late]).collect::<Vec<_>>().join("; "));
+    let operation = call.continue_in_operation(new, |call, _| async move {
+        let Some(generation) = guest_change else { return Ok(Map::new()) };
+        let pending_reason = call.await_instance_or_revert(instance, generation).await?;
+        let all = pending_reason
+            .map(|pending_reason| warning.into_iter().chain([pending_reason]).collect::<Vec<_>>().join("; "));
         Ok(all.map(|warnings| ("warning".to_owned(), json!(warnings))).into_iter().collect())
     });
-    outcome::warned(operation, warnings)
+    outcome::with_warnings(operation, warnings)
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
-    let instance = call.instance(&name)?;
-    let (concerns_guest, warnings) = update(&call, &instance, patched(&call, &instance, body)?).await?;
-    let late = match concerns_guest {
-        Some(generation) => call.instance_changed(instance, generation).await?,
+    let instance = call.find_instance(&name)?;
+    let (guest_change, warnings) = update(&call, &instance, patched_spec(&call, &instance, body)?).await?;
+    let pending_reason = match guest_change {
+        Some(generation) => call.await_instance_or_revert(instance, generation).await?,
         None => None,
     };
-    outcome::warned(outcome::done(), late.into_iter().chain(warnings))
+    outcome::with_warnings(outcome::done(), pending_reason.into_iter().chain(warnings))
 }
 
-fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
-    let present = &instance.spec;
-    let mut devices = present.devices.clone();
+fn patched_spec(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
+    let current = &instance.spec;
+    let mut devices = current.devices.clone();
     devices.extend(body.devices.unwrap_or_default());
     let mut given = body.config.unwrap_or_default();
-    spec::plain_text("config", &given)?;
-    volatile::check_patch(&present.config, &given)?;
+    spec::check_plain_text("config", &given)?;
+    volatile::check_patch(&current.config, &given)?;
     given.retain(|key, _| keys::instance::is_editable(key));
-    let merged = spec::merged(&present.config, given);
+    let merged = spec::config_after_patch(&current.config, given);
     Ok(Spec {
         architecture: match body.architecture.as_deref() {
-            Some("") | None => present.architecture.clone(),
-            Some(text) => spec::architecture(text)?,
+            Some("") | None => current.architecture.clone(),
+            Some(text) => spec::parse_architecture(text)?,
         },
-        description: body.description.unwrap_or_else(|| present.description.clone()),
-        ephemeral: body.ephemeral.unwrap_or(present.ephemeral),
-        config: spec::config(&call.view, spec::Given::over(&present.config, merged))?,
-        devices: spec::edited_devices(&call.view, devices, &present.devices)?,
+        description: body.description.unwrap_or_else(|| current.description.clone()),
+        ephemeral: body.ephemeral.unwrap_or(current.ephemeral),
+        config: spec::validate_config(&call.view, spec::ConfigInput::replacing(&current.config, merged))?,
+        devices: spec::validate_edited_devices(&call.view, devices, &current.devices)?,
         profiles: match &body.profiles {
-            Some(names) => spec::profiles(&call.view, &instance.project, names)?,
-            None => present.profiles.clone(),
+            Some(names) => spec::resolve_profiles(&call.view, &instance.project, names)?,
+            None => current.profiles.clone(),
         },
-        ..present.clone()
+        ..current.clone()
     })
 }
 
 /// Stores the new configuration. Returns its generation if the change affects the guest, and warnings for the user.
 async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
-    call.check_tag(|| volatile::tag(instance))?;
+    call.check_etag(|| volatile::compute_etag(instance))?;
     let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
     spec::unfulfilled::check(&call.view, &instance.project, &changed, Some(&instance.spec))?;
     let expect = call.expected_generation(instance.generation);
-    let concerns_guest = !changed.is_same_for_guest(&instance.spec);
+    let guest_change = !changed.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
-    let taken_back = volatile::withdraw_template_request(instance, &changed);
+    let template_withdrawal = volatile::template_withdrawal_command(instance, &changed);
     let may_resize = changed.devices != instance.spec.devices || changed.profiles != instance.spec.profiles;
     if may_resize {
-        spec::check_effect(&call.view, &instance.project, &changed, Some(instance))?;
+        spec::check_ineffective_settings(&call.view, &instance.project, &changed, Some(instance))?;
     }
-    let spec = Box::new(volatile::without_present(&instance.spec, changed));
+    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, changed));
     let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expect, spec });
     if may_resize {
-        crate::root_size::check_content(call, &update, &[instance]).await?;
+        crate::root_size::check_content_fits(call, &update, &[instance]).await?;
     }
-    for command in std::iter::once(update).chain(taken_back) {
+    for command in std::iter::once(update).chain(template_withdrawal) {
         call.propose(command).await?;
     }
     call.publish_instance_event("instance-updated", instance);
-    let updated = call.latest().instances.get(&instance.id).map(|updated| updated.generation);
-    Ok((if concerns_guest { updated } else { None }, warnings))
+    let updated = call.latest_view().instances.get(&instance.id).map(|updated| updated.generation);
+    Ok((if guest_change { updated } else { None }, warnings))
 }
 
 /// Renames or moves an instance, or sends it to another server.
@@ -175,15 +176,16 @@ pub async fn post(call: Call, name: String, body: Rename) -> Outcome {
     if send::targets_other_server(&call, &body) {
         return send::instance(call, &name, body).await;
     }
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     if migrate::is_move(&call, &body) {
         return migrate::relocate(call, instance, body).await;
     }
     let to = InstanceName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let rename = Command::Instance(InstanceCommand::Rename { id: instance.id, name: to.clone() });
-    stopped::check(&call, &instance, &rename, "Renaming of running instance not allowed")?;
+    stopped::require_stopped(&call, &instance, &rename, "Renaming of running instance not allowed")?;
     call.propose(rename).await?;
     call.publish_event("instance-renamed", format!("/1.0/instances/{to}"), Some(&instance.project));
-    let new = New { resources: instance_resources(&to), ..call.instance_operation("Renaming instance", &instance) };
-    call.finished(new)
+    let new =
+        OperationSpec { resources: instance_resources(&to), ..call.instance_operation("Renaming instance", &instance) };
+    call.completed_operation(new)
 }

@@ -2,7 +2,7 @@
 
 use basalt_model::{InstanceName, ProjectName};
 
-use crate::operation::New;
+use crate::operation::OperationSpec;
 
 /// Returns the URLs of an instance, without `?project=`: lxc takes everything after the last slash as the name.
 pub(crate) fn instance_resources(name: &InstanceName) -> Vec<(&'static str, String)> {
@@ -10,11 +10,11 @@ pub(crate) fn instance_resources(name: &InstanceName) -> Vec<(&'static str, Stri
 }
 
 /// Returns the parameters of an operation that makes an instance.
-pub(crate) fn operation(name: &InstanceName, project: &ProjectName) -> New {
-    New {
+pub(crate) fn creation_operation_spec(name: &InstanceName, project: &ProjectName) -> OperationSpec {
+    OperationSpec {
         description: "Creating instance",
         project: Some(project.clone()),
         resources: instance_resources(name),
-        ..New::default()
+        ..OperationSpec::default()
     }
 }

@@ -77,4 +77,4 @@ pub use call::Call;
 pub use context::TaskContext;
 pub use error::Error;
 pub use service::{Ports, Service};
-pub use spawner::{Spawner, detached};
+pub use spawner::{Spawner, spawn_detached};

@@ -7,28 +7,28 @@ use basalt_types::operation::Operation;
 use crate::error::Error;
 use crate::identity::Identity;
 
-pub(crate) fn is_shown_to(who: &Identity) -> bool {
-    who.rights.on_server(Need::Inspect)
+pub(crate) fn is_visible_to(caller: &Identity) -> bool {
+    caller.rights.has_on_server(Need::Inspect)
 }
 
 /// Returns as much of the scheduler's answer as the caller may know.
-pub(crate) fn shown_choice(who: &Identity, choice: Result<Choice, Unplaceable>) -> Result<Choice, String> {
+pub(crate) fn redact_choice(caller: &Identity, choice: Result<Choice, Unplaceable>) -> Result<Choice, String> {
     match choice {
-        _ if is_shown_to(who) => choice.map_err(|refusal| refusal.to_string()),
+        _ if is_visible_to(caller) => choice.map_err(|refusal| refusal.to_string()),
         Ok(Choice { node, .. }) => Ok(Choice { node, why: String::new() }),
         Err(refusal) => Err(without_load(&refusal.to_string())),
     }
 }
 
 /// Returns as much of an error as the caller may know. It may quote a refusal of the scheduler.
-pub(crate) fn shown_error(who: &Identity, error: Error) -> Error {
+pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
     match error {
-        Error::Refused(why) if !is_shown_to(who) => Error::Refused(without_load(&why)),
+        Error::Refused(why) if !is_visible_to(caller) => Error::Refused(without_load(&why)),
         other => other,
     }
 }
 
 /// Returns as much of an operation as the caller may know. Somebody with more rights may have started it.
-pub fn shown_operation(who: &Identity, operation: Operation) -> Operation {
-    if is_shown_to(who) { operation } else { Operation { err: without_load(&operation.err), ..operation } }
+pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
+    if is_visible_to(caller) { operation } else { Operation { err: without_load(&operation.err), ..operation } }
 }

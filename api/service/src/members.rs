@@ -17,27 +17,30 @@ use crate::identity::Identity;
 use crate::service::Service;
 
 /// Header that passes the original caller between members.
-pub const FORWARDED: &str = "x-basalt-forwarded";
+pub const FORWARDED_IDENTITY_HEADER: &str = "x-basalt-forwarded";
 /// Limits on the response to a request that this member makes itself: time, and size in bytes.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
-const MAX_ANSWER_SIZE: usize = 16 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 impl Service {
-    /// Sends `request` to `node` on behalf of `who`, and returns the head of the response.
+    /// Sends `request` to `node` on behalf of `caller`, and returns the head of the response.
     ///
     /// # Errors
     /// The member cannot be reached, or the request was already forwarded.
     pub async fn send_to_member(
         &self,
-        who: &Identity,
+        caller: &Identity,
         node: NodeId,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
-        if who.from_member {
+        if caller.is_from_member {
             // The sender expected the answer here. Two members that disagree must not bounce the request back and forth.
             return Err(Error::Unavailable("the member responsible for this request is changing: try again".into()));
         }
-        request.headers_mut().insert(FORWARDED, HeaderValue::from_str(&who.encode()).map_err(internal)?);
+        request.headers_mut().insert(
+            FORWARDED_IDENTITY_HEADER,
+            HeaderValue::from_str(&caller.to_header_value()).map_err(internal_error)?,
+        );
         let response = self.ports.peers.forward(node, request).await;
         Ok(response.inspect_err(|error| tracing::warn!(%node, %error, "cannot forward a request"))?)
     }
@@ -46,55 +49,59 @@ impl Service {
 impl Call {
     /// Requests `path` from another member, and returns the status and the body. The caller sets the deadline.
     pub async fn get_from_member(&self, node: NodeId, path: &str) -> Result<(StatusCode, Bytes), Error> {
-        let request = Request::get(path).header(HOST, "basalt").body(Body::empty()).map_err(internal)?;
-        let response = self.send_to_member(&self.who, node, request).await?;
-        Ok((response.status(), axum::body::to_bytes(response.into_body(), MAX_ANSWER_SIZE).await.map_err(internal)?))
+        let request = Request::get(path).header(HOST, "basalt").body(Body::empty()).map_err(internal_error)?;
+        let response = self.send_to_member(&self.caller, node, request).await?;
+        Ok((
+            response.status(),
+            axum::body::to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await.map_err(internal_error)?,
+        ))
     }
 
     /// Like [`Call::get_from_member`], but fails unless the member responds with success in time.
-    pub async fn ask_member(&self, node: NodeId, path: &str) -> Result<Bytes, Error> {
-        let late = |_| Error::Unavailable("the member did not answer in time".into());
-        let answer = tokio::time::timeout(ANSWER_DEADLINE, self.get_from_member(node, path)).await;
-        let (status, bytes) = answer.map_err(late)??;
-        if status.is_success() { Ok(bytes) } else { Err(unexpected_status(status)) }
+    pub async fn query_member(&self, node: NodeId, path: &str) -> Result<Bytes, Error> {
+        let timeout_error = |_| Error::Unavailable("the member did not answer in time".into());
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.get_from_member(node, path)).await;
+        let (status, bytes) = response.map_err(timeout_error)??;
+        if status.is_success() { Ok(bytes) } else { Err(unexpected_status_error(status)) }
     }
 
     /// Asks the other members that are online in parallel, each for its `path`, and returns the parsed answers. Skips
     /// members that have no path or give no answer. Asks nobody if the caller is a member, which collects the answers
     /// itself.
-    pub async fn ask_other_members<T>(
+    pub async fn query_other_members<T>(
         &self,
         path: impl Fn(NodeId) -> Option<String>,
         parse: fn(&[u8]) -> Result<T, Error>,
     ) -> Vec<T> {
-        if self.who.from_member {
+        if self.caller.is_from_member {
             return Vec::new();
         }
-        let mut answers = Vec::new();
-        for node in self.view.online_members_except(self.me()) {
+        let mut requests = Vec::new();
+        for node in self.view.online_members_except(self.local_member_id()) {
             let Some(path) = path(node) else { continue };
-            answers.push(async move {
-                let answer = self.ask_member(node, &path).await.and_then(|bytes| parse(&bytes));
-                answer.inspect_err(|error| tracing::warn!(%node, path, %error, "skipping a member that gave no answer"))
+            requests.push(async move {
+                let response = self.query_member(node, &path).await.and_then(|bytes| parse(&bytes));
+                response
+                    .inspect_err(|error| tracing::warn!(%node, path, %error, "skipping a member that gave no answer"))
             });
         }
-        join_all(answers).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
 /// Returns the result in another member's response.
 pub fn metadata<T: DeserializeOwned + Default>(response: &[u8]) -> Result<T, Error> {
-    Ok(envelope::<T>(response)?.metadata.unwrap_or_default())
+    Ok(parse_envelope::<T>(response)?.metadata.unwrap_or_default())
 }
 
-pub(crate) fn envelope<T: DeserializeOwned>(response: &[u8]) -> Result<Envelope<T>, Error> {
-    serde_json::from_slice(response).map_err(internal)
+pub(crate) fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<Envelope<T>, Error> {
+    serde_json::from_slice(response).map_err(internal_error)
 }
 
-pub(crate) fn unexpected_status(status: StatusCode) -> Error {
-    internal(format!("the member returned {status}"))
+pub(crate) fn unexpected_status_error(status: StatusCode) -> Error {
+    internal_error(format!("the member returned {status}"))
 }
 
-fn internal(error: impl ToString) -> Error {
+fn internal_error(error: impl ToString) -> Error {
     Error::Internal(error.to_string())
 }

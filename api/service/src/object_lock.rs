@@ -8,19 +8,19 @@ use tokio::sync::OwnedMutexGuard;
 use crate::error::Error;
 
 /// How long a change may wait for the lock.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Locks of objects that are being changed on this member, by name.
 #[derive(Debug, Default)]
-pub struct Locks(KeyedLocks<String>);
+pub struct ObjectLocks(KeyedLocks<String>);
 
-impl Locks {
-    /// Waits until no other request is changing `what`. Do not hold the lock while calling a member that may need it.
+impl ObjectLocks {
+    /// Waits until no other request is changing `object`. Do not hold the lock while calling a member that may need it.
     ///
     /// # Errors
     /// Other changes take too long.
-    pub async fn take(&self, what: String) -> Result<OwnedMutexGuard<()>, Error> {
-        let late = |_| Error::Unavailable("timed out waiting for other changes: try again".into());
-        tokio::time::timeout(TIMEOUT, self.0.lock(what)).await.map_err(late)
+    pub async fn acquire(&self, object: String) -> Result<OwnedMutexGuard<()>, Error> {
+        let timeout_error = |_| Error::Unavailable("timed out waiting for other changes: try again".into());
+        tokio::time::timeout(LOCK_TIMEOUT, self.0.lock(object)).await.map_err(timeout_error)
     }
 }

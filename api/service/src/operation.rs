@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::error::Error;
-use crate::event::{EventHub, Published};
+use crate::event::{EventHub, SerializedEvent};
 use crate::spawner::Spawner;
+pub use sockets::SocketSender;
 use sockets::Sockets;
-pub use sockets::Waiting;
 
 /// How long a finished operation stays visible.
 const RETENTION: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub fn new_id(owner: NodeId) -> Uuid {
 }
 
 /// Returns the member that created an id, or `None` if the id is not a UUIDv8, as all operation ids are.
-pub fn owner(id: Uuid) -> Option<NodeId> {
+pub fn member_of_id(id: Uuid) -> Option<NodeId> {
     if id.get_version_num() != 8 {
         return None;
     }
@@ -58,7 +58,7 @@ pub fn owner(id: Uuid) -> Option<NodeId> {
 
 /// Parameters of a new operation.
 #[derive(Debug, Clone, Default)]
-pub struct New {
+pub struct OperationSpec {
     pub class: Class,
     pub description: &'static str,
     pub project: Option<ProjectName>,
@@ -67,41 +67,41 @@ pub struct New {
     pub metadata: Map<String, Value>,
     pub may_cancel: bool,
     /// Lets untrusted callers that know it wait for the end.
-    pub secret: Option<String>,
+    pub wait_secret: Option<String>,
     /// Only caller that may attach streams; `None` if knowing a stream's secret is enough.
-    pub owner: Option<Requestor>,
+    pub stream_owner: Option<Requestor>,
     /// Caller that started it, and that may follow and cancel it whatever its role.
     pub requestor: Option<Requestor>,
 }
 
 /// One operation, shared by its task and its watchers.
 #[derive(Debug)]
-struct Entry {
+struct OperationEntry {
     id: Uuid,
     project: Option<ProjectName>,
     state: watch::Sender<Operation>,
     cancel: CancellationToken,
-    secret: Option<String>,
-    owner: Option<Requestor>,
+    wait_secret: Option<String>,
+    stream_owner: Option<Requestor>,
     requestor: Option<Requestor>,
     /// Metadata that only the response to the request contains.
-    private: Mutex<Map<String, Value>>,
+    private_metadata: Mutex<Map<String, Value>>,
     sockets: Sockets,
 }
 
 /// Handle to read, update and cancel an operation.
 #[derive(Debug, Clone)]
-pub struct Handle {
-    entry: Arc<Entry>,
+pub struct OperationHandle {
+    entry: Arc<OperationEntry>,
     events: EventHub,
 }
 
 /// Registry of this member's operations.
 #[derive(Debug, Clone)]
 pub struct Operations {
-    known: Arc<Mutex<BTreeMap<Uuid, Arc<Entry>>>>,
+    entries: Arc<Mutex<BTreeMap<Uuid, Arc<OperationEntry>>>>,
     /// Final events of the most recently finished operations.
-    endings: Arc<Mutex<VecDeque<Arc<Published>>>>,
+    final_events: Arc<Mutex<VecDeque<Arc<SerializedEvent>>>>,
     cluster: Arc<dyn Cluster>,
     events: EventHub,
     spawner: Spawner,
@@ -110,29 +110,29 @@ pub struct Operations {
 impl Operations {
     /// Creates an empty registry.
     pub(crate) fn new(cluster: Arc<dyn Cluster>, events: EventHub, spawner: Spawner) -> Self {
-        Operations { known: Arc::default(), endings: Arc::default(), cluster, events, spawner }
+        Operations { entries: Arc::default(), final_events: Arc::default(), cluster, events, spawner }
     }
 
     /// Starts an operation that runs `run`. Adds the result of `run` to the metadata, and shows its error to users.
-    pub fn start<F, Fut, E>(&self, new: New, run: F) -> Operation
+    pub fn start<F, Fut, E>(&self, spec: OperationSpec, run: F) -> Operation
     where
-        F: FnOnce(Handle) -> Fut,
+        F: FnOnce(OperationHandle) -> Fut,
         Fut: Future<Output = Result<Map<String, Value>, E>> + Send + 'static,
         E: Display,
     {
-        let handle = self.register(new);
+        let handle = self.register(spec);
         // Boxed, so that its space is freed when it ends, and not with the task.
         let work = Box::pin(run(handle.clone()));
         // Metadata that `run` sets immediately, such as the secrets of its streams, is part of the response.
-        let mut begun = handle.snapshot();
-        let private = std::mem::take(&mut *handle.entry.private.lock());
+        let mut response = handle.current_state();
+        let private = std::mem::take(&mut *handle.entry.private_metadata.lock());
         if !private.is_empty() {
-            begun.metadata.get_or_insert_default().extend(private);
+            response.metadata.get_or_insert_default().extend(private);
         }
-        let known = self.known.clone();
-        let endings = self.endings.clone();
+        let known = self.entries.clone();
+        let endings = self.final_events.clone();
         self.spawner.spawn("operation", async move {
-            handle.change(|op| set_status(op, Status::Running));
+            handle.update_state(|op| set_status(op, Status::Running));
             let cancel = handle.entry.cancel.clone();
             let guarded = std::panic::AssertUnwindSafe(work).catch_unwind();
             let outcome = tokio::select! {
@@ -146,7 +146,7 @@ impl Operations {
                 // Locked while the event is published: a listener that subscribes too late for the event finds it here.
                 let mut endings = endings.lock();
                 handle.finish(outcome);
-                endings.extend(handle.event(&handle.snapshot()));
+                endings.extend(handle.build_event(&handle.current_state()));
                 while endings.len() > MAX_FINAL_EVENTS {
                     endings.pop_front();
                 }
@@ -156,66 +156,66 @@ impl Operations {
             tokio::time::sleep(RETENTION).await;
             known.lock().remove(&id);
         });
-        begun
+        response
     }
 
-    fn register(&self, new: New) -> Handle {
-        let id = new_id(self.cluster.standing().me);
+    fn register(&self, spec: OperationSpec) -> OperationHandle {
+        let id = new_id(self.cluster.raft_status().me);
         let now = clock::now_text();
         let mut resources: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (kind, url) in new.resources {
+        for (kind, url) in spec.resources {
             resources.entry(kind.to_owned()).or_default().push(url);
         }
         let mut operation = Operation {
             id: id.to_string(),
-            class: new.class,
-            description: new.description.to_owned(),
+            class: spec.class,
+            description: spec.description.to_owned(),
             created_at: now.clone(),
             updated_at: now,
             resources: (!resources.is_empty()).then_some(resources),
-            metadata: (!new.metadata.is_empty()).then_some(new.metadata),
-            may_cancel: new.may_cancel,
+            metadata: (!spec.metadata.is_empty()).then_some(spec.metadata),
+            may_cancel: spec.may_cancel,
             location: self.events.location(),
             ..Operation::default()
         };
         set_status(&mut operation, Status::Pending);
-        let entry = Arc::new(Entry {
+        let entry = Arc::new(OperationEntry {
             id,
-            project: new.project,
+            project: spec.project,
             state: watch::Sender::new(operation),
             cancel: CancellationToken::new(),
-            secret: new.secret,
-            owner: new.owner,
-            requestor: new.requestor,
-            private: Mutex::default(),
+            wait_secret: spec.wait_secret,
+            stream_owner: spec.stream_owner,
+            requestor: spec.requestor,
+            private_metadata: Mutex::default(),
             sockets: Sockets::default(),
         });
-        self.known.lock().insert(id, entry.clone());
-        let handle = Handle { entry, events: self.events.clone() };
-        handle.publish(&handle.snapshot());
+        self.entries.lock().insert(id, entry.clone());
+        let handle = OperationHandle { entry, events: self.events.clone() };
+        handle.publish(&handle.current_state());
         handle
     }
 
     /// Returns an operation of this member.
-    pub fn get(&self, id: Uuid) -> Option<Handle> {
-        let entry = self.known.lock().get(&id).cloned()?;
-        Some(Handle { entry, events: self.events.clone() })
+    pub fn get(&self, id: Uuid) -> Option<OperationHandle> {
+        let entry = self.entries.lock().get(&id).cloned()?;
+        Some(OperationHandle { entry, events: self.events.clone() })
     }
 
     /// Returns the final events of recently finished operations, for a member that may have missed them.
-    pub fn endings(&self) -> Vec<Arc<Published>> {
-        self.endings.lock().iter().cloned().collect()
+    pub fn recent_final_events(&self) -> Vec<Arc<SerializedEvent>> {
+        self.final_events.lock().iter().cloned().collect()
     }
 
     /// Returns all operations with their projects.
     pub fn list(&self) -> Vec<(Option<ProjectName>, Operation)> {
-        self.known.lock().values().map(|e| (e.project.clone(), e.state.borrow().clone())).collect()
+        self.entries.lock().values().map(|e| (e.project.clone(), e.state.borrow().clone())).collect()
     }
 }
 
-impl Handle {
+impl OperationHandle {
     /// Returns the current state.
-    pub fn snapshot(&self) -> Operation {
+    pub fn current_state(&self) -> Operation {
         self.entry.state.borrow().clone()
     }
 
@@ -225,67 +225,67 @@ impl Handle {
     }
 
     /// Returns the only caller that may attach streams, if there is such a rule.
-    pub fn owner(&self) -> Option<&Requestor> {
-        self.entry.owner.as_ref()
+    pub fn stream_owner(&self) -> Option<&Requestor> {
+        self.entry.stream_owner.as_ref()
     }
 
     /// Returns the caller that started the operation, if that is known.
     pub fn requestor(&self) -> Option<&Requestor> {
-        self.entry.requestor.as_ref().or(self.owner())
+        self.entry.requestor.as_ref().or(self.stream_owner())
     }
 
     /// Waits until the operation has finished, and returns its final state.
     pub async fn wait_until_done(&self) -> Operation {
         let mut state = self.entry.state.subscribe();
         let ended = state.wait_for(Operation::is_final).await.map(|op| op.clone());
-        ended.unwrap_or_else(|_| self.snapshot())
+        ended.unwrap_or_else(|_| self.current_state())
     }
 
     /// Sets a progress text. Keys must end in `_progress` and values must be text: clients show only those.
-    pub fn progress(&self, key: &str, text: impl Into<String>) {
-        self.metadata(key, Value::String(text.into()));
+    pub fn set_progress(&self, key: &str, text: impl Into<String>) {
+        self.set_metadata(key, Value::String(text.into()));
     }
 
     /// Sets a metadata key.
-    pub fn metadata(&self, key: &str, value: Value) {
-        let same = self.entry.state.borrow().metadata.as_ref().is_some_and(|m| m.get(key) == Some(&value));
-        if same {
+    pub fn set_metadata(&self, key: &str, value: Value) {
+        let is_unchanged = self.entry.state.borrow().metadata.as_ref().is_some_and(|m| m.get(key) == Some(&value));
+        if is_unchanged {
             return;
         }
-        self.change(|op| {
+        self.update_state(|op| {
             op.metadata.get_or_insert_default().insert(key.to_owned(), value);
         });
     }
 
     /// Sets a metadata key that only the response to the request shows. Other callers can see the operation and its
     /// events, but never this. Has an effect only before the response, as long as [`Operations::start`] runs.
-    pub fn private(&self, key: &str, value: Value) {
-        self.entry.private.lock().insert(key.to_owned(), value);
+    pub fn set_private_metadata(&self, key: &str, value: Value) {
+        self.entry.private_metadata.lock().insert(key.to_owned(), value);
     }
 
     /// Removes a metadata key.
-    pub fn clear(&self, key: &str) {
-        let there = self.entry.state.borrow().metadata.as_ref().is_some_and(|m| m.contains_key(key));
-        if there {
-            self.change(|op| {
+    pub fn remove_metadata(&self, key: &str) {
+        let is_set = self.entry.state.borrow().metadata.as_ref().is_some_and(|m| m.contains_key(key));
+        if is_set {
+            self.update_state(|op| {
                 op.metadata.get_or_insert_default().remove(key);
             });
         }
     }
 
     /// Prevents cancellation from now on.
-    pub fn commit(&self) {
-        self.change(|op| op.may_cancel = false);
+    pub fn forbid_cancel(&self) {
+        self.update_state(|op| op.may_cancel = false);
     }
 
     /// Allows cancellation again, after an irreversible step is complete.
     pub fn allow_cancel(&self) {
-        self.change(|op| op.may_cancel = true);
+        self.update_state(|op| op.may_cancel = true);
     }
 
     /// Cancels the operation.
     pub fn cancel(&self) -> Result<(), Error> {
-        let snapshot = self.snapshot();
+        let snapshot = self.current_state();
         if snapshot.is_final() || !snapshot.may_cancel {
             return Err(Error::Refused("This operation can't be cancelled".into()));
         }
@@ -294,26 +294,26 @@ impl Handle {
     }
 
     /// Creates a secret for a stream of this operation. The receiver gets the socket that is attached with this secret.
-    pub fn socket<S: Send + 'static>(&self) -> (String, oneshot::Receiver<S>) {
-        self.entry.sockets.one()
+    pub fn expect_socket<S: Send + 'static>(&self) -> (String, oneshot::Receiver<S>) {
+        self.entry.sockets.expect_one()
     }
 
     /// Creates a secret for any number of streams. The receiver gets each socket that is attached with this secret.
-    pub fn sockets<S: Send + 'static>(&self) -> (String, mpsc::Receiver<S>) {
-        self.entry.sockets.many()
+    pub fn expect_sockets<S: Send + 'static>(&self) -> (String, mpsc::Receiver<S>) {
+        self.entry.sockets.expect_many()
     }
 
     /// Redeems a secret.
-    pub fn attach<S: Send + 'static>(&self, secret: &str) -> Option<Waiting<S>> {
-        self.entry.sockets.attach(secret)
+    pub fn redeem_socket_secret<S: Send + 'static>(&self, secret: &str) -> Option<SocketSender<S>> {
+        self.entry.sockets.redeem(secret)
     }
 
     /// Whether `secret` opens a stream of this operation or allows waiting for its end.
-    pub fn knows(&self, secret: &str) -> bool {
-        self.entry.secret.as_deref() == Some(secret) || self.entry.sockets.knows(secret)
+    pub fn accepts_secret(&self, secret: &str) -> bool {
+        self.entry.wait_secret.as_deref() == Some(secret) || self.entry.sockets.has_secret(secret)
     }
 
-    fn change(&self, edit: impl FnOnce(&mut Operation)) {
+    fn update_state(&self, edit: impl FnOnce(&mut Operation)) {
         self.entry.state.send_modify(|operation| {
             if operation.is_final() {
                 return;
@@ -326,7 +326,7 @@ impl Handle {
     }
 
     fn finish(&self, outcome: Option<Result<Map<String, Value>, String>>) {
-        self.change(|op| {
+        self.update_state(|op| {
             op.may_cancel = false;
             match outcome {
                 Some(Ok(result)) => {
@@ -348,14 +348,14 @@ impl Handle {
     }
 
     fn publish(&self, operation: &Operation) {
-        if let Some(event) = self.event(operation) {
+        if let Some(event) = self.build_event(operation) {
             self.events.publish(event);
         }
     }
 
-    fn event(&self, operation: &Operation) -> Option<Arc<Published>> {
+    fn build_event(&self, operation: &Operation) -> Option<Arc<SerializedEvent>> {
         let project = self.entry.project.as_ref().map(ToString::to_string).unwrap_or_default();
-        self.events.event(Kind::Operation, serde_json::to_value(operation).ok()?, project)
+        self.events.build_event(Kind::Operation, serde_json::to_value(operation).ok()?, project)
     }
 }
 
@@ -372,9 +372,9 @@ mod tests {
     fn ids_carry_their_member() {
         for number in [0, 1, 3, 70_000, (1 << 48) - 1] {
             let id = new_id(NodeId(number));
-            assert_eq!(owner(id), Some(NodeId(number)));
+            assert_eq!(member_of_id(id), Some(NodeId(number)));
             assert_ne!(id, new_id(NodeId(number)));
         }
-        assert_eq!(owner(Uuid::new_v4()), None);
+        assert_eq!(member_of_id(Uuid::new_v4()), None);
     }
 }

@@ -6,17 +6,17 @@ use serde_json::{Map, Value};
 use crate::error::Error;
 
 /// Result of a change.
-pub type Outcome = Result<Done, Error>;
+pub type Outcome = Result<AcceptedChange, Error>;
 /// Result of a request for one object, with its ETag if it can be edited.
-pub type Shown<T> = Result<(T, Option<String>), Error>;
+pub type ObjectResult<T> = Result<(T, Option<String>), Error>;
 /// Result of a request for a list: the objects, each with its URL.
-pub type Listed<T> = Result<Vec<(String, T)>, Error>;
+pub type ListResult<T> = Result<Vec<(String, T)>, Error>;
 /// Result of an operation.
-pub type Metadata = Result<Map<String, Value>, Error>;
+pub type OperationResult = Result<Map<String, Value>, Error>;
 
 /// An accepted change, with warnings for the user.
 #[derive(Debug)]
-pub struct Done {
+pub struct AcceptedChange {
     pub effect: Effect,
     pub warnings: Vec<String>,
 }
@@ -31,25 +31,25 @@ pub enum Effect {
 }
 
 pub fn done() -> Outcome {
-    Ok(Done { effect: Effect::Completed, warnings: Vec::new() })
+    Ok(AcceptedChange { effect: Effect::Completed, warnings: Vec::new() })
 }
 
 pub fn created(url: &str) -> Outcome {
-    Ok(Done { effect: Effect::Created(url.to_owned()), warnings: Vec::new() })
+    Ok(AcceptedChange { effect: Effect::Created(url.to_owned()), warnings: Vec::new() })
 }
 
 pub fn started(operation: &Operation) -> Outcome {
-    Ok(Done { effect: Effect::Started(Box::new(operation.clone())), warnings: Vec::new() })
+    Ok(AcceptedChange { effect: Effect::Started(Box::new(operation.clone())), warnings: Vec::new() })
 }
 
-pub fn warned(outcome: Outcome, warnings: impl IntoIterator<Item = String>) -> Outcome {
-    outcome.map(|done| Done { warnings: done.warnings.into_iter().chain(warnings).collect(), ..done })
+pub fn with_warnings(outcome: Outcome, warnings: impl IntoIterator<Item = String>) -> Outcome {
+    outcome.map(|done| AcceptedChange { warnings: done.warnings.into_iter().chain(warnings).collect(), ..done })
 }
 
-pub fn shown<T>(object: T) -> Shown<T> {
+pub fn without_etag<T>(object: T) -> ObjectResult<T> {
     Ok((object, None))
 }
 
-pub fn tagged<T>(object: T, tag: &str) -> Shown<T> {
+pub fn with_etag<T>(object: T, tag: &str) -> ObjectResult<T> {
     Ok((object, Some(tag.to_owned())))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::Command;
 use basalt_model::command::PendingCommand;
-use basalt_model::pending::{Object, Parts};
+use basalt_model::pending::{Object, PendingSettings};
 use basalt_types::Map;
 
 use crate::await_applied::run_to_completion;
@@ -14,9 +14,10 @@ use crate::error::Error;
 
 impl Call {
     /// Returns the objects that are set up for some members, and do not exist yet.
-    pub(crate) fn pending_objects(&self) -> BTreeMap<Object, Parts> {
+    pub(crate) fn pending_objects(&self) -> BTreeMap<Object, PendingSettings> {
         let pending = self.view.pending_objects.iter().filter(|(object, _)| !object.exists(&self.view));
-        let mut all: BTreeMap<Object, Parts> = pending.map(|(object, parts)| (object.clone(), parts.clone())).collect();
+        let mut all: BTreeMap<Object, PendingSettings> =
+            pending.map(|(object, parts)| (object.clone(), parts.clone())).collect();
         for parts in all.values_mut() {
             parts.members.retain(|node, _| self.view.members.contains_key(node));
         }
@@ -24,7 +25,7 @@ impl Call {
     }
 
     /// Returns what was set for an object that does not exist yet.
-    pub(crate) fn pending_parts(&self, object: &Object) -> Option<Parts> {
+    pub(crate) fn pending_parts(&self, object: &Object) -> Option<PendingSettings> {
         self.pending_objects().remove(object)
     }
 
@@ -46,7 +47,7 @@ impl Call {
     /// Removes the per-member settings of an object. Returns whether the object was only pending.
     pub(crate) async fn remove_pending(&self, object: Object) -> Result<bool, Error> {
         let is_pending = self.pending_parts(&object).is_some();
-        if self.latest().pending_objects.contains_key(&object) {
+        if self.latest_view().pending_objects.contains_key(&object) {
             self.propose(Command::Pending(PendingCommand::Remove(object))).await?;
         }
         Ok(is_pending)
@@ -54,7 +55,7 @@ impl Call {
 
     /// Waits for the `creation` of an object that is already in the state, and then removes its pending record. If the
     /// creation is undone, the object is pending again, with its per-member settings.
-    pub(crate) async fn complete<T: Send + 'static>(
+    pub(crate) async fn complete_pending<T: Send + 'static>(
         &self,
         object: Option<Object>,
         creation: impl Future<Output = Result<T, Error>> + Send + 'static,

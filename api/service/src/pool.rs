@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::{self, pool};
-use basalt_model::pending::{Object, Parts};
+use basalt_model::pending::{Object, PendingSettings};
 use basalt_model::pool::{Pool, PoolKind, PoolStatus};
 use basalt_model::{Command, Generation, NodeId, PoolName, quota};
 use basalt_types::pool as wire;
@@ -14,14 +14,14 @@ use basalt_types::pool as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::volume::edit::wait_for_removals;
 use crate::{etag, spec};
 
 /// Returns the overall status of a pool: clients know Created, Pending, Errored.
-fn status(call: &Call, pool: &Pool) -> &'static str {
-    let of = |id: &NodeId| pool.status.get(id);
-    let all: Vec<_> = call.view.members.keys().map(of).collect();
+fn overall_status(call: &Call, pool: &Pool) -> &'static str {
+    let status_on = |id: &NodeId| pool.status.get(id);
+    let all: Vec<_> = call.view.members.keys().map(status_on).collect();
     if all.iter().any(|s| matches!(s, Some(PoolStatus::Failed { .. }))) {
         return "Errored";
     }
@@ -29,7 +29,7 @@ fn status(call: &Call, pool: &Pool) -> &'static str {
 }
 
 /// Returns the configuration; with `node`, that member's own keys override it.
-fn shown_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
+fn effective_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
     let mut config = pool.config.clone();
     if let Some(own) = node.and_then(|id| pool.member_config.get(&id)) {
         config.extend(own.clone());
@@ -37,7 +37,7 @@ fn shown_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
     config
 }
 
-fn show(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
+fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
     let locations = match call.view.members.len() {
         0 | 1 => vec!["none".to_owned()],
         _ => call.view.members.values().map(|m| m.name.to_string()).collect(),
@@ -46,18 +46,18 @@ fn show(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
         name: pool.name.to_string(),
         driver: pool.kind.as_str().into(),
         description: pool.description.clone(),
-        config: shown_config(pool, node),
-        status: status(call, pool).into(),
+        config: effective_config(pool, node),
+        status: overall_status(call, pool).into(),
         locations,
         used_by: call.visible_urls(call.view.pool_users(&pool.name)),
     }
 }
 
-fn show_pending(call: &Call, name: &str, waiting: &Parts) -> wire::Pool {
-    let members = waiting.members.keys().filter_map(|id| call.view.members.get(id));
+fn pending_to_wire(call: &Call, name: &str, pending_parts: &PendingSettings) -> wire::Pool {
+    let members = pending_parts.members.keys().filter_map(|id| call.view.members.get(id));
     wire::Pool {
         name: name.to_owned(),
-        driver: waiting.driver.clone(),
+        driver: pending_parts.driver.clone(),
         status: "Pending".into(),
         locations: members.map(|m| m.name.to_string()).collect(),
         ..wire::Pool::default()
@@ -69,63 +69,65 @@ impl Call {
     ///
     /// # Errors
     /// The pool does not exist, or the project's limit hides it.
-    pub fn pool(&self, name: &str) -> Result<Pool, Error> {
+    pub fn find_pool(&self, name: &str) -> Result<Pool, Error> {
         let missing = || Error::NotFound("Storage pool".into());
         let name = PoolName::new(name).map_err(|_| missing())?;
-        self.view.pools.get(&name).filter(|p| self.shows_pool(p)).cloned().ok_or_else(missing)
+        self.view.pools.get(&name).filter(|p| self.may_see_pool(p)).cloned().ok_or_else(missing)
     }
 
-    fn shows_pool(&self, pool: &Pool) -> bool {
+    fn may_see_pool(&self, pool: &Pool) -> bool {
         let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
         !project.is_some_and(|project| quota::hides_pool(project, &pool.name))
     }
 
     /// Returns the member whose view of a pool is requested: the one in `target=`, or the only member of the cluster.
-    fn part(&self) -> Result<Option<NodeId>, Error> {
-        let named = self.target().is_some();
-        let alone = self.view.members.len() == 1;
-        Ok(self.other_target()?.or_else(|| (named || alone).then(|| self.me())))
+    fn pool_view_member(&self) -> Result<Option<NodeId>, Error> {
+        let has_target = self.target().is_some();
+        let is_only_member = self.view.members.len() == 1;
+        Ok(self.remote_target_member()?.or_else(|| (has_target || is_only_member).then(|| self.local_member_id())))
     }
 }
 
-fn tag(pool: &Pool, node: Option<NodeId>) -> String {
-    etag::of(&(&pool.description, shown_config(pool, node)))
+fn compute_etag(pool: &Pool, node: Option<NodeId>) -> String {
+    etag::of(&(&pool.description, effective_config(pool, node)))
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Pool> {
-    let part = call.part()?;
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Pool> {
+    let member = call.pool_view_member()?;
     let mut pools: Vec<wire::Pool> = {
-        let open = call.view.pools.values().filter(|p| call.shows_pool(p));
-        open.map(|p| show(&call, p, part)).collect()
+        let visible = call.view.pools.values().filter(|p| call.may_see_pool(p));
+        visible.map(|p| to_wire(&call, p, member)).collect()
     };
-    pools.extend(call.pending_objects().iter().filter_map(|(object, waiting)| match object {
-        Object::Pool(name) => Some(show_pending(&call, name.as_str(), waiting)),
+    pools.extend(call.pending_objects().iter().filter_map(|(object, pending_parts)| match object {
+        Object::Pool(name) => Some(pending_to_wire(&call, name.as_str(), pending_parts)),
         Object::Network(_) => None,
     }));
     filter.select(pools.into_iter().map(|pool| (format!("/1.0/storage-pools/{}", pool.name), pool)))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Pool> {
-    if let Some(waiting) = PoolName::new(name.as_str()).ok().and_then(|name| call.pending_parts(&Object::Pool(name))) {
-        return outcome::shown(show_pending(&call, &name, &waiting));
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Pool> {
+    if let Some(pending_parts) =
+        PoolName::new(name.as_str()).ok().and_then(|name| call.pending_parts(&Object::Pool(name)))
+    {
+        return outcome::without_etag(pending_to_wire(&call, &name, &pending_parts));
     }
-    let pool = call.pool(&name)?;
-    let part = call.part()?;
-    outcome::tagged(show(&call, &pool, part), &tag(&pool, part))
+    let pool = call.find_pool(&name)?;
+    let member = call.pool_view_member()?;
+    outcome::with_etag(to_wire(&call, &pool, member), &compute_etag(&pool, member))
 }
 
 /// Whether a key may have a different value on each member.
-fn is_local(key: &str) -> bool {
+fn is_member_specific(key: &str) -> bool {
     keys::find(pool::TABLE, key).is_some_and(|entry| entry.local)
 }
 
-/// Checks the configuration that replaces the `present` one, and removes unset keys.
+/// Checks the configuration that replaces the `current` one, and removes unset keys.
 fn check_config(
     call: &Call,
     config: basalt_types::Map,
-    present: &basalt_types::Map,
+    current: &basalt_types::Map,
 ) -> Result<basalt_types::Map, Error> {
-    spec::check_new(&call.view, pool::TABLE, &config, present)?;
+    spec::check_changed_config(&call.view, pool::TABLE, &config, current)?;
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
@@ -138,24 +140,24 @@ fn check_driver_keys(kind: PoolKind, config: &basalt_types::Map) -> Result<(), E
 
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let name = PoolName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let kind = PoolKind::named(&body.driver).ok_or_else(|| match body.driver.as_str() {
+    let kind = PoolKind::from_name(&body.driver).ok_or_else(|| match body.driver.as_str() {
         "" => Error::invalid("driver", "is missing: btrfs, ceph, dir, shared or zfs"),
         other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, ceph, dir, shared or zfs")),
     })?;
     let config = check_config(&call, body.config, &basalt_types::Map::new())?;
     check_driver_keys(kind, &config)?;
     let location = format!("/1.0/storage-pools/{name}");
-    let outdated = spec::root_disk::zfs_fuse_warning(&call.view, &name, kind);
+    let fuse_warning = spec::root_disk::zfs_fuse_warning(&call.view, &name, kind);
     let object = Object::Pool(name.clone());
-    let waiting = call.pending_parts(&object).unwrap_or_default();
-    if !waiting.driver.is_empty() && waiting.driver != kind.as_str() {
-        return Err(Error::invalid("driver", format!("must be {}, as set for the members", waiting.driver)));
+    let pending_parts = call.pending_parts(&object).unwrap_or_default();
+    if !pending_parts.driver.is_empty() && pending_parts.driver != kind.as_str() {
+        return Err(Error::invalid("driver", format!("must be {}, as set for the members", pending_parts.driver)));
     }
     if let Some(member) = call.target() {
         if call.view.pools.contains_key(&name) {
             return Err(Error::Conflict("The storage pool already exists".into()));
         }
-        if let Some(key) = config.keys().find(|k| !is_local(k)) {
+        if let Some(key) = config.keys().find(|k| !is_member_specific(k)) {
             return Err(Error::invalid(
                 format!("config.{key}"),
                 "is not member-specific: set it in the final request, without target",
@@ -172,7 +174,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         ));
     }
     let member_config: BTreeMap<NodeId, basalt_types::Map> =
-        waiting.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
+        pending_parts.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
     let (config, member_config) = if kind.is_shared() {
         (merge_member_config(config, member_config)?, BTreeMap::new())
     } else {
@@ -188,10 +190,11 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
         generation: Generation(1),
     };
     call.propose(Command::Pool(PoolCommand::Add(pool))).await?;
-    let of = call.clone();
-    let late = call.complete(Some(object), async move { of.pool_created(name).await }).await?;
+    let owned_call = call.clone();
+    let pending_members =
+        call.complete_pending(Some(object), async move { owned_call.await_pool_or_undo(name).await }).await?;
     call.publish_event("storage-pool-created", location.clone(), None);
-    outcome::warned(late.add_warning(outcome::created(&location)), outdated)
+    outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), fuse_warning)
 }
 
 /// Merges the per-member keys into the configuration of a shared pool, which must be the same on all members.
@@ -213,7 +216,7 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     {
         return outcome::done();
     }
-    let pool = call.pool(&name)?;
+    let pool = call.find_pool(&name)?;
     if call.view.pool_users(&pool.name).is_empty() {
         wait_for_removals(&call, &pool.name).await;
     }
@@ -223,10 +226,10 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 }
 
 /// Returns the space of one member's share of the pool.
-pub async fn resources(call: Call, name: String) -> Shown<wire::Resources> {
-    let pool = call.pool(&name)?;
-    call.on_target()?;
-    if let Some(PoolStatus::Failed { reason }) = pool.status.get(&call.me()) {
+pub async fn resources(call: Call, name: String) -> ObjectResult<wire::Resources> {
+    let pool = call.find_pool(&name)?;
+    call.forward_to_target()?;
+    if let Some(PoolStatus::Failed { reason }) = pool.status.get(&call.local_member_id()) {
         return Err(Error::Unavailable(format!("storage pool {} is not available: {reason}", pool.name)));
     }
     let space = call.ports.telemetry.pool_space();
@@ -235,5 +238,5 @@ pub async fn resources(call: Call, name: String) -> Shown<wire::Resources> {
         .copied()
         .ok_or_else(|| Error::Unavailable("the pool is not ready on this member yet".into()))?;
     let space = wire::Usage { used: total.saturating_sub(free), total };
-    outcome::shown(wire::Resources { space, inodes: wire::Usage::default() })
+    outcome::without_etag(wire::Resources { space, inodes: wire::Usage::default() })
 }

@@ -12,15 +12,15 @@ use crate::await_applied::{self, PendingMembers};
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
-use crate::redact::Configured;
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
+use crate::redact::HasGuestSecrets;
 use crate::{etag, render, spec};
 
-fn show(call: &Call, profile: &Profile) -> wire::Profile {
+fn to_wire(call: &Call, profile: &Profile) -> wire::Profile {
     let users = call.view.profile_users(&profile.project, &profile.name);
     let mut config = profile.config.clone();
-    if !call.reads_secrets_of(profile) {
-        config.blank();
+    if !call.may_read_secrets_of(profile) {
+        config.blank_secrets();
     }
     wire::Profile {
         name: profile.name.to_string(),
@@ -38,33 +38,33 @@ fn find(call: &Call, name: &str) -> Result<Profile, Error> {
     call.view.profiles.get(&(call.profile_project()?, name)).cloned().ok_or_else(missing)
 }
 
-fn tag(profile: &Profile) -> String {
+fn compute_etag(profile: &Profile) -> String {
     etag::of(&(&profile.description, &profile.config, &profile.devices))
 }
 
 fn url(profile: &Profile) -> String {
-    format!("/1.0/profiles/{}{}", profile.name, profile.project.suffix())
+    format!("/1.0/profiles/{}{}", profile.name, profile.project.query_suffix())
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Profile> {
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Profile> {
     let projects: BTreeSet<_> = call.projects()?.iter().map(|project| call.view.profile_project(project)).collect();
     let profiles = call.view.profiles.values().filter(|p| projects.contains(&p.project));
-    filter.select(profiles.map(|profile| (url(profile), show(&call, profile))))
+    filter.select(profiles.map(|profile| (url(profile), to_wire(&call, profile))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Profile> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Profile> {
     let profile = find(&call, &name)?;
-    let shown = show(&call, &profile);
+    let shown = to_wire(&call, &profile);
     // A hash of secrets would let a viewer test guesses.
-    let tag = tag(&Profile { config: shown.config.clone(), ..profile });
-    outcome::tagged(shown, &tag)
+    let tag = compute_etag(&Profile { config: shown.config.clone(), ..profile });
+    outcome::with_etag(shown, &tag)
 }
 
 /// Checks the configuration that a profile gets. Volatile keys belong to single instances; those that an earlier release
 /// has stored may stay.
-fn config(call: &Call, present: &Map, given: Map) -> Result<Map, Error> {
-    spec::keep_volatile(present, &given, |_| false)?;
-    spec::config(&call.view, spec::Given::over(present, given))
+fn validate_config(call: &Call, current: &Map, given: Map) -> Result<Map, Error> {
+    spec::check_volatile_unchanged(current, &given, |_| false)?;
+    spec::validate_config(&call.view, spec::ConfigInput::replacing(current, given))
 }
 
 pub async fn create(call: Call, body: wire::Profile) -> Outcome {
@@ -72,8 +72,8 @@ pub async fn create(call: Call, body: wire::Profile) -> Outcome {
         project: call.profile_project()?,
         name: ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?,
         description: body.description,
-        config: config(&call, &Map::new(), body.config)?,
-        devices: spec::edited_devices(&call.view, body.devices, &Default::default())?,
+        config: validate_config(&call, &Map::new(), body.config)?,
+        devices: spec::validate_edited_devices(&call.view, body.devices, &Default::default())?,
         generation: Generation(1),
     };
     let location = format!("/1.0/profiles/{}", profile.name);
@@ -97,7 +97,7 @@ pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
 pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
     let profile = find(&call, &name)?;
     let mut changed = profile.clone();
-    changed.config = spec::merged(&changed.config, body.config.unwrap_or_default());
+    changed.config = spec::config_after_patch(&changed.config, body.config.unwrap_or_default());
     changed.devices.extend(body.devices.unwrap_or_default());
     if let Some(description) = body.description {
         changed.description = description;
@@ -105,35 +105,39 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
     update(&call, &profile, changed).await
 }
 
-async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
-    call.check_tag(|| tag(present))?;
-    let devices = spec::edited_devices(&call.view, changed.devices, &present.devices)?;
-    spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
-    let config = config(call, &present.config, changed.config)?;
-    let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
-    spec::vm::check_users(&call.view, present, &after)?;
-    spec::unfulfilled::check_users(&call.view, present, &after)?;
-    let concerned = await_applied::affects_hosts(&present.description, &present.config, &changed.description, &config)
-        || devices != present.devices;
-    let may_resize = devices != present.devices;
+async fn update(call: &Call, current: &Profile, changed: Profile) -> Outcome {
+    call.check_etag(|| compute_etag(current))?;
+    let devices = spec::validate_edited_devices(&call.view, changed.devices, &current.devices)?;
+    spec::check_profile_users(&call.view, current, &devices, |project| call.caller.is_allowed_in(project))?;
+    let config = validate_config(call, &current.config, changed.config)?;
+    let after = Profile { config: config.clone(), devices: devices.clone(), ..current.clone() };
+    spec::vm::check_profile_users(&call.view, current, &after)?;
+    spec::unfulfilled::check_profile_users(&call.view, current, &after)?;
+    let affects_guests =
+        await_applied::affects_hosts(&current.description, &current.config, &changed.description, &config)
+            || devices != current.devices;
+    let may_resize = devices != current.devices;
     let update = Command::Profile(ProfileCommand::Update {
         project: changed.project,
         name: changed.name,
-        expect: call.expected_generation(present.generation),
+        expect: call.expected_generation(current.generation),
         description: changed.description,
         config,
         devices,
     });
     if may_resize {
-        spec::unenforced::check_users(&call.view, &after, |project| call.who.sees(project))?;
-        let users: Vec<_> = call.view.profile_users(&present.project, &present.name).collect();
-        crate::root_size::check_content(call, &update, &users).await?;
+        spec::unenforced::check_profile_users(&call.view, &after, |project| call.caller.is_allowed_in(project))?;
+        let users: Vec<_> = call.view.profile_users(&current.project, &current.name).collect();
+        crate::root_size::check_content_fits(call, &update, &users).await?;
     }
     let updated = call.propose(update).await?;
-    call.publish_event("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
-    let late =
-        if concerned { call.profile_changed(present, updated.version).await? } else { PendingMembers::default() };
-    late.add_warning(outcome::done())
+    call.publish_event("profile-updated", format!("/1.0/profiles/{}", current.name), Some(&current.project));
+    let pending_members = if affects_guests {
+        call.await_profile_change(current, updated.version).await?
+    } else {
+        PendingMembers::default()
+    };
+    pending_members.add_warning(outcome::done())
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

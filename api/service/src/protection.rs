@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_model::instance::Instance;
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::warning::{Kind, Status};
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 use basalt_scheduler::backup_due::DueTimes;
@@ -21,61 +21,66 @@ use basalt_types::protection::{Level, Protection, Verdict};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members that have reported a standby copy of each instance, with its age in seconds.
-pub type Copies = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
+pub type StandbyCopyAges = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
 /// Whether this member has had no leader for so long that its state says nothing about the other members.
-pub fn is_cut_off(standing: &Standing) -> bool {
+pub fn is_cut_off(standing: &RaftStatus) -> bool {
     standing.stale && standing.last_contact.is_none_or(|silence| silence >= LEADER_TIMEOUT)
 }
 
 /// Returns the age of the newest standby copy of an instance, in seconds.
-pub fn standby_age(copies: &Copies, id: InstanceId) -> Option<u64> {
+pub fn standby_age(copies: &StandbyCopyAges, id: InstanceId) -> Option<u64> {
     copies.get(&id)?.iter().map(|(_, age)| *age).min()
 }
 
 /// Assesses any number of instances at one moment.
 #[derive(Debug)]
-pub struct Assessor<'a> {
+pub struct ProtectionAssessor<'a> {
     view: &'a ClusterState,
-    standing: &'a Standing,
+    standing: &'a RaftStatus,
     /// `None` if the members have not been asked.
-    copies: Option<&'a Copies>,
+    copies: Option<&'a StandbyCopyAges>,
     due_times: DueTimes,
     /// Instances for which the other members lack the memory.
-    without_memory: BTreeSet<InstanceId>,
+    short_of_memory: BTreeSet<InstanceId>,
 }
 
-impl<'a> Assessor<'a> {
-    pub fn new(view: &'a ClusterState, standing: &'a Standing, copies: Option<&'a Copies>, now: Timestamp) -> Self {
+impl<'a> ProtectionAssessor<'a> {
+    pub fn new(
+        view: &'a ClusterState,
+        standing: &'a RaftStatus,
+        copies: Option<&'a StandbyCopyAges>,
+        now: Timestamp,
+    ) -> Self {
         // Computing the shortages reads all instances, so it is done only if the leader has raised the warning.
         let mut warnings = view.warnings.values();
         let is_short = warnings.any(|one| one.cause.kind == Kind::FailoverMemory && one.status != Status::Resolved);
-        let shortages = if is_short { basalt_scheduler::shortages(view) } else { BTreeMap::new() };
+        let shortages = if is_short { basalt_scheduler::memory_shortages(view) } else { BTreeMap::new() };
         let without_memory = shortages.into_values().flatten().collect();
-        Assessor { view, standing, copies, due_times: DueTimes::new(now), without_memory }
+        ProtectionAssessor { view, standing, copies, due_times: DueTimes::new(now), short_of_memory: without_memory }
     }
 
     /// Returns the verdicts on an instance.
     pub fn assess(&mut self, instance: &Instance) -> Protection {
         let protection = Protection {
-            failover: failover::of_failover(self, instance),
-            standby: failover::of_copies(self, instance),
-            backup: backup::of_volume(self.view, instance.id.into(), &mut self.due_times),
+            failover: failover::assess_failover(self, instance),
+            standby: failover::assess_standby_copies(self, instance),
+            backup: backup::assess_volume(self.view, instance.id.into(), &mut self.due_times),
         };
         if !is_cut_off(self.standing) {
             return protection;
         }
         Protection {
-            failover: without_quorum(protection.failover),
-            standby: without_quorum(protection.standby),
-            backup: without_quorum(protection.backup),
+            failover: downgrade_without_quorum(protection.failover),
+            standby: downgrade_without_quorum(protection.standby),
+            backup: downgrade_without_quorum(protection.backup),
         }
     }
 }
 
 /// Replaces a good verdict with an unknown one: a stale state can show that something is wrong, but not that it is
 /// good.
-fn without_quorum(verdict: Verdict) -> Verdict {
+fn downgrade_without_quorum(verdict: Verdict) -> Verdict {
     if verdict.level != Level::Good {
         return verdict;
     }

@@ -2,7 +2,7 @@
 //!
 //! A project never gets an image just because another project has it: a server can offer a fingerprint without having
 //! the image, and a project's images belong to that project alone. So each project downloads its own copy, unless the
-//! caller has shown that it may read the other project's image: see [`share`].
+//! caller has shown that it may read the other project's image: see [`add_from_other_project`].
 //!
 //! ```text
 //!  request --look--> offer --in the project?--> that image
@@ -27,10 +27,10 @@ use serde_json::Map;
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::image_quota::ImageQuota;
-use crate::operation::{Handle, New};
+use crate::operation::{OperationHandle, OperationSpec};
 
 /// Metadata key in which clients look for download progress.
-const PROGRESS: &str = "download_progress";
+const PROGRESS_KEY: &str = "download_progress";
 
 /// Owner and properties of an image to be added.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ pub struct ImageOptions {
 
 impl ImageOptions {
     /// Returns the default options for an image of `project`.
-    pub fn of(project: ProjectName) -> Self {
+    pub fn for_project(project: ProjectName) -> Self {
         ImageOptions {
             project,
             tenant: None,
@@ -72,11 +72,11 @@ impl ImageOptions {
 
     /// Returns the space that the image may take.
     pub fn quota(&self, view: &StateView) -> ImageQuota {
-        ImageQuota::of(view, self.tenant.as_ref().unwrap_or(&self.project))
+        ImageQuota::for_project(view, self.tenant.as_ref().unwrap_or(&self.project))
     }
 
     /// Returns the key that the image has once it is added.
-    pub fn image(&self, fingerprint: &Fingerprint) -> ImageKey {
+    pub fn image_key(&self, fingerprint: &Fingerprint) -> ImageKey {
         ImageKey { project: self.project.clone(), name: fingerprint.clone() }
     }
 }
@@ -87,22 +87,26 @@ impl ImageOptions {
 /// The image cannot be downloaded or added; nothing is left behind.
 pub async fn pull(
     tasks: &TaskContext,
-    wanted: &RemoteImage,
+    remote_image: &RemoteImage,
     options: &ImageOptions,
-    handle: &Handle,
+    handle: &OperationHandle,
 ) -> Result<Fingerprint, Error> {
-    handle.progress(PROGRESS, "Looking for the image");
-    let offer = tasks.remotes.look(wanted).await?;
-    if let Some(known) = offer.fingerprint.as_ref().filter(|f| tasks.view().images.contains_key(&options.image(f))) {
-        handle.clear(PROGRESS);
-        return Ok(known.clone());
+    handle.set_progress(PROGRESS_KEY, "Looking for the image");
+    let offer = tasks.remotes.look_up(remote_image).await?;
+    if let Some(existing) =
+        offer.fingerprint.as_ref().filter(|f| tasks.view().images.contains_key(&options.image_key(f)))
+    {
+        handle.remove_metadata(PROGRESS_KEY);
+        return Ok(existing.clone());
     }
-    options.quota(&tasks.view()).take(offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add))?;
-    let download = tasks.downloads.join(&tasks.remotes, &tasks.spawner, wanted, &offer);
-    let facts = download.end(|text| handle.progress(PROGRESS, text)).await?;
+    options
+        .quota(&tasks.view())
+        .count_bytes(offer.files.iter().filter_map(|file| file.size).fold(0, u64::saturating_add))?;
+    let download = tasks.downloads.join_or_start(&tasks.remotes, &tasks.spawner, remote_image, &offer);
+    let facts = download.wait_for_result(|text| handle.set_progress(PROGRESS_KEY, text)).await?;
     let fingerprint = facts.fingerprint.clone();
-    handle.clear(PROGRESS);
-    match add(tasks, facts, &offer, options).await {
+    handle.remove_metadata(PROGRESS_KEY);
+    match add_image_record(tasks, facts, &offer, options).await {
         // Another request that shared the download, or another member, added the image first.
         Ok(()) | Err(Error::Conflict(_)) => Ok(fingerprint),
         Err(error) => Err(error),
@@ -113,8 +117,8 @@ pub async fn pull(
 ///
 /// # Errors
 /// No member can provide the files, or the image cannot be added.
-pub async fn share(tasks: &TaskContext, image: &Image, options: &ImageOptions) -> Result<(), Error> {
-    tasks.images.keep(image).await?;
+pub async fn add_from_other_project(tasks: &TaskContext, image: &Image, options: &ImageOptions) -> Result<(), Error> {
+    tasks.images.fetch_and_protect(image).await?;
     let facts = ImageFacts {
         fingerprint: image.fingerprint.clone(),
         size: image.size,
@@ -126,7 +130,7 @@ pub async fn share(tasks: &TaskContext, image: &Image, options: &ImageOptions) -
         expires_at: image.expires_at,
     };
     let offer = Offer { filename: image.filename.clone(), ..Offer::default() };
-    match add(tasks, facts, &offer, options).await {
+    match add_image_record(tasks, facts, &offer, options).await {
         // The project has it already.
         Ok(()) | Err(Error::Conflict(_)) => Ok(()),
         Err(error) => Err(error),
@@ -137,16 +141,21 @@ pub async fn share(tasks: &TaskContext, image: &Image, options: &ImageOptions) -
 ///
 /// # Errors
 /// [`Error::Conflict`] if the project already has the image.
-pub async fn add(tasks: &TaskContext, facts: ImageFacts, offer: &Offer, options: &ImageOptions) -> Result<(), Error> {
+pub async fn add_image_record(
+    tasks: &TaskContext,
+    facts: ImageFacts,
+    offer: &Offer,
+    options: &ImageOptions,
+) -> Result<(), Error> {
     let fingerprint = facts.fingerprint;
     let mut properties = facts.properties;
     properties.extend(offer.properties.clone());
     properties.extend(options.properties.clone());
     let names = [&options.filename, &offer.filename].into_iter().find(|name| !name.is_empty());
-    let known = |at: Timestamp| Some(at).filter(|at| *at != Timestamp::NEVER);
+    let unless_never = |at: Timestamp| Some(at).filter(|at| *at != Timestamp::NEVER);
     let image = Image {
         project: options.project.clone(),
-        filename: names.map_or_else(|| format!("{fingerprint}.tar"), |name| plain_name(name)),
+        filename: names.map_or_else(|| format!("{fingerprint}.tar"), |name| sanitize_file_name(name)),
         fingerprint: fingerprint.clone(),
         kind: facts.kind,
         architecture: facts.architecture,
@@ -158,11 +167,11 @@ pub async fn add(tasks: &TaskContext, facts: ImageFacts, offer: &Offer, options:
         uploaded_at: clock::now(),
         expires_at: options
             .expires_at
-            .or(known(facts.expires_at))
-            .or(known(offer.expires_at))
+            .or(unless_never(facts.expires_at))
+            .or(unless_never(offer.expires_at))
             .unwrap_or(Timestamp::NEVER),
         last_used_at: options.last_used_at,
-        holders: [tasks.cluster.standing().me].into_iter().collect(),
+        holders: [tasks.cluster.raft_status().me].into_iter().collect(),
         cached: options.cached,
         auto_update: options.auto_update,
         update_source: options.source.clone(),
@@ -182,7 +191,7 @@ pub async fn add(tasks: &TaskContext, facts: ImageFacts, offer: &Offer, options:
 
 /// Returns a file name that is safe to display. It is sent back in a header, so it must not contain line breaks or
 /// directories.
-pub fn plain_name(name: &str) -> String {
+pub fn sanitize_file_name(name: &str) -> String {
     let name = name.rsplit('/').next().unwrap_or_default();
     let kept = name.chars().filter(|c| !c.is_control() && !matches!(c, '"' | '\\' | ';'));
     kept.take(255).collect()
@@ -192,7 +201,7 @@ pub fn plain_name(name: &str) -> String {
 ///
 /// # Errors
 /// Another image has the alias.
-pub async fn name(tasks: &TaskContext, fingerprint: &Fingerprint, options: &ImageOptions) -> Result<(), Error> {
+pub async fn add_aliases(tasks: &TaskContext, fingerprint: &Fingerprint, options: &ImageOptions) -> Result<(), Error> {
     for name in &options.aliases {
         let id = AliasKey { project: options.project.clone(), name: name.clone() };
         if tasks.view().aliases.get(&id).is_some_and(|alias| alias.target == *fingerprint) {
@@ -205,12 +214,13 @@ pub async fn name(tasks: &TaskContext, fingerprint: &Fingerprint, options: &Imag
     Ok(())
 }
 
-/// Returns the newest auto-updated image of the project from the same source as `wanted`, so that no server needs to be
+/// Returns the newest auto-updated image of the project from the same source as `remote_image`, so that no server needs to be
 /// asked.
-pub fn find_auto_updated(view: &StateView, project: &ProjectName, wanted: &RemoteImage) -> Option<Fingerprint> {
-    let same = |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&wanted.source);
-    let asked_by_name = !wanted.name.is_empty() && wanted.name == wanted.source.alias;
-    let newest = view.images_of(project).filter(same).max_by_key(|image| image.uploaded_at);
+pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: &RemoteImage) -> Option<Fingerprint> {
+    let has_same_source =
+        |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&remote_image.source);
+    let asked_by_name = !remote_image.name.is_empty() && remote_image.name == remote_image.source.alias;
+    let newest = view.images_of(project).filter(has_same_source).max_by_key(|image| image.uploaded_at);
     if asked_by_name { newest.map(|image| image.fingerprint.clone()) } else { None }
 }
 
@@ -221,12 +231,17 @@ pub fn find_auto_updated(view: &StateView, project: &ProjectName, wanted: &Remot
 ///
 /// # Errors
 /// The source cannot be queried, or the image has none.
-pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> Result<Option<Fingerprint>, Error> {
+pub async fn refresh(
+    tasks: &Arc<TaskContext>,
+    old: &Image,
+    handle: &OperationHandle,
+) -> Result<Option<Fingerprint>, Error> {
     let Some(source) = old.update_source.clone() else {
         return Err(Error::Refused("the image did not come from another server, so it cannot be refreshed".into()));
     };
-    let policy = ServerPolicy::of(&tasks.view(), old.charged_to(), old.tenant.is_some());
-    let wanted = RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone(), policy };
+    let policy = ServerPolicy::of_project(&tasks.view(), old.quota_project(), old.tenant.is_some());
+    let remote_image =
+        RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone(), policy };
     let options = ImageOptions {
         public: old.public,
         auto_update: old.auto_update,
@@ -235,9 +250,9 @@ pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> 
         last_used_at: old.last_used_at,
         source: Some(source),
         tenant: old.tenant.clone(),
-        ..ImageOptions::of(old.project.clone())
+        ..ImageOptions::for_project(old.project.clone())
     };
-    let newer = pull(tasks, &wanted, &options, handle).await?;
+    let newer = pull(tasks, &remote_image, &options, handle).await?;
     if newer == old.fingerprint {
         return Ok(None);
     }
@@ -257,15 +272,15 @@ pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> 
 ///
 /// # Errors
 /// The source cannot be queried.
-pub async fn refresh_image(tasks: &Arc<TaskContext>, id: &ImageKey) -> Result<bool, Error> {
+pub async fn refresh_in_operation(tasks: &Arc<TaskContext>, id: &ImageKey) -> Result<bool, Error> {
     let Some(image) = tasks.view().images.get(id).cloned() else { return Ok(false) };
-    let new = New {
+    let new = OperationSpec {
         class: Class::Task,
         description: "Refreshing image",
         resources: vec![("images", url(&image.fingerprint))],
         project: Some(image.project.clone()).filter(|project| !project.is_default()),
         may_cancel: true,
-        ..New::default()
+        ..OperationSpec::default()
     };
     let (sender, outcome) = tokio::sync::oneshot::channel();
     let refreshing = tasks.clone();
@@ -289,8 +304,8 @@ mod tests {
 
     #[test]
     fn names_of_files_are_only_names() {
-        assert_eq!(plain_name("../../etc/passwd"), "passwd");
-        assert_eq!(plain_name("a\r\nSet-Cookie: x\"; y"), "aSet-Cookie: x y");
-        assert_eq!(plain_name(&"x".repeat(999)).len(), 255);
+        assert_eq!(sanitize_file_name("../../etc/passwd"), "passwd");
+        assert_eq!(sanitize_file_name("a\r\nSet-Cookie: x\"; y"), "aSet-Cookie: x y");
+        assert_eq!(sanitize_file_name(&"x".repeat(999)).len(), 255);
     }
 }

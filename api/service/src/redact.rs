@@ -28,69 +28,69 @@ const SERVER_SECRET_KEYS: [&str; 4] = [
     cluster::OIDC_CLIENT_SECRET.name(),
 ];
 
-fn blank(config: &mut Map, is_secret: impl Fn(&str) -> bool) {
+fn blank_values(config: &mut Map, is_secret: impl Fn(&str) -> bool) {
     config.iter_mut().filter(|(key, _)| is_secret(key)).for_each(|(_, value)| value.clear());
 }
 
 /// An object with the configuration of a guest.
-pub trait Configured {
-    fn blank(&mut self);
+pub trait HasGuestSecrets {
+    fn blank_secrets(&mut self);
 }
 
-impl Configured for Map {
-    fn blank(&mut self) {
+impl HasGuestSecrets for Map {
+    fn blank_secrets(&mut self) {
         let families = [instance::CLOUD_INIT_SSH_KEYS, instance::ENVIRONMENT, instance::SMBIOS11];
-        blank(self, |key| {
+        blank_values(self, |key| {
             GUEST_SECRET_KEYS.contains(&key)
-                || families.iter().any(|family| family.rest(key).is_some())
-                || instance::USER.rest(key).is_some_and(|rest| USER_SECRET_KEYS.contains(&rest))
+                || families.iter().any(|family| family.wildcard_part(key).is_some())
+                || instance::USER.wildcard_part(key).is_some_and(|rest| USER_SECRET_KEYS.contains(&rest))
         });
     }
 }
 
-impl Configured for wire::Instance {
-    fn blank(&mut self) {
-        self.config.blank();
-        self.expanded_config.blank();
+impl HasGuestSecrets for wire::Instance {
+    fn blank_secrets(&mut self) {
+        self.config.blank_secrets();
+        self.expanded_config.blank_secrets();
     }
 }
 
-impl Configured for wire::Snapshot {
-    fn blank(&mut self) {
-        self.config.blank();
-        self.expanded_config.blank();
+impl HasGuestSecrets for wire::Snapshot {
+    fn blank_secrets(&mut self) {
+        self.config.blank_secrets();
+        self.expanded_config.blank_secrets();
     }
 }
 
-impl Configured for wire::Full {
-    fn blank(&mut self) {
-        self.instance.blank();
-        self.snapshots.iter_mut().for_each(Configured::blank);
+impl HasGuestSecrets for wire::Full {
+    fn blank_secrets(&mut self) {
+        self.instance.blank_secrets();
+        self.snapshots.iter_mut().for_each(HasGuestSecrets::blank_secrets);
     }
 }
 
 impl Call {
     /// Returns an instance or a snapshot of a project as the caller may see it. Filters must be applied to the result.
-    pub fn redacted<T: Configured>(&self, project: &ProjectName, mut object: T) -> T {
-        if !self.who.may(Need::Guest, project) {
-            object.blank();
+    pub fn redact_guest_secrets<T: HasGuestSecrets>(&self, project: &ProjectName, mut object: T) -> T {
+        if !self.caller.has_right(Need::Guest, project) {
+            object.blank_secrets();
         }
         object
     }
 
     /// Whether the caller may read the secrets of a profile, because it can access guests that may use the profile.
-    pub(crate) fn reads_secrets_of(&self, profile: &Profile) -> bool {
+    pub(crate) fn may_read_secrets_of(&self, profile: &Profile) -> bool {
         let uses = |project: &ProjectName| self.view.profile_project(project) == profile.project;
-        self.who.may(Need::Guest, &profile.project)
-            || self.who.rights.projects.iter().any(|(project, needs)| needs.has(Need::Guest) && uses(project))
+        self.caller.has_right(Need::Guest, &profile.project)
+            || self.caller.rights.projects.iter().any(|(project, needs)| needs.has(Need::Guest) && uses(project))
     }
 
     /// Returns the configuration of the server as the caller may see it.
-    pub fn redacted_server(&self, mut config: Map) -> Map {
-        if !self.who.rights.on_server(Need::Inspect) {
+    pub fn redact_server_config(&self, mut config: Map) -> Map {
+        if !self.caller.rights.has_on_server(Need::Inspect) {
             config.clear();
-        } else if !self.who.rights.on_server(Need::Cluster) {
-            blank(&mut config, |key| SERVER_SECRET_KEYS.contains(&key));
+        } else if !self.caller.rights.has_on_server(Need::Cluster) {
+            blank_values(&mut config, |key| SERVER_SECRET_KEYS.contains(&key));
         }
         config
     }

@@ -16,11 +16,11 @@ use basalt_types::state::{Address, Counters, Cpu, Disk, Interface, Memory, State
 use basalt_types::{Map, instance as wire};
 
 /// Live states of guests.
-pub type Live = BTreeMap<InstanceId, LiveState>;
+pub type LiveStates = BTreeMap<InstanceId, LiveState>;
 
 /// Returns an instance's URL as shown in lists.
 pub fn instance_url(instance: &Instance) -> String {
-    format!("/1.0/instances/{}{}", instance.name, instance.project.suffix())
+    format!("/1.0/instances/{}{}", instance.name, instance.project.query_suffix())
 }
 
 /// Returns the status of a guest as clients know it. Clients treat only Stopped and Error as inactive, and some know
@@ -32,7 +32,7 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
     }
     let Some(report) = instance.current_report() else { return Status::Stopped };
     match report.phase {
-        Phase::Running if report.has(Cause::Unresponsive) => Status::Error,
+        Phase::Running if report.has_cause(Cause::Unresponsive) => Status::Error,
         Phase::Running => Status::Running,
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
@@ -43,11 +43,11 @@ pub fn status(view: &StateView, instance: &Instance) -> Status {
 
 /// Returns the name of an instance's owner, or `none` in a single-member cluster.
 pub fn location(view: &StateView, instance: &Instance) -> String {
-    member(view, instance.placement.owner().map(|(node, _)| node))
+    member_name(view, instance.placement.owner().map(|(node, _)| node))
 }
 
 /// Returns the name of the member that has an object, or `none` in a cluster of one.
-pub fn member(view: &StateView, owner: Option<NodeId>) -> String {
+pub fn member_name(view: &StateView, owner: Option<NodeId>) -> String {
     if view.members.len() < 2 {
         return "none".into();
     }
@@ -56,7 +56,7 @@ pub fn member(view: &StateView, owner: Option<NodeId>) -> String {
 
 /// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
 /// not all programs can represent the zero time.
-fn last_used(at: Timestamp) -> String {
+fn format_last_used(at: Timestamp) -> String {
     if at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(at) }
 }
 
@@ -81,7 +81,7 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
     let spec = &instance.spec;
     let status = status(view, instance);
     let power = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
-    let shown = |mut config: Map| {
+    let visible_config = |mut config: Map| {
         config.retain(|key, _| !HIDDEN_KEYS.contains(&key.as_str()));
         config.entry(keys::instance::VOLATILE_LAST_STATE_POWER.to_string()).or_insert_with(|| power.into());
         config
@@ -92,23 +92,23 @@ pub fn instance(view: &StateView, instance: &Instance) -> wire::Instance {
         status: status.as_str().into(),
         status_code: status.code(),
         created_at: clock::text(instance.created_at),
-        last_used_at: last_used(instance.last_used_at),
+        last_used_at: format_last_used(instance.last_used_at),
         location: location(view, instance),
         kind: spec.kind.as_str().into(),
         project: instance.project.to_string(),
         architecture: spec.architecture.clone(),
-        config: shown(spec.config.clone()),
+        config: visible_config(spec.config.clone()),
         devices: spec.devices.clone(),
         ephemeral: spec.ephemeral,
         profiles: spec.profiles.iter().map(ToString::to_string).collect(),
         stateful: spec.saved_memory().is_some(),
-        expanded_config: shown(view.expanded_config(&instance.project, spec)),
+        expanded_config: visible_config(view.expanded_config(&instance.project, spec)),
         expanded_devices: view.expanded_devices(&instance.project, spec),
     }
 }
 
 /// Begins the plan of a move with what is known of the instance.
-pub(crate) fn plan(view: &StateView, instance: &Instance, live: &Live) -> Plan {
+pub(crate) fn base_move_plan(view: &StateView, instance: &Instance, live: &LiveStates) -> Plan {
     Plan {
         instance: instance.name.to_string(),
         project: instance.project.to_string(),
@@ -119,7 +119,7 @@ pub(crate) fn plan(view: &StateView, instance: &Instance, live: &Live) -> Plan {
 }
 
 /// Adds to a plan what happens to the guest of an instance that is moved while it runs.
-pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &Live) -> Plan {
+pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &LiveStates) -> Plan {
     let guest = match instance.spec.kind {
         Kind::Container => Guest::Restarts,
         Kind::VirtualMachine => Guest::Runs,
@@ -129,14 +129,21 @@ pub(crate) fn with_running_guest(plan: Plan, instance: &Instance, live: &Live) -
 }
 
 /// Converts an instance with its state and snapshots.
-pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, standby_age: Option<u64>) -> wire::Full {
+pub fn full_instance(
+    view: &StateView,
+    instance: &Instance,
+    live: Option<&LiveState>,
+    standby_age: Option<u64>,
+) -> wire::Full {
     let saved = has_scheduled_backups(view, instance).then_some(instance);
     wire::Full {
         instance: self::instance(view, instance),
         backups: backups(view, instance.id),
         placement: None,
         protection: None,
-        not_backed_up: saved.map(|found| crate::saved_disks::left_out(view, found, true)).unwrap_or_default(),
+        not_backed_up: saved
+            .map(|found| crate::saved_disks::describe_omitted_disks(view, found, true))
+            .unwrap_or_default(),
         backup_warning: saved.and_then(|found| crate::saved_disks::long_pause_warning(view, found)),
         state: State {
             standby_age,
@@ -159,7 +166,7 @@ fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
 /// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the
 /// instance's id.
 pub fn backups(view: &StateView, id: impl Into<VolumeId>) -> Vec<basalt_types::backup::Backup> {
-    view.backups_of(id).filter(|found| found.is_ready() && !view.is_scheduled(found)).map(backup).collect()
+    view.backups_of(id).filter(|found| found.is_ready() && !view.is_in_transit_to_target(found)).map(backup).collect()
 }
 
 /// Converts a backup.
@@ -194,7 +201,7 @@ pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapsho
         name: snapshot.name.to_string(),
         created_at: clock::text(snapshot.created_at),
         expires_at: clock::text(snapshot.expires_at),
-        last_used_at: last_used(Timestamp::NEVER),
+        last_used_at: format_last_used(Timestamp::NEVER),
         stateful: spec.saved_memory().is_some(),
         size: saturating_i64(snapshot.size),
         architecture: spec.architecture.clone(),
@@ -208,7 +215,7 @@ pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapsho
 }
 
 /// Removes the costly parts of the state that were not requested; `None` requests all.
-pub fn only(mut full: wire::Full, fields: Option<&[&str]>) -> wire::Full {
+pub fn retain_requested_fields(mut full: wire::Full, fields: Option<&[&str]>) -> wire::Full {
     let Some(fields) = fields else { return full };
     if !fields.contains(&"state.disk") {
         full.state.disk.clear();
@@ -225,11 +232,11 @@ fn saturating_i64(value: u64) -> i64 {
 
 /// Converts the live state. A guest has only a status if it is not running or its owner is offline.
 pub fn state(status: Status, live: Option<&LiveState>) -> State {
-    let plain = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
+    let status_only = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
     if matches!(status, Status::Stopped | Status::Error) {
-        return plain;
+        return status_only;
     }
-    let Some(live) = live else { return plain };
+    let Some(live) = live else { return status_only };
     let root = Disk { usage: saturating_i64(live.disk_used), total: saturating_i64(live.disk_total) };
     State {
         disk: [("root".to_owned(), root)].into_iter().collect(),
@@ -246,7 +253,7 @@ pub fn state(status: Status, live: Option<&LiveState>) -> State {
         processes: if live.processes == 0 { -1 } else { saturating_i64(live.processes) },
         cpu: Cpu { usage: saturating_i64(live.cpu_ns), allocated_time: saturating_i64(allocated_time(live)) },
         started_at: clock::text(live.started_at),
-        ..plain
+        ..status_only
     }
 }
 
@@ -292,9 +299,9 @@ pub fn address(ip: IpAddr, prefix: u8) -> Address {
 }
 
 /// Returns the part of an instance that `PUT` may change. Its ETag is computed from this part.
-pub(crate) fn editable(instance: &Instance) -> impl serde::Serialize + use<> {
+pub(crate) fn editable_fields(instance: &Instance) -> impl serde::Serialize + use<> {
     let spec = &instance.spec;
-    let own = |key: &str| keys::instance::VOLATILE.rest(key).is_none();
+    let own = |key: &str| keys::instance::VOLATILE.wildcard_part(key).is_none();
     let config: Map = spec.config.iter().filter(|(k, _)| own(k)).map(|(k, v)| (k.clone(), v.clone())).collect();
     (
         instance.name.clone(),

@@ -9,25 +9,28 @@ use crate::error::Error;
 
 /// Checks the root disks that `command` makes smaller, among those of `instances`. If an owner does not answer, its
 /// instance keeps the old limit until the content fits.
-pub(crate) async fn check_content(call: &Call, command: &Command, instances: &[&Instance]) -> Result<(), Error> {
+pub(crate) async fn check_content_fits(call: &Call, command: &Command, instances: &[&Instance]) -> Result<(), Error> {
     let mut after = ClusterState::clone(&call.view);
     if after.apply(command).is_err() {
         // The proposal itself will report the error.
         return Ok(());
     }
     for instance in instances {
-        let Some(size) = lowered(&call.view, &after, instance) else { continue };
-        let Some(least) = call.ports.volumes.least_size(instance.id.into()).await else { continue };
-        if size >= least {
+        let Some(size) = lowered_root_size(&call.view, &after, instance) else { continue };
+        let Some(minimum_size) = call.ports.volumes.minimum_size(instance.id.into()).await else { continue };
+        if size >= minimum_size {
             continue;
         }
-        let needed = least.div_ceil(1 << 20);
-        let owner = if call.who.sees(&instance.project) { instance.name.as_str() } else { "another instance" };
+        let needed = minimum_size.div_ceil(1 << 20);
+        let instance_name =
+            if call.caller.is_allowed_in(&instance.project) { instance.name.as_str() } else { "another instance" };
         let why = match instance.spec.kind {
             Kind::Container => {
-                format!("the root disk of {owner} holds {needed}MiB: set at least that, or delete files")
+                format!("the root disk of {instance_name} holds {needed}MiB: set at least that, or delete files")
             }
-            Kind::VirtualMachine => format!("the root disk of {owner} has {needed}MiB, and a disk cannot shrink"),
+            Kind::VirtualMachine => {
+                format!("the root disk of {instance_name} has {needed}MiB, and a disk cannot shrink")
+            }
         };
         let device = after.instances.get(&instance.id).and_then(|new| after.root_device(&new.project, &new.spec));
         return Err(Error::invalid(format!("devices.{}.size", device.map(|(name, _)| name).unwrap_or_default()), why));
@@ -36,8 +39,8 @@ pub(crate) async fn check_content(call: &Call, command: &Command, instances: &[&
 }
 
 /// Returns the new size of a stopped instance's root disk, if that is lower and takes effect.
-fn lowered(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Option<u64> {
-    let is_online = instance.placement.owner().is_some_and(|(owner, _)| before.online(owner));
+fn lowered_root_size(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Option<u64> {
+    let is_online = instance.placement.owner().is_some_and(|(owner, _)| before.is_online(owner));
     if !is_online || !instance.has_root_volume() || instance.runs() {
         return None;
     }

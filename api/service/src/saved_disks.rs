@@ -8,8 +8,8 @@ use basalt_model::{StateView, restriction};
 use crate::error::Error;
 
 /// Names each disk with data that a backup or snapshot omits, with the reason.
-pub(crate) fn left_out(view: &StateView, instance: &Instance, with_volumes: bool) -> Vec<String> {
-    let saved: Vec<String> = view.saved_volumes(instance).into_iter().flat_map(|(_, devices)| devices).collect();
+pub(crate) fn describe_omitted_disks(view: &StateView, instance: &Instance, with_volumes: bool) -> Vec<String> {
+    let saved: Vec<String> = view.volumes_to_back_up(instance).into_iter().flat_map(|(_, devices)| devices).collect();
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let omitted = devices.iter().filter(|(name, _)| !(with_volumes && saved.contains(name)));
     let described = omitted.filter_map(|(name, properties)| {
@@ -28,14 +28,14 @@ pub(crate) fn left_out(view: &StateView, instance: &Instance, with_volumes: bool
 
 /// Warns if saving an instance with its volumes pauses it for a long time.
 pub(crate) fn long_pause_warning(view: &StateView, instance: &Instance) -> Option<String> {
-    let saved = view.saved_volumes(instance);
+    let saved = view.volumes_to_back_up(instance);
     if saved.is_empty() {
         return None;
     }
     let root = view.root_pool(&instance.project, &instance.spec)?;
     let mut pools = saved.iter().map(|(volume, _)| &volume.pool).chain([&root]).filter_map(|name| view.pools.get(name));
     let name = &instance.name;
-    let pool = &pools.find(|pool| !pool.kind.copies_at_once())?.name;
+    let pool = &pools.find(|pool| !pool.kind.has_instant_clones())?.name;
     Some(format!(
         "each backup pauses {name} until its disks in pool {pool} are copied: use ZFS or Btrfs, or exclude its volumes \
          with backup=false"

@@ -25,7 +25,7 @@ const ISSUER_DIGITS: usize = 32;
 
 /// Action that a secret permits.
 #[derive(Debug, Clone)]
-pub enum Purpose {
+pub enum SecretPurpose {
     Download(ImageKey),
     /// Upload of an announced image with these options. They include the project, whatever the upload request names.
     Upload(Fingerprint, Box<ImageOptions>),
@@ -33,68 +33,68 @@ pub enum Purpose {
 
 /// Secrets issued by this member, by hash.
 #[derive(Debug, Clone, Default)]
-pub struct Secrets(Arc<Mutex<BTreeMap<Fingerprint, Held>>>);
+pub struct ImageSecrets(Arc<Mutex<BTreeMap<Fingerprint, SecretEntry>>>);
 
 #[derive(Debug)]
-struct Held {
-    purpose: Purpose,
+struct SecretEntry {
+    purpose: SecretPurpose,
     used: CancellationToken,
 }
 
 /// Secret waiting to be used. Dropping this value revokes the secret.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct IssuedSecret {
     pub(crate) text: String,
     used: CancellationToken,
-    secrets: Secrets,
+    secrets: ImageSecrets,
 }
 
-impl Drop for Pending {
+impl Drop for IssuedSecret {
     fn drop(&mut self) {
         self.secrets.0.lock().remove(&token::hash_secret(&self.text));
     }
 }
 
 /// Returns the member that issued a secret.
-pub(crate) fn owner(secret: &str) -> Option<NodeId> {
-    operation::owner(uuid::Uuid::try_parse(secret.get(..ISSUER_DIGITS)?).ok()?)
+pub(crate) fn issuing_member(secret: &str) -> Option<NodeId> {
+    operation::member_of_id(uuid::Uuid::try_parse(secret.get(..ISSUER_DIGITS)?).ok()?)
 }
 
-impl Secrets {
+impl ImageSecrets {
     /// Issues a secret of member `me`.
     ///
     /// # Errors
     /// Too many secrets are waiting to be used.
-    pub(crate) fn make(&self, me: NodeId, purpose: Purpose) -> Result<Pending, Error> {
+    pub(crate) fn issue(&self, me: NodeId, purpose: SecretPurpose) -> Result<IssuedSecret, Error> {
         let text = format!("{}{}", operation::new_id(me).simple(), random_secret());
         let used = CancellationToken::new();
-        let mut held = self.0.lock();
-        if held.len() >= MAX_SECRETS {
+        let mut entries = self.0.lock();
+        if entries.len() >= MAX_SECRETS {
             return Err(Error::Unavailable("too many unused secrets: try again later".into()));
         }
-        held.insert(token::hash_secret(&text), Held { purpose, used: used.clone() });
-        Ok(Pending { text, used, secrets: self.clone() })
+        entries.insert(token::hash_secret(&text), SecretEntry { purpose, used: used.clone() });
+        Ok(IssuedSecret { text, used, secrets: self.clone() })
     }
 
     /// Returns the purpose of a secret without using it up.
-    pub(crate) fn look(&self, secret: &str) -> Option<Purpose> {
-        self.0.lock().get(&token::hash_secret(secret)).map(|held| held.purpose.clone())
+    pub(crate) fn peek(&self, secret: &str) -> Option<SecretPurpose> {
+        self.0.lock().get(&token::hash_secret(secret)).map(|entries| entries.purpose.clone())
     }
 
     /// Uses up a secret and returns its purpose.
-    pub fn redeem(&self, secret: &str) -> Option<Purpose> {
-        let held = self.0.lock().remove(&token::hash_secret(secret))?;
-        held.used.cancel();
-        Some(held.purpose)
+    pub fn redeem(&self, secret: &str) -> Option<SecretPurpose> {
+        let entries = self.0.lock().remove(&token::hash_secret(secret))?;
+        entries.used.cancel();
+        Some(entries.purpose)
     }
 }
 
-impl Pending {
+impl IssuedSecret {
     /// Waits until the secret is used.
     ///
     /// # Errors
     /// The secret was not used in time.
-    pub(crate) async fn used(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_until_used(&self) -> Result<(), Error> {
         match tokio::time::timeout(SECRET_LIFETIME, self.used.cancelled()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(Error::Refused("the secret was not used in time".into())),
@@ -108,17 +108,17 @@ mod tests {
 
     #[tokio::test]
     async fn good_once_and_only_while_it_is_waited_for() {
-        let secrets = Secrets::default();
+        let secrets = ImageSecrets::default();
         let image = ImageKey::in_default(basalt_port::secret::sha256(b"x"));
-        let pending = secrets.make(NodeId(3), Purpose::Download(image.clone())).unwrap();
-        assert_eq!(owner(&pending.text), Some(NodeId(3)));
-        assert!(matches!(secrets.look(&pending.text), Some(Purpose::Download(f)) if f == image));
+        let pending = secrets.issue(NodeId(3), SecretPurpose::Download(image.clone())).unwrap();
+        assert_eq!(issuing_member(&pending.text), Some(NodeId(3)));
+        assert!(matches!(secrets.peek(&pending.text), Some(SecretPurpose::Download(f)) if f == image));
         assert!(secrets.redeem(&pending.text).is_some());
-        pending.used().await.unwrap();
-        assert!(secrets.redeem(&pending.text).is_none() && secrets.look(&pending.text).is_none());
-        let text = secrets.make(NodeId(3), Purpose::Download(image)).unwrap().text.clone();
-        assert!(secrets.look(&text).is_none(), "its operation is over");
-        assert_eq!(owner("short"), None);
-        assert_eq!(owner(&"é".repeat(40)), None);
+        pending.wait_until_used().await.unwrap();
+        assert!(secrets.redeem(&pending.text).is_none() && secrets.peek(&pending.text).is_none());
+        let text = secrets.issue(NodeId(3), SecretPurpose::Download(image)).unwrap().text.clone();
+        assert!(secrets.peek(&text).is_none(), "its operation is over");
+        assert_eq!(issuing_member("short"), None);
+        assert_eq!(issuing_member(&"é".repeat(40)), None);
     }
 }

@@ -25,18 +25,18 @@ const MEMBER_KEYS: [&str; 3] = [
     keys::member::CORE_WEB_ADDRESS.name(),
 ];
 
-pub fn shown_config(call: &Call) -> Map {
+pub fn visible_config(call: &Call) -> Map {
     let mut config = call.view.config.clone();
     for key in CERTIFICATE_KEYS {
         if let Some(value) = config.get_mut(key) {
             *value = pem::without_private_keys(value);
         }
     }
-    let at = address::of(call);
-    if !at.is_empty() {
-        config.insert(address::KEY.into(), at);
+    let api_address = address::api_address_of(call);
+    if !api_address.is_empty() {
+        config.insert(address::HTTPS_ADDRESS_KEY.into(), api_address);
     }
-    if let Some(me) = call.view.members.get(&call.me()) {
+    if let Some(me) = call.view.members.get(&call.local_member_id()) {
         let own = me.config.iter().filter(|(key, _)| MEMBER_KEYS.contains(&key.as_str()));
         config.extend(own.map(|(key, value)| (key.clone(), value.clone())));
     }
@@ -44,41 +44,41 @@ pub fn shown_config(call: &Call) -> Map {
 }
 
 /// Stores the keys of the cluster. Returns the changes that concern only this member: its own keys, and its new address.
-pub async fn set_config(call: &mut Call, body: Put, replace: bool) -> Result<(Map, Option<SocketAddr>), Error> {
-    let shown = shown_config(call);
-    call.check_tag(|| etag::of(&shown))?;
-    let mut wanted = Map::new();
+pub async fn set_config(call: &mut Call, body: Put, replaces_all: bool) -> Result<(Map, Option<SocketAddr>), Error> {
+    let current = visible_config(call);
+    call.check_etag(|| etag::of(&current))?;
+    let mut requested = Map::new();
     for (key, value) in body.config {
-        wanted.insert(key.clone(), scalar(&key, value)?);
+        requested.insert(key.clone(), scalar_to_text(&key, value)?);
     }
-    spec::unsupported::server(&wanted)?;
-    keep_only_certificates(&mut wanted, &shown, &call.view.config)?;
-    let mut moved = address::take(call, &mut wanted)?;
-    if !call.view.initialised() {
-        bootstrap::begin(&call.service, moved.take()).await?;
-        call.confirm().await?;
+    spec::unsupported::check_server_keys(&requested)?;
+    keep_only_certificates(&mut requested, &current, &call.view.config)?;
+    let mut new_address = address::take_new_address(call, &mut requested)?;
+    if !call.view.is_initialised() {
+        bootstrap::create_cluster(&call.service, new_address.take()).await?;
+        call.refresh_with_quorum().await?;
     }
-    let own = own_keys(&call.view, &mut wanted, &shown, replace)?;
-    address::check_listeners(&own, &shown)?;
-    spec::check_new(&call.view, keys::cluster::TABLE, &wanted, &call.view.config)?;
+    let member_changes = take_member_keys(&call.view, &mut requested, &current, replaces_all)?;
+    address::check_listeners(&member_changes, &current)?;
+    spec::check_changed_config(&call.view, keys::cluster::TABLE, &requested, &call.view.config)?;
     let mut set: BTreeMap<String, Option<String>> =
-        wanted.into_iter().map(|(key, value)| (key, Some(value).filter(|v| !v.is_empty()))).collect();
-    if replace {
+        requested.into_iter().map(|(key, value)| (key, Some(value).filter(|v| !v.is_empty()))).collect();
+    if replaces_all {
         for key in call.view.config.keys() {
             set.entry(key.clone()).or_insert(None);
         }
     }
     let expect = Some(call.view.config_generation);
     call.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect })).await?;
-    Ok((own, moved))
+    Ok((member_changes, new_address))
 }
 
-/// Removes private keys from the values in `wanted` that are certificates.
-fn keep_only_certificates(wanted: &mut Map, shown: &Map, stored: &Map) -> Result<(), Error> {
+/// Removes private keys from the values in `requested` that are certificates.
+fn keep_only_certificates(requested: &mut Map, current: &Map, stored: &Map) -> Result<(), Error> {
     for key in CERTIFICATE_KEYS {
-        let Some(value) = wanted.get_mut(key).filter(|value| !value.is_empty()) else { continue };
+        let Some(value) = requested.get_mut(key).filter(|value| !value.is_empty()) else { continue };
         if let Some(stored) = stored.get(key)
-            && shown.get(key) == Some(&*value)
+            && current.get(key) == Some(&*value)
         {
             // Keep the stored value. A private key in it is removed at the end of the upgrade, which also raises the
             // warning.
@@ -94,28 +94,28 @@ fn keep_only_certificates(wanted: &mut Map, shown: &Map, stored: &Map) -> Result
 }
 
 /// Completes [`set_config`] once the keys of this member are stored.
-pub async fn complete(call: &Call, moved: Option<SocketAddr>) -> Outcome {
-    if let Some(address) = moved {
+pub async fn finish_config_update(call: &Call, new_address: Option<SocketAddr>) -> Outcome {
+    if let Some(address) = new_address {
         address::announce(call, address).await?;
     }
     call.publish_event("config-updated", "/1.0".into(), None);
     outcome::done()
 }
 
-/// Removes this member's own keys from `wanted` and returns those that change; an empty value unsets a key.
-fn own_keys(view: &ClusterState, wanted: &mut Map, shown: &Map, replace: bool) -> Result<Map, Error> {
+/// Removes this member's own keys from `requested` and returns those that change; an empty value unsets a key.
+fn take_member_keys(view: &ClusterState, requested: &mut Map, current: &Map, replaces_all: bool) -> Result<Map, Error> {
     let mut own = Map::new();
     for key in MEMBER_KEYS {
-        let value = wanted.remove(key).or_else(|| replace.then(String::new));
+        let value = requested.remove(key).or_else(|| replaces_all.then(String::new));
         own.extend(value.map(|value| (key.to_owned(), value)));
     }
-    own.retain(|key, value| shown.get(key).map_or("", String::as_str) != value.as_str());
-    spec::check(view, keys::member::TABLE, &own)?;
+    own.retain(|key, value| current.get(key).map_or("", String::as_str) != value.as_str());
+    spec::check_config(view, keys::member::TABLE, &own)?;
     Ok(own)
 }
 
 /// Converts a value to text: LXD clients may send numbers and booleans here.
-fn scalar(key: &str, value: Value) -> Result<String, Error> {
+fn scalar_to_text(key: &str, value: Value) -> Result<String, Error> {
     match value {
         Value::String(text) => Ok(text),
         Value::Null => Ok(String::new()),

@@ -20,10 +20,10 @@ use basalt_types::operation::Operation;
 
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::object_lock::Locks;
-use crate::operation::{Handle, New};
-use crate::outcome::Metadata;
-use crate::secret::Secrets;
+use crate::object_lock::ObjectLocks;
+use crate::operation::{OperationHandle, OperationSpec};
+use crate::outcome::OperationResult;
+use crate::secret::ImageSecrets;
 
 /// Time that a quorum may take to confirm the state.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub struct Ports {
     pub guests: Arc<dyn Guests>,
     pub files: Arc<dyn Files>,
     pub telemetry: Arc<dyn Telemetry>,
-    pub parts: Arc<dyn ImageParts>,
+    pub image_parts: Arc<dyn ImageParts>,
     pub volumes: Arc<dyn Volumes>,
     pub backups: Arc<dyn Backups>,
     pub migrations: Arc<dyn Migrations>,
@@ -57,32 +57,32 @@ pub struct Ports {
 pub struct Service {
     pub tasks: Arc<TaskContext>,
     pub ports: Ports,
-    pub secrets: Secrets,
-    pub locks: Locks,
+    pub image_secrets: ImageSecrets,
+    pub locks: ObjectLocks,
 }
 
 impl Service {
     pub fn new(tasks: Arc<TaskContext>, ports: Ports) -> Arc<Self> {
-        Arc::new(Service { tasks, ports, secrets: Secrets::default(), locks: Locks::default() })
+        Arc::new(Service { tasks, ports, image_secrets: ImageSecrets::default(), locks: ObjectLocks::default() })
     }
 
     /// Returns the state as this member knows it now.
-    pub fn latest(&self) -> StateView {
+    pub fn latest_view(&self) -> StateView {
         self.tasks.view()
     }
 
     /// Returns the state as confirmed by a quorum.
-    pub async fn confirmed(&self) -> Result<StateView, Error> {
+    pub async fn confirmed_view(&self) -> Result<StateView, Error> {
         let view = tokio::time::timeout(READ_DEADLINE, self.tasks.cluster.linearizable()).await;
         Ok(view.unwrap_or_else(|_| Err(ReadError("no answer in time".into())))?)
     }
 
     /// Starts an operation whose work returns the same errors as requests.
-    pub fn start_operation<Fut>(&self, new: New, run: impl FnOnce(Handle) -> Fut) -> Operation
+    pub fn start_operation<Fut>(&self, spec: OperationSpec, run: impl FnOnce(OperationHandle) -> Fut) -> Operation
     where
-        Fut: Future<Output = Metadata> + Send + 'static,
+        Fut: Future<Output = OperationResult> + Send + 'static,
     {
-        self.tasks.operations.start(new, run)
+        self.tasks.operations.start(spec, run)
     }
 }
 

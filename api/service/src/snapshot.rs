@@ -11,20 +11,20 @@ use basalt_scheduler::snapshot_name;
 use serde_json::Map;
 
 use crate::call::Call;
-use crate::error::{Error, refuse};
+use crate::error::{Error, fail_if_some};
 use crate::event::LifecycleEvent;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::{volume_resource, wait};
 
 /// Number of generated names to try if other requests take them first.
-const NAME_TRIES: usize = 20;
+const MAX_NAME_ATTEMPTS: usize = 20;
 
 #[derive(Clone)]
 pub(crate) struct NewSnapshot {
     pub(crate) id: SnapshotId,
     pub(crate) name: SnapshotName,
-    pub(crate) at: Timestamp,
+    pub(crate) created_at: Timestamp,
     pub(crate) expires_at: Timestamp,
 }
 
@@ -64,15 +64,20 @@ fn url(volume: Volume<'_>, name: &SnapshotName) -> String {
     format!("{}/snapshots/{name}", volume.path())
 }
 
-pub(crate) fn operation(call: &Call, description: &'static str, volume: Volume<'_>, name: &SnapshotName) -> New {
+pub(crate) fn operation_spec(
+    call: &Call,
+    description: &'static str,
+    volume: Volume<'_>,
+    name: &SnapshotName,
+) -> OperationSpec {
     let kind = if volume.instance().is_some() { "instances_snapshots" } else { "storage_volume_snapshots" };
-    let mut new = volume_resource::operation(call, description, volume);
+    let mut new = volume_resource::operation_spec(call, description, volume);
     new.resources.push((kind, url(volume, name)));
     new
 }
 
-pub(crate) fn event(call: &Call, volume: Volume<'_>, action: &str, name: &SnapshotName) -> LifecycleEvent {
-    volume_resource::event(call, volume, action, url(volume, name))
+pub(crate) fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, name: &SnapshotName) -> LifecycleEvent {
+    volume_resource::prepare_event(call, volume, action, url(volume, name))
 }
 
 /// Requests a snapshot with `command`, and starts the operation that waits for it.
@@ -83,35 +88,35 @@ pub(crate) async fn create(
     expires_at: Option<&str>,
     command: impl Fn(NewSnapshot) -> Command,
 ) -> Outcome {
-    let NewSnapshot { id, name, .. } = propose(call, volume, name, expires_at, command).await?;
+    let NewSnapshot { id, name, .. } = propose_snapshot(call, volume, name, expires_at, command).await?;
     let description =
         if volume.instance().is_some() { "Snapshotting instance" } else { "Creating storage volume snapshot" };
-    let created = event(call, volume, "snapshot-created", &name);
+    let created = prepare_event(call, volume, "snapshot-created", &name);
     let volume_id = volume.id;
-    call.start(operation(call, description, volume, &name), |call, _| async move {
-        wait::snapshot::taken(&call.tasks, volume_id, id).await?;
-        call.tasks.events.lifecycle(created);
+    call.continue_in_operation(operation_spec(call, description, volume, &name), |call, _| async move {
+        wait::snapshot::taken_or_delete(&call.tasks, volume_id, id).await?;
+        call.tasks.events.publish_lifecycle(created);
         Ok(Map::new())
     })
 }
 
 /// Proposes the `command` for a snapshot. An empty name follows `snapshots.pattern`, and a missing expiry
 /// `snapshots.expiry`.
-async fn propose(
+async fn propose_snapshot(
     call: &Call,
     volume: Volume<'_>,
     name: &str,
     expires_at: Option<&str>,
     command: impl Fn(NewSnapshot) -> Command,
 ) -> Result<NewSnapshot, Error> {
-    refuse(wait::lost_owner(&call.view, volume.id))?;
+    fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
     let at = clock::now();
     let expires_at = match expires_at {
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
         None => snapshot_name::expiry(volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?,
     };
-    for _ in 0..NAME_TRIES {
+    for _ in 0..MAX_NAME_ATTEMPTS {
         let chosen = if name.is_empty() {
             let view = call.tasks.cluster.linearizable().await?;
             let next = snapshot_name::name(Volume { state: &view, ..volume }, at);
@@ -119,7 +124,7 @@ async fn propose(
         } else {
             SnapshotName::new(name).map_err(|e| Error::invalid("name", e))?
         };
-        let new = NewSnapshot { id, name: chosen, at, expires_at };
+        let new = NewSnapshot { id, name: chosen, created_at: at, expires_at };
         match call.propose(command(new.clone())).await {
             Err(Error::Conflict(_)) if name.is_empty() => {}
             proposed => return proposed.map(|_| new),
@@ -143,24 +148,24 @@ pub(crate) async fn rename(call: &Call, volume: Volume<'_>, name: &str, new_name
         }
     };
     call.propose(command).await?;
-    call.tasks.events.lifecycle(event(call, volume, "snapshot-renamed", &new_name));
+    call.tasks.events.publish_lifecycle(prepare_event(call, volume, "snapshot-renamed", &new_name));
     let description =
         if volume.instance().is_some() { "Renaming snapshot" } else { "Renaming storage volume snapshot" };
-    call.finished(operation(call, description, volume, &new_name))
+    call.completed_operation(operation_spec(call, description, volume, &new_name))
 }
 
 pub(crate) async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
     let found = find(volume, name)?;
-    refuse(wait::lost_owner(&call.view, volume.id))?;
-    call.propose(volume.delete_snapshot(found.id)).await?;
+    fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
+    call.propose(volume.delete_snapshot_command(found.id)).await?;
     let description =
         if volume.instance().is_some() { "Deleting snapshot" } else { "Deleting storage volume snapshot" };
-    let deleted = event(call, volume, "snapshot-deleted", &found.name);
+    let deleted = prepare_event(call, volume, "snapshot-deleted", &found.name);
     let volume_id = volume.id;
     let id = found.id;
-    call.start(operation(call, description, volume, &found.name), |call, _| async move {
+    call.continue_in_operation(operation_spec(call, description, volume, &found.name), |call, _| async move {
         wait::snapshot::gone(&call.tasks, volume_id, id).await?;
-        call.tasks.events.lifecycle(deleted);
+        call.tasks.events.publish_lifecycle(deleted);
         Ok(Map::new())
     })
 }

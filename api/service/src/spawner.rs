@@ -37,7 +37,7 @@ impl Spawner {
         self.tracker.spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                ended = AssertUnwindSafe(future).catch_unwind() => report(name, &ended),
+                ended = AssertUnwindSafe(future).catch_unwind() => log_panic(name, &ended),
             }
         });
     }
@@ -48,7 +48,7 @@ impl Spawner {
     }
 
     fn spawn_boxed_to_end(&self, name: &'static str, future: BoxFuture<'static, ()>) {
-        self.tracker.spawn(async move { report(name, &AssertUnwindSafe(future).catch_unwind().await) });
+        self.tracker.spawn(async move { log_panic(name, &AssertUnwindSafe(future).catch_unwind().await) });
     }
 
     /// Returns the token that stops the tasks.
@@ -57,13 +57,13 @@ impl Spawner {
     }
 
     /// Waits until all tasks have ended. Call this after shutdown.
-    pub async fn drained(&self) {
+    pub async fn wait_for_tasks(&self) {
         self.tracker.close();
         self.tracker.wait().await;
     }
 }
 
-fn report(name: &'static str, ended: &Result<(), Box<dyn Any + Send>>) {
+fn log_panic(name: &'static str, ended: &Result<(), Box<dyn Any + Send>>) {
     if let Err(panic) = ended {
         let text = panic
             .downcast_ref::<&str>()
@@ -75,7 +75,7 @@ fn report(name: &'static str, ended: &Result<(), Box<dyn Any + Send>>) {
 }
 
 /// Runs a task that belongs to a stream and ends with it. A panic is logged.
-pub fn detached(name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn_detached(name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
     let tracker = TaskTracker::new();
-    tracker.spawn(async move { report(name, &AssertUnwindSafe(future).catch_unwind().await) });
+    tracker.spawn(async move { log_panic(name, &AssertUnwindSafe(future).catch_unwind().await) });
 }

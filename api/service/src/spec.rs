@@ -26,11 +26,11 @@ use basalt_model::{ClusterState, ProfileName, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 
 use crate::error::Error;
-pub use clash::check_users;
-pub use complete::{check_effect, complete, warnings};
+pub use clash::check_profile_users;
+pub use complete::{check_ineffective_settings, complete, warnings};
 
 /// Parses an instance type.
-pub fn kind(text: &str) -> Result<Kind, Error> {
+pub fn parse_kind(text: &str) -> Result<Kind, Error> {
     match text {
         "container" => Ok(Kind::Container),
         "virtual-machine" => Ok(Kind::VirtualMachine),
@@ -39,63 +39,63 @@ pub fn kind(text: &str) -> Result<Kind, Error> {
 }
 
 /// Parses an architecture, and returns the kernel's name for it.
-pub fn architecture(text: &str) -> Result<String, Error> {
+pub fn parse_architecture(text: &str) -> Result<String, Error> {
     kernel_name(text).map(str::to_owned).map_err(|why| Error::invalid("architecture", why))
 }
 
 /// Configuration that a user has written, and the one that it replaces. Values that stay the same are not checked: an
 /// earlier release may have accepted more, and the user may not have set them in this request.
 #[derive(Debug)]
-pub struct Given<'a> {
+pub struct ConfigInput<'a> {
     config: Map,
-    present: Option<&'a Map>,
+    current: Option<&'a Map>,
 }
 
-impl<'a> Given<'a> {
-    pub fn over(present: &'a Map, config: Map) -> Self {
-        Given { config, present: Some(present) }
+impl<'a> ConfigInput<'a> {
+    pub fn replacing(current: &'a Map, config: Map) -> Self {
+        ConfigInput { config, current: Some(current) }
     }
 }
 
-impl From<Map> for Given<'_> {
+impl From<Map> for ConfigInput<'_> {
     fn from(config: Map) -> Self {
-        Given { config, present: None }
+        ConfigInput { config, current: None }
     }
 }
 
 /// Checks the keys of an instance or a profile, and removes unset ones.
-pub fn config<'a>(state: &ClusterState, given: impl Into<Given<'a>>) -> Result<Map, Error> {
-    let Given { mut config, present } = given.into();
-    unsupported::keys(&config)?;
-    match present {
-        Some(present) => check_new(state, instance::TABLE, &config, present)?,
-        None => check(state, instance::TABLE, &config)?,
+pub fn validate_config<'a>(state: &ClusterState, given: impl Into<ConfigInput<'a>>) -> Result<Map, Error> {
+    let ConfigInput { mut config, current } = given.into();
+    unsupported::check_instance_keys(&config)?;
+    match current {
+        Some(current) => check_changed_config(state, instance::TABLE, &config, current)?,
+        None => check_config(state, instance::TABLE, &config)?,
     }
     config.retain(|_, value| !value.is_empty());
     Ok(config)
 }
 
 /// Returns the volatile keys that `given` would change, except for those that users `may_set`.
-pub fn changed_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Vec<String> {
-    let is_changed = |key: &str, value: &str| present.get(key).map_or("", String::as_str) != value;
-    let is_ours = |key: &str| instance::VOLATILE.rest(key).is_some() && !may_set(key);
-    let changed = given.iter().filter(|(key, value)| is_ours(key) && is_changed(key, value));
+pub fn changed_volatile_keys(current: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Vec<String> {
+    let is_changed = |key: &str, value: &str| current.get(key).map_or("", String::as_str) != value;
+    let is_managed = |key: &str| instance::VOLATILE.wildcard_part(key).is_some() && !may_set(key);
+    let changed = given.iter().filter(|(key, value)| is_managed(key) && is_changed(key, value));
     changed.map(|(key, _)| key.clone()).collect()
 }
 
 /// Refuses to change volatile keys, which belong to Basalt, except for those that users `may_set`.
-pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
-    match changed_volatile(present, given, may_set).first() {
+pub fn check_volatile_unchanged(current: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
+    match changed_volatile_keys(current, given, may_set).first() {
         Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: it is managed by Basalt")),
         None => Ok(()),
     }
 }
 
 /// Checks that all members accept the keys of `table` in `config`.
-pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
-    plain_text("config", config)?;
-    keys::check_units(table, config).map_err(|wrong| Error::keys("config", &wrong))?;
-    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
+pub fn check_config(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
+    check_plain_text("config", config)?;
+    keys::check_units(table, config).map_err(|wrong| Error::invalid_keys("config", &wrong))?;
+    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::invalid_keys("config", &wrong))?;
     // Storage volumes have the same key.
     let key = &instance::BACKUPS_TARGET;
     match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
@@ -107,20 +107,25 @@ pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Res
     }
 }
 
-/// Like [`check`], for a configuration that replaces the `present` one. Values that stay the same are not checked, as in
-/// [`Given`].
-pub fn check_new(state: &ClusterState, table: &'static [Entry], config: &Map, present: &Map) -> Result<(), Error> {
-    check(state, table, &new_values(config, present))
+/// Like [`check_config`], for a configuration that replaces the `current` one. Values that stay the same are not checked, as in
+/// [`ConfigInput`].
+pub fn check_changed_config(
+    state: &ClusterState,
+    table: &'static [Entry],
+    config: &Map,
+    current: &Map,
+) -> Result<(), Error> {
+    check_config(state, table, &changed_values(config, current))
 }
 
-/// Returns the part of a configuration that differs from the `present` one.
-pub fn new_values(config: &Map, present: &Map) -> Map {
-    let is_new = |(key, value): &(&String, &String)| present.get(*key) != Some(*value);
+/// Returns the part of a configuration that differs from the `current` one.
+pub fn changed_values(config: &Map, current: &Map) -> Map {
+    let is_new = |(key, value): &(&String, &String)| current.get(*key) != Some(*value);
     config.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Rejects zero bytes in values, which end a C string, and control characters in keys, which can end a line.
-pub fn plain_text(field: &str, map: &Map) -> Result<(), Error> {
+pub fn check_plain_text(field: &str, map: &Map) -> Result<(), Error> {
     for (key, value) in map {
         if key.is_empty() || key.chars().any(char::is_control) {
             return Err(Error::invalid(field, format!("{key:?} is not a key")));
@@ -132,9 +137,9 @@ pub fn plain_text(field: &str, map: &Map) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks the devices of an instance or a profile, and removes unset keys. Values that are already `present` are not
+/// Checks the devices of an instance or a profile, and removes unset keys. Values that are already `current` are not
 /// checked: an earlier release may have accepted more, and the user may not have set them in this request.
-pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> Result<Devices, Error> {
+pub fn validate_devices(state: &ClusterState, mut given: Devices, current: &Devices) -> Result<Devices, Error> {
     for properties in given.values_mut() {
         properties.retain(|_, value| !value.is_empty());
         // `incus storage volume attach` passes on a relative path, which Incus takes from the root.
@@ -145,20 +150,21 @@ pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> R
             path.insert(0, '/');
         }
     }
-    for (name, properties) in changed(&given, present) {
+    for (name, properties) in changed_devices(&given, current) {
         check_device_name(state, name)?;
-        plain_text(&format!("devices.{name}"), properties)?;
-        unsupported::device(properties).map_err(|wrong| invalid_device(name, wrong))?;
-        let checked = device::validate(properties, present.get(name), state.feature_level);
-        checked.map_err(|wrong| invalid_device(name, wrong))?;
+        check_plain_text(&format!("devices.{name}"), properties)?;
+        unsupported::check_device(properties).map_err(|invalid| invalid_device_error(name, invalid))?;
+        let checked = device::validate(properties, current.get(name), state.feature_level);
+        checked.map_err(|invalid| invalid_device_error(name, invalid))?;
         if keys::disk::TYPE.text(properties) == Some("disk") {
-            let new = present.get(name).map_or_else(|| properties.clone(), |present| new_values(properties, present));
+            let new =
+                current.get(name).map_or_else(|| properties.clone(), |current| changed_values(properties, current));
             keys::check_units(keys::disk::TABLE, &new)
-                .map_err(|wrong| Error::keys(&format!("devices.{name}"), &wrong))?;
+                .map_err(|invalid| Error::invalid_keys(&format!("devices.{name}"), &invalid))?;
         }
     }
     let all = given.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
-    check_unique_places(all, &given, present)?;
+    check_unique_claims(all, &given, current)?;
     Ok(given)
 }
 
@@ -175,26 +181,26 @@ fn check_device_name(state: &ClusterState, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Like [`devices`], for devices that a user has just written, and can therefore correct.
-pub fn edited_devices(state: &ClusterState, given: Devices, present: &Devices) -> Result<Devices, Error> {
-    let given = devices(state, given, present)?;
-    network_devices::check(state, &given, present)?;
+/// Like [`validate_devices`], for devices that a user has just written, and can therefore correct.
+pub fn validate_edited_devices(state: &ClusterState, given: Devices, current: &Devices) -> Result<Devices, Error> {
+    let given = validate_devices(state, given, current)?;
+    network_devices::check(state, &given, current)?;
     Ok(given)
 }
 
 /// Checks that no device in `given` uses the interface name or the path of another device, because such a guest does
-/// not start. Conflicts that already exist in `present` are ignored.
-fn check_unique_places(
+/// not start. Conflicts that already exist in `current` are ignored.
+fn check_unique_claims(
     all: impl IntoIterator<Item = (String, Device)>,
     given: &Devices,
-    present: &Devices,
+    current: &Devices,
 ) -> Result<(), Error> {
     let mut taken = BTreeMap::new();
     for (name, device) in all {
-        let Some(place) = place(device) else { continue };
+        let Some(place) = exclusive_claim(device) else { continue };
         let Some(other) = taken.insert(place.clone(), name.clone()) else { continue };
-        let had = |old: &Map| device::parse(old).ok().and_then(self::place).as_ref() == Some(&place);
-        let is_new = |name: &String| given.get(name) != present.get(name) && !present.get(name).is_some_and(had);
+        let had_claim = |old: &Map| device::parse(old).ok().and_then(exclusive_claim).as_ref() == Some(&place);
+        let is_new = |name: &String| given.get(name) != current.get(name) && !current.get(name).is_some_and(had_claim);
         let (wrong, holder) = if is_new(&name) { (name, other) } else { (other, name) };
         if is_new(&wrong) {
             let (key, value) = place;
@@ -206,7 +212,7 @@ fn check_unique_places(
 }
 
 /// Returns the key and value that must be unique among the devices of an instance, such as a mount path.
-fn place(device: Device) -> Option<(&'static str, String)> {
+fn exclusive_claim(device: Device) -> Option<(&'static str, String)> {
     match device {
         Device::Nic(nic) => nic.name.map(|name| (keys::nic::NAME.name(), name)),
         Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
@@ -224,16 +230,16 @@ fn place(device: Device) -> Option<(&'static str, String)> {
     }
 }
 
-fn changed<'a>(given: &'a Devices, present: &'a Devices) -> impl Iterator<Item = (&'a String, &'a Map)> {
-    given.iter().filter(|(name, properties)| present.get(*name) != Some(*properties))
+fn changed_devices<'a>(given: &'a Devices, current: &'a Devices) -> impl Iterator<Item = (&'a String, &'a Map)> {
+    given.iter().filter(|(name, properties)| current.get(*name) != Some(*properties))
 }
 
-fn invalid_device(name: &str, wrong: InvalidKey) -> Error {
+fn invalid_device_error(name: &str, wrong: InvalidKey) -> Error {
     Error::invalid(format!("devices.{name}.{}", wrong.key), wrong.why)
 }
 
 /// Checks that profiles exist, and that none is listed twice.
-pub fn profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Result<Vec<ProfileName>, Error> {
+pub fn resolve_profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Result<Vec<ProfileName>, Error> {
     let mut names: Vec<ProfileName> = Vec::new();
     for text in given {
         let name = ProfileName::new(text.as_str()).map_err(|e| Error::invalid("profiles", e))?;
@@ -249,17 +255,17 @@ pub fn profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Re
 }
 
 /// Returns the configuration after a `PUT`. Volatile keys belong to Basalt and stay, except interface addresses.
-pub fn replaced_config(present: &Map, given: Map) -> Given<'_> {
+pub fn config_after_put(current: &Map, given: Map) -> ConfigInput<'_> {
     let mut config: Map = given.into_iter().filter(|(key, _)| instance::is_editable(key)).collect();
-    for (key, value) in present.iter().filter(|(key, _)| instance::VOLATILE.rest(key).is_some()) {
+    for (key, value) in current.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {
         config.entry(key.clone()).or_insert_with(|| value.clone());
     }
-    Given::over(present, config)
+    ConfigInput::replacing(current, config)
 }
 
 /// Returns the configuration after a `PATCH`: merged; an empty value unsets a key.
-pub fn merged(present: &Map, given: Map) -> Map {
-    let mut config = present.clone();
+pub fn config_after_patch(current: &Map, given: Map) -> Map {
+    let mut config = current.clone();
     for (key, value) in given {
         if value.is_empty() {
             config.remove(&key)
@@ -281,41 +287,47 @@ mod tests {
     fn names_what_is_wrong() {
         let text = |e: Error| e.to_string();
         assert!(
-            text(config(&ClusterState::default(), map(&[("colour", "red")])).unwrap_err())
+            text(validate_config(&ClusterState::default(), map(&[("colour", "red")])).unwrap_err())
                 .contains("Unknown configuration key")
         );
         assert!(
-            text(config(&ClusterState::default(), map(&[("user.a\nb", "x")])).unwrap_err()).starts_with("config: ")
+            text(validate_config(&ClusterState::default(), map(&[("user.a\nb", "x")])).unwrap_err())
+                .starts_with("config: ")
         );
         assert!(
-            text(config(&ClusterState::default(), map(&[("user.a", "x\0")])).unwrap_err())
+            text(validate_config(&ClusterState::default(), map(&[("user.a", "x\0")])).unwrap_err())
                 .starts_with("config.user.a: ")
         );
         let disk = [("root".to_owned(), map(&[("type", "disk"), ("path", "/")]))].into_iter().collect::<Devices>();
         let none = Devices::new();
-        let refused = devices(&ClusterState::default(), disk.clone(), &none).unwrap_err();
+        let refused = validate_devices(&ClusterState::default(), disk.clone(), &none).unwrap_err();
         assert!(text(refused).starts_with("devices.root.pool: "));
-        assert_eq!(devices(&ClusterState::default(), disk.clone(), &disk).unwrap(), disk, "it was there before");
+        assert_eq!(
+            validate_devices(&ClusterState::default(), disk.clone(), &disk).unwrap(),
+            disk,
+            "it was there before"
+        );
         let odd = [("a/b".to_owned(), map(&[("type", "none")]))].into_iter().collect();
-        assert!(devices(&ClusterState::default(), odd, &none).is_err());
+        assert!(validate_devices(&ClusterState::default(), odd, &none).is_err());
         let state = ClusterState { feature_level: basalt_model::level::LEVEL_11, ..ClusterState::default() };
         let named = |name: &str| Devices::from([(name.to_owned(), map(&[("type", "none")]))]);
-        assert!(devices(&state, named("/dev/net/tun"), &none).is_ok());
-        assert!(devices(&state, named("a b"), &none).is_err());
+        assert!(validate_devices(&state, named("/dev/net/tun"), &none).is_ok());
+        assert!(validate_devices(&state, named("a b"), &none).is_err());
     }
 
     #[test]
     fn volatile_keys_survive_a_put() {
         let present = map(&[("volatile.uuid", "1"), ("user.a", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:01")]);
         let given = map(&[("volatile.uuid", "2"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]);
-        let after = replaced_config(&present, given);
+        let after = config_after_put(&present, given);
         assert_eq!(after.config, map(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]));
     }
 
     #[test]
     fn volatile_keys_are_not_changed() {
         let present = map(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:01")]);
-        let refused = |given: &[(&str, &str)]| keep_volatile(&present, &map(given), instance::is_editable).err();
+        let refused =
+            |given: &[(&str, &str)]| check_volatile_unchanged(&present, &map(given), instance::is_editable).err();
         assert!(refused(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]).is_none());
         for (key, value) in [("volatile.uuid", "2"), ("volatile.uuid", ""), ("volatile.idmap.base", "0")] {
             assert!(refused(&[(key, value)]).unwrap().to_string().starts_with(&format!("config.{key}: ")), "{value:?}");
@@ -327,8 +339,8 @@ mod tests {
         let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         let stored = map(&[("raw.lxc", "nonsense")]);
         let edited = map(&[("raw.lxc", "nonsense"), ("user.a", "1")]);
-        assert_eq!(config(&state, Given::over(&stored, edited.clone())).unwrap(), edited);
-        assert!(config(&state, edited).unwrap_err().to_string().contains("raw.lxc"));
+        assert_eq!(validate_config(&state, ConfigInput::replacing(&stored, edited.clone())).unwrap(), edited);
+        assert!(validate_config(&state, edited).unwrap_err().to_string().contains("raw.lxc"));
     }
 
     #[test]
@@ -338,28 +350,28 @@ mod tests {
         let mount = |path: &str| map(&[("type", "disk"), ("source", "/srv"), ("path", path)]);
         let two = |a: Map, b: Map| Devices::from([("a".to_owned(), a), ("b".to_owned(), b)]);
         let none = Devices::new();
-        assert!(devices(&state, two(nic("eth0"), nic("eth1")), &none).is_ok());
+        assert!(validate_devices(&state, two(nic("eth0"), nic("eth1")), &none).is_ok());
         let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
         for (twice, field) in
             [(nic("eth0"), "devices.b.name: "), (mount("/mnt"), "devices.b.path: "), (root, "devices.b.path: ")]
         {
             let both = two(twice.clone(), twice.clone());
-            assert!(devices(&state, both.clone(), &none).unwrap_err().to_string().starts_with(field));
-            assert!(devices(&state, both.clone(), &both).is_ok(), "they were there before");
+            assert!(validate_devices(&state, both.clone(), &none).unwrap_err().to_string().starts_with(field));
+            assert!(validate_devices(&state, both.clone(), &both).is_ok(), "they were there before");
             let mut edited = both.clone();
             edited.get_mut("a").unwrap().insert("user.a".into(), "b".into());
-            assert!(devices(&state, edited, &both).is_ok(), "another key has changed");
+            assert!(validate_devices(&state, edited, &both).is_ok(), "another key has changed");
         }
         let file = map(&[("type", "unix-char"), ("source", "/dev/null"), ("path", "/mnt")]);
         let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
-        let refused = devices(&state, two(file, mount("/mnt")), &none).unwrap_err();
+        let refused = validate_devices(&state, two(file, mount("/mnt")), &none).unwrap_err();
         assert!(refused.to_string().starts_with("devices.b.path: "), "{refused}");
         let volume = map(&[("type", "disk"), ("pool", "p"), ("source", "data")]);
-        let refused = devices(&state, two(volume.clone(), volume), &none).unwrap_err();
+        let refused = validate_devices(&state, two(volume.clone(), volume), &none).unwrap_err();
         assert_eq!(refused.to_string(), "devices.b.source: \"p/data\" is taken by device a");
         // The new device is at fault, wherever it is in the list.
         let present = Devices::from([("b".to_owned(), mount("/mnt"))]);
-        let refused = devices(&state, two(mount("/mnt/"), mount("/mnt")), &present).unwrap_err();
+        let refused = validate_devices(&state, two(mount("/mnt/"), mount("/mnt")), &present).unwrap_err();
         assert!(refused.to_string().starts_with("devices.a.path: "), "{refused}");
     }
 
@@ -372,13 +384,14 @@ mod tests {
         };
         let unset = nic(&[("limits.max", ""), ("ipv4.address", "")]);
         for present in [Devices::new(), unset.clone(), nic(&[("limits.max", "1Mbit")])] {
-            assert_eq!(devices(&ClusterState::default(), unset.clone(), &present).unwrap(), nic(&[]));
+            assert_eq!(validate_devices(&ClusterState::default(), unset.clone(), &present).unwrap(), nic(&[]));
         }
     }
 
     #[test]
     fn patch_merges_and_unsets() {
-        let after = merged(&map(&[("user.a", "1"), ("user.b", "2")]), map(&[("user.a", ""), ("user.c", "3")]));
+        let after =
+            config_after_patch(&map(&[("user.a", "1"), ("user.b", "2")]), map(&[("user.a", ""), ("user.c", "3")]));
         assert_eq!(after, map(&[("user.b", "2"), ("user.c", "3")]));
     }
 }

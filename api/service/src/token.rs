@@ -44,19 +44,19 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Returns API addresses of members for a token, online members first.
-pub fn addresses(state: &ClusterState) -> Vec<String> {
+pub fn member_addresses(state: &ClusterState) -> Vec<String> {
     let mut members: Vec<_> = state.members.values().filter(|m| !m.announced.api_address.is_empty()).collect();
-    members.sort_by_key(|m| !state.online(m.id));
+    members.sort_by_key(|m| !state.is_online(m.id));
     members.into_iter().take(MAX_ADDRESSES).map(|m| m.announced.api_address.clone()).collect()
 }
 
 /// Returns the SHA-256 of the first certificate in a PEM text.
 pub fn pem_fingerprint(pem: &str) -> Option<Fingerprint> {
-    pem_der(pem).map(|der| sha256(&der))
+    pem_to_der(pem).map(|der| sha256(&der))
 }
 
 /// Returns the first certificate in a PEM text.
-pub fn pem_der(pem: &str) -> Option<Vec<u8>> {
+pub fn pem_to_der(pem: &str) -> Option<Vec<u8>> {
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
     CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|der| der.to_vec())

@@ -12,22 +12,22 @@ use crate::outcome::{self, Outcome};
 use crate::token;
 
 /// Renders a token as the operation that clients expect. Only the caller that requested the token sees the secret.
-pub fn token_operation(call: &Call, held: &Token, secret: Option<&str>) -> Operation {
-    let secret = secret.map(|s| token::join_secret(held.id, s)).unwrap_or_default();
+pub fn token_operation(call: &Call, record: &Token, secret: Option<&str>) -> Operation {
+    let secret = secret.map(|s| token::join_secret(record.id, s)).unwrap_or_default();
     let fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate).map(String::from).unwrap_or_default();
     let mut metadata: Map<String, Value> = Map::new();
     metadata.insert("secret".into(), json!(secret));
     metadata.insert("fingerprint".into(), json!(fingerprint));
-    metadata.insert("addresses".into(), json!(token::addresses(&call.view)));
-    metadata.insert("expiresAt".into(), json!(clock::text(held.expires_at)));
-    let description = match &held.grant {
+    metadata.insert("addresses".into(), json!(token::member_addresses(&call.view)));
+    metadata.insert("expiresAt".into(), json!(clock::text(record.expires_at)));
+    let description = match &record.grant {
         Grant::Join(name) => {
             metadata.insert("serverName".into(), json!(name));
             "Executing cluster join token operation"
         }
         Grant::Trust { name, kind, restricted, projects } => {
             let request = json!({
-                "name": name, "type": kind_word(*kind), "restricted": restricted, "projects": projects,
+                "name": name, "type": certificate_kind_name(*kind), "restricted": restricted, "projects": projects,
                 "certificate": "", "password": "", "token": true,
             });
             metadata.insert("request".into(), request);
@@ -35,11 +35,11 @@ pub fn token_operation(call: &Call, held: &Token, secret: Option<&str>) -> Opera
         }
     };
     Operation {
-        id: held.id.to_string(),
+        id: record.id.to_string(),
         class: Class::Token,
         description: description.into(),
-        created_at: clock::text(held.created_at),
-        updated_at: clock::text(held.created_at),
+        created_at: clock::text(record.created_at),
+        updated_at: clock::text(record.created_at),
         status: Status::Running.as_str().into(),
         status_code: Status::Running.code(),
         resources: None,
@@ -51,7 +51,7 @@ pub fn token_operation(call: &Call, held: &Token, secret: Option<&str>) -> Opera
 }
 
 /// Returns the API's name for a kind of certificate.
-pub(crate) fn kind_word(kind: CertificateKind) -> &'static str {
+pub(crate) fn certificate_kind_name(kind: CertificateKind) -> &'static str {
     match kind {
         CertificateKind::Client => "client",
         CertificateKind::Metrics => "metrics",

@@ -8,15 +8,15 @@ use basalt_port::clock;
 use basalt_types::backup_file::Index;
 
 use crate::call::Call;
-use crate::event::Trace;
+use crate::event::AuditTrace;
 use crate::volume_resource;
 
 impl Call {
     /// Records an action, such as `copied`, on the object at `path`.
     pub(crate) fn trace(&self, action: &'static str, path: String, project: &ProjectName) {
         let created_at = self.view.projects.get(project).map(|project| project.created_at).unwrap_or_default();
-        self.tasks.events.trace(Trace {
-            who: self.who.clone(),
+        self.tasks.events.publish_trace(AuditTrace {
+            caller: self.caller.clone(),
             action,
             object: path,
             project: project.to_string(),
@@ -41,6 +41,12 @@ impl Call {
         // Use the creation time from the backup, because the current project of that name may belong to another tenant.
         let project_created_at = index.project_created_at.clone().unwrap_or_else(|| clock::text(Timestamp::default()));
         let project = index.project().to_owned();
-        self.tasks.events.trace(Trace { who: self.who.clone(), action, object, project, project_created_at });
+        self.tasks.events.publish_trace(AuditTrace {
+            caller: self.caller.clone(),
+            action,
+            object,
+            project,
+            project_created_at,
+        });
     }
 }

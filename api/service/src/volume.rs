@@ -31,9 +31,9 @@ use crate::etag;
 
 /// Names in the path of a request; those that the path does not have are empty.
 #[derive(Debug)]
-pub struct Place {
+pub struct VolumeParams {
     /// The pool.
-    pub name: String,
+    pub pool_name: String,
     pub kind: String,
     pub volume: String,
 }
@@ -49,7 +49,7 @@ pub enum Kind {
     Image,
 }
 
-impl Place {
+impl VolumeParams {
     /// Returns the kind of volumes that the path names.
     pub fn kind(&self) -> Result<Kind, Error> {
         match self.kind.as_str() {
@@ -66,6 +66,6 @@ impl Place {
 }
 
 /// Returns the ETag of a volume, which covers what `PUT` may change.
-pub fn tag(volume: &CustomVolume) -> String {
+pub fn compute_etag(volume: &CustomVolume) -> String {
     etag::of(&(&volume.name, &volume.description, &volume.config))
 }

@@ -5,29 +5,29 @@ use basalt_model::volume::{CustomVolume, Record, Volume};
 use crate::call::Call;
 use crate::event::LifecycleEvent;
 use crate::instance_resource::instance_resources;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 
 /// Returns the URL of a volume without `?project=`: lxc takes everything after the last slash as the name.
 pub(crate) fn url(volume: &CustomVolume) -> String {
-    format!("/1.0/storage-pools/{}/volumes/custom/{}", volume.pool, volume.name.in_url())
+    format!("/1.0/storage-pools/{}/volumes/custom/{}", volume.pool, volume.name.url_encoded())
 }
 
 /// Returns the parameters of an operation on a volume. It is in the project of the request, whose events the client follows:
 /// a custom volume may belong to the default project, which shares it.
-pub(crate) fn operation(call: &Call, description: &'static str, volume: Volume<'_>) -> New {
+pub(crate) fn operation_spec(call: &Call, description: &'static str, volume: Volume<'_>) -> OperationSpec {
     let resources = match volume.record {
         Record::Root(instance) => instance_resources(&instance.name),
         Record::Custom(_) => vec![("storage_volumes", volume.path())],
     };
-    New { description, project: call.project().ok(), resources, ..New::default() }
+    OperationSpec { description, project: call.project().ok(), resources, ..OperationSpec::default() }
 }
 
 /// Prepares a lifecycle event about the object at `path`: the volume, or one of its snapshots or backups. `action`, such
 /// as `snapshot-created`, gets the prefix `instance-` or `storage-volume-`.
-pub fn event(call: &Call, volume: Volume<'_>, action: &str, path: String) -> LifecycleEvent {
+pub fn prepare_event(call: &Call, volume: Volume<'_>, action: &str, path: String) -> LifecycleEvent {
     let prefix = match volume.record {
         Record::Root(_) => "instance",
         Record::Custom(_) => "storage-volume",
     };
-    call.event(&format!("{prefix}-{action}"), path, Some(volume.project()))
+    call.prepare_event(&format!("{prefix}-{action}"), path, Some(volume.project()))
 }

@@ -25,12 +25,12 @@ use basalt_port::clock;
 
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::operation::Handle;
+use crate::operation::OperationHandle;
 
-pub use configuration::{Outcome, configured, is_older, news, without_older};
-pub use failover::{Fate, taken_over};
-pub use root::{moved, not_started, rebuilt, restored};
-pub use transfer::{following, rounds, transferred};
+pub use configuration::{Outcome, config_applied, omit_old_problems, was_reported_before, without_old_problems};
+pub use failover::{FailoverResult, taken_over};
+pub use root::{moved, rebuilt, restored, restored_not_started_error};
+pub use transfer::{count_copy_rounds, transfer_progress, with_transfer_progress};
 
 /// Interval between quorum checks.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,9 +53,9 @@ pub(crate) async fn until<T>(
         tokio::select! {
             next = tasks.cluster.changed_since(view.version) => view = next,
             () = tokio::time::sleep(QUORUM_POLL_INTERVAL) => {
-                let stale = tasks.cluster.standing().stale;
+                let is_stale = tasks.cluster.raft_status().stale;
                 let since = stale_since.get_or_insert_with(Instant::now);
-                match stale {
+                match is_stale {
                     false => stale_since = None,
                     true if since.elapsed() > QUORUM_TIMEOUT => {
                         return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
@@ -68,89 +68,89 @@ pub(crate) async fn until<T>(
 }
 
 /// Returns an error if the owner of an instance or a volume is offline.
-pub fn lost_owner(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+pub fn owner_offline_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
     let volume = view.volume(id)?;
     let member = view.members.get(&volume.owner()?.0)?;
     matches!(member.health, Health::Offline { .. })
         .then(|| Error::Unavailable(format!("member {}, which hosts {volume}, is offline", member.name)))
 }
 
-/// Like [`lost_owner`], for a request that is stored and will therefore be executed later.
-fn deferred_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
-    lost_owner(view, id)
-        .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
+/// Like [`owner_offline_error`], for a request that is stored and will therefore be executed later.
+fn deferred_request_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+    owner_offline_error(view, id)
+        .map(|offline| Error::Unavailable(format!("{offline}; the request will run when the member is back online")))
 }
 
 /// Waits until a new instance exists and, if requested, runs. Deletes the instance if it cannot be created.
 ///
 /// # Errors
 /// The instance could not be created, or could not be started; in the latter case it is kept.
-pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &Handle) -> Result<(), Error> {
-    handle.progress(PROGRESS, "Looking for a member");
-    let made = until(tasks, |view| {
+pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &OperationHandle) -> Result<(), Error> {
+    handle.set_progress(PROGRESS_KEY, "Looking for a member");
+    let finished = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        creation(view, instance, handle)
+        creation_result(view, instance, handle)
     });
-    match following(tasks, handle, PROGRESS, id.into(), made).await {
-        Ok(Creation::Whole) => Ok(()),
+    match with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), finished).await {
+        Ok(Creation::Complete) => Ok(()),
         Ok(Creation::NotStarted(why)) => Err(Error::Refused(why)),
         Err(error) => {
-            undo(tasks, id).await;
+            delete_failed_instance(tasks, id).await;
             Err(error)
         }
     }
 }
 
 /// Metadata key in which clients look for creation progress.
-const PROGRESS: &str = "create_instance_progress";
+const PROGRESS_KEY: &str = "create_instance_progress";
 
 /// Result of a creation.
 enum Creation {
-    Whole,
+    Complete,
     /// The instance exists but could not be started. It is kept, stopped.
     NotStarted(String),
 }
 
-fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Result<Creation, Error>> {
+fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHandle) -> Option<Result<Creation, Error>> {
     if let Placement::Unplaced { refused } = &instance.placement {
         return match refused {
             Some(why) => Some(Err(Error::Refused(why.clone()))),
             None => {
-                handle.progress(PROGRESS, "Looking for a member");
+                handle.set_progress(PROGRESS_KEY, "Looking for a member");
                 None
             }
         };
     }
-    if let Some(lost) = lost_owner(view, instance.id) {
-        return Some(Err(lost));
+    if let Some(offline) = owner_offline_error(view, instance.id) {
+        return Some(Err(offline));
     }
     let Some(report) = instance.current_report() else {
         let owner = instance.placement.owner().and_then(|(node, _)| view.members.get(&node));
         let owner = owner.map(|m| m.name.to_string()).unwrap_or_default();
-        handle.progress(PROGRESS, format!("Creating the root file system on {owner}"));
+        handle.set_progress(PROGRESS_KEY, format!("Creating the root file system on {owner}"));
         return None;
     };
     let why = || report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
     match report.phase {
         Phase::Failed if !report.made => Some(Err(Error::Refused(format!("Failed creating instance: {}", why())))),
         Phase::Failed => Some(Ok(Creation::NotStarted(format!("Failed to start: {}", why())))),
-        Phase::Running | Phase::Frozen => Some(Ok(Creation::Whole)),
-        Phase::Stopped if !instance.settled() => {
-            handle.progress(PROGRESS, "Starting");
+        Phase::Running | Phase::Frozen => Some(Ok(Creation::Complete)),
+        Phase::Stopped if !instance.is_settled() => {
+            handle.set_progress(PROGRESS_KEY, "Starting");
             None
         }
         Phase::Stopped => match (&report.reason, instance.run.intent) {
             (Some(why), Intent::Running) => Some(Ok(Creation::NotStarted(format!("Failed to start: {why}")))),
-            (Some(_) | None, _) => Some(Ok(Creation::Whole)),
+            (Some(_) | None, _) => Some(Ok(Creation::Complete)),
         },
     }
 }
 
 /// Deletes the remains of a failed creation, so that the name is free again.
-async fn undo(tasks: &TaskContext, id: InstanceId) {
-    unprotect(tasks, id).await;
+async fn delete_failed_instance(tasks: &TaskContext, id: InstanceId) {
+    remove_delete_protection(tasks, id).await;
     let delete = InstanceCommand::SetRun {
         id,
         intent: Intent::Deleted,
@@ -170,7 +170,7 @@ async fn undo(tasks: &TaskContext, id: InstanceId) {
 }
 
 /// Removes the delete protection of an instance whose creation has failed.
-async fn unprotect(tasks: &TaskContext, id: InstanceId) {
+async fn remove_delete_protection(tasks: &TaskContext, id: InstanceId) {
     let view = tasks.view();
     let Some(mut spec) = view.instances.get(&id).map(|instance| instance.spec.clone()) else { return };
     if spec.config.remove(SECURITY_PROTECTION_DELETE.name()).is_some() {
@@ -185,22 +185,22 @@ async fn unprotect(tasks: &TaskContext, id: InstanceId) {
 ///
 /// # Errors
 /// The owner refused the request, could not execute it, or is offline.
-pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
+pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_phase: Phase) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             // An ephemeral instance is deleted when it stops.
-            return Some(match wanted {
+            return Some(match desired_phase {
                 Phase::Stopped => Ok(()),
                 Phase::Running | Phase::Frozen | Phase::Failed => {
                     Err(Error::Refused("the instance was deleted meanwhile".into()))
                 }
             });
         };
-        if let Some(lost) = deferred_error(view, instance.id) {
-            return Some(Err(lost));
+        if let Some(offline) = deferred_request_error(view, instance.id) {
+            return Some(Err(offline));
         }
         let report = instance.current_report().filter(|r| r.request >= request)?;
-        Some(match (report.phase == wanted, &report.reason) {
+        Some(match (report.phase == desired_phase, &report.reason) {
             (true, None) => Ok(()),
             // The instance may be running, but not as requested: a restart was refused, for example.
             (_, Some(why)) => Err(Error::Refused(why.to_string())),
@@ -219,8 +219,8 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
 pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
-        if let Some(lost) = deferred_error(view, instance.id) {
-            return Some(Err(lost));
+        if let Some(offline) = deferred_request_error(view, instance.id) {
+            return Some(Err(offline));
         }
         let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
         report.reason_text().map(|why| Err(Error::Refused(why)))
@@ -232,7 +232,12 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.
-pub async fn executed(tasks: &TaskContext, node: NodeId, order: Order, handle: &Handle) -> Result<(), Error> {
+pub async fn order_executed(
+    tasks: &TaskContext,
+    node: NodeId,
+    order: Order,
+    handle: &OperationHandle,
+) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(member) = view.members.get(&node) else {
             return Some(Err(Error::Refused("the member was removed meanwhile".into())));
@@ -244,15 +249,15 @@ pub async fn executed(tasks: &TaskContext, node: NodeId, order: Order, handle: &
             Some(_) => {}
             None => {
                 let failures = progress::evacuation_failures(view, order.at);
-                return Some(failures.map_or(Ok(()), |why| Err(incomplete(member, order, why))));
+                return Some(failures.map_or(Ok(()), |why| Err(incomplete_order_error(member, order, why))));
             }
         }
         if let Health::Offline { .. } = member.health {
             let why = format!("member {} is offline: the operation will resume once it is back online", member.name);
             return Some(Err(Error::Unavailable(why)));
         }
-        if let Some(text) = progress::evacuation(view, order.at) {
-            handle.progress("evacuation_progress", text);
+        if let Some(text) = progress::evacuation_text(view, order.at) {
+            handle.set_progress("evacuation_progress", text);
         }
         None
     })
@@ -260,7 +265,7 @@ pub async fn executed(tasks: &TaskContext, node: NodeId, order: Order, handle: &
 }
 
 /// Returns the error for an order that failed for some instances.
-fn incomplete(member: &Member, order: Order, why: String) -> Error {
+fn incomplete_order_error(member: &Member, order: Order, why: String) -> Error {
     Error::Refused(match order.task {
         Task::Evacuate(_) => why,
         Task::Restore => format!("{why}. Once that is solved, restore {} again", member.name),

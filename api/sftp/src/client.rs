@@ -28,15 +28,15 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::Mutex;
 
-use crate::wire::{self, Fields, MAX_PACKET, Malformed, Packets, VERSION};
-use crate::{BUFFER, CREATE, EXCLUSIVE, READ, TRUNCATE, WRITE, invalid_data};
+use crate::wire::{self, MAX_PACKET_BYTES, Malformed, PacketReader, PacketWriter, VERSION};
+use crate::{CREATE, EXCLUSIVE, READ, READ_BUFFER_BYTES, TRUNCATE, WRITE, invalid_data};
 
 /// Time limit for one call to a server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of data in one packet. Every server accepts this size, and some return no more.
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Longest file name, in bytes.
-const MAX_NAME: usize = 255;
+const MAX_NAME_BYTES: usize = 255;
 
 /// Request codes.
 mod ask {
@@ -64,9 +64,9 @@ mod ask {
 pub struct ServedFiles<S>(pub S);
 
 /// Response from a server.
-enum Answer {
+enum Response {
     Done,
-    End,
+    EndOfFile,
     Handle(Vec<u8>),
     Data(Bytes),
     Names(VecDeque<FileEntry>),
@@ -75,16 +75,16 @@ enum Answer {
 
 /// Target of a request.
 #[derive(Clone, Copy)]
-enum Subject<'a> {
+enum RequestTarget<'a> {
     Path(&'a Path),
     Handle(&'a [u8]),
 }
 
-impl Subject<'_> {
-    fn write(self, out: &mut Packets) {
+impl RequestTarget<'_> {
+    fn write(self, out: &mut PacketWriter) {
         match self {
-            Subject::Path(path) => out.string(path.as_os_str().as_bytes()),
-            Subject::Handle(handle) => out.string(handle),
+            RequestTarget::Path(path) => out.string(path.as_os_str().as_bytes()),
+            RequestTarget::Handle(handle) => out.string(handle),
         }
     }
 }
@@ -100,53 +100,54 @@ fn unexpected_response() -> FileError {
 /// Stream with buffered requests.
 struct Session {
     stream: BufReader<Box<dyn ByteStream>>,
-    out: Packets,
-    last: u32,
+    requests: PacketWriter,
+    last_request_id: u32,
     /// Whether responses are still unread. After an abandoned call, later responses would not match their requests.
-    busy: bool,
+    has_unread_responses: bool,
 }
 
 impl Session {
     async fn open(servers: &impl FileServers, tree: Tree) -> Result<Self, FileError> {
-        let stream = BufReader::with_capacity(BUFFER, servers.connect(tree).await?);
-        let mut session = Session { stream, out: Packets::default(), last: 0, busy: false };
-        session.out.packet(1, |out| out.u32(VERSION));
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, servers.connect(tree).await?);
+        let mut session =
+            Session { stream, requests: PacketWriter::default(), last_request_id: 0, has_unread_responses: false };
+        session.requests.packet(1, |out| out.u32(VERSION));
         let greeting = async {
             session.flush().await?;
-            let packet = session.packet().await?;
-            let mut fields = Fields(&packet);
+            let packet = session.read_packet().await?;
+            let mut fields = PacketReader(&packet);
             match (fields.byte(), fields.u32()) {
                 (Ok(2), Ok(VERSION)) => Ok(()),
                 _ => Err(invalid_data("unsupported protocol version")),
             }
         };
         with_timeout(greeting).await?;
-        session.busy = false;
+        session.has_unread_responses = false;
         Ok(session)
     }
 
-    fn put(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) {
-        self.last = self.last.wrapping_add(1);
-        let id = self.last;
-        self.out.packet(kind, |out| {
+    fn queue_request(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) {
+        self.last_request_id = self.last_request_id.wrapping_add(1);
+        let id = self.last_request_id;
+        self.requests.packet(kind, |out| {
             out.u32(id);
             fill(out);
         });
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        if std::mem::replace(&mut self.busy, true) {
+        if std::mem::replace(&mut self.has_unread_responses, true) {
             return Err(invalid_data("an earlier request was aborted"));
         }
-        self.stream.write_all(self.out.bytes()).await?;
+        self.stream.write_all(self.requests.bytes()).await?;
         self.stream.flush().await?;
-        self.out.clear();
+        self.requests.clear();
         Ok(())
     }
 
-    async fn packet(&mut self) -> io::Result<Vec<u8>> {
+    async fn read_packet(&mut self) -> io::Result<Vec<u8>> {
         let length = self.stream.read_u32().await? as usize;
-        if length > MAX_PACKET {
+        if length > MAX_PACKET_BYTES {
             return Err(invalid_data(format!("invalid packet length: {length} bytes")));
         }
         let mut packet = vec![0; length];
@@ -155,55 +156,55 @@ impl Session {
     }
 
     /// Sends the buffered requests and reads all `count` responses. Returns the first error among them, if any.
-    async fn exchange(&mut self, count: u32) -> Result<Vec<Answer>, FileError> {
-        let first = self.last.wrapping_sub(count).wrapping_add(1);
+    async fn exchange(&mut self, count: u32) -> Result<Vec<Response>, FileError> {
+        let first = self.last_request_id.wrapping_sub(count).wrapping_add(1);
         let exchange = async {
             self.flush().await?;
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for n in 0..count {
-                let (id, answer) = answer(&self.packet().await?).map_err(invalid_data)?;
+                let (id, answer) = parse_response(&self.read_packet().await?).map_err(invalid_data)?;
                 if id != first.wrapping_add(n) {
                     return Err(invalid_data("response to a different request"));
                 }
-                answers.push(answer);
+                responses.push(answer);
             }
-            self.busy = false;
-            Ok(answers)
+            self.has_unread_responses = false;
+            Ok(responses)
         };
         with_timeout(exchange).await?.into_iter().collect()
     }
 
-    async fn ask(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Answer, FileError> {
-        self.put(kind, fill);
+    async fn request(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<Response, FileError> {
+        self.queue_request(kind, fill);
         self.exchange(1).await?.pop().ok_or_else(unexpected_response)
     }
 
     /// Marks the session as unusable and returns the error.
-    fn give_up(&mut self, why: &str) -> FileError {
-        self.busy = true;
+    fn abandon(&mut self, why: &str) -> FileError {
+        self.has_unread_responses = true;
         connection_lost(why)
     }
 
-    async fn run(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<(), FileError> {
-        let Answer::Done = self.ask(kind, fill).await? else { return Err(unexpected_response()) };
+    async fn request_status(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<(), FileError> {
+        let Response::Done = self.request(kind, fill).await? else { return Err(unexpected_response()) };
         Ok(())
     }
 
-    async fn handle(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Vec<u8>, FileError> {
-        let Answer::Handle(handle) = self.ask(kind, fill).await? else { return Err(unexpected_response()) };
+    async fn request_handle(&mut self, kind: u8, fill: impl FnOnce(&mut PacketWriter)) -> Result<Vec<u8>, FileError> {
+        let Response::Handle(handle) = self.request(kind, fill).await? else { return Err(unexpected_response()) };
         Ok(handle)
     }
 
-    async fn attributes(&mut self, kind: u8, of: Subject<'_>) -> Result<FileAttributes, FileError> {
-        let Answer::Attributes(found) = self.ask(kind, |out| of.write(out)).await? else {
+    async fn request_attributes(&mut self, kind: u8, target: RequestTarget<'_>) -> Result<FileAttributes, FileError> {
+        let Response::Attributes(found) = self.request(kind, |out| target.write(out)).await? else {
             return Err(unexpected_response());
         };
         Ok(found)
     }
 
     /// Returns the type of the entry at `path`, if there is one.
-    async fn kind(&mut self, how: u8, path: &Path) -> Result<Option<FileKind>, FileError> {
-        match self.attributes(how, Subject::Path(path)).await {
+    async fn file_kind(&mut self, stat_code: u8, path: &Path) -> Result<Option<FileKind>, FileError> {
+        match self.request_attributes(stat_code, RequestTarget::Path(path)).await {
             Ok(found) => Ok(Some(found.kind)),
             Err(FileError::NotFound) => Ok(None),
             Err(error) => Err(error),
@@ -211,15 +212,15 @@ impl Session {
     }
 
     /// Sets attributes one at a time: a new owner clears bits of the mode, and every change sets the time.
-    async fn set(&mut self, of: Subject<'_>, mut set: SetAttributes) -> Result<(), FileError> {
-        let (look, change) = match of {
-            Subject::Path(_) => (ask::STAT, ask::SETSTAT),
-            Subject::Handle(_) => (ask::FSTAT, ask::FSETSTAT),
+    async fn set_attributes(&mut self, target: RequestTarget<'_>, mut set: SetAttributes) -> Result<(), FileError> {
+        let (stat_code, setstat_code) = match target {
+            RequestTarget::Path(_) => (ask::STAT, ask::SETSTAT),
+            RequestTarget::Handle(_) => (ask::FSTAT, ask::FSETSTAT),
         };
         if set.uid.is_some() != set.gid.is_some() {
-            let now = self.attributes(look, of).await?;
-            set.uid = set.uid.or(Some(now.uid));
-            set.gid = set.gid.or(Some(now.gid));
+            let current = self.request_attributes(stat_code, target).await?;
+            set.uid = set.uid.or(Some(current.uid));
+            set.gid = set.gid.or(Some(current.gid));
         }
         let none = SetAttributes::default();
         for part in [
@@ -229,9 +230,9 @@ impl Session {
             SetAttributes { times: set.times, ..none },
         ] {
             if part != none {
-                self.run(change, |out| {
-                    of.write(out);
-                    out.set(&part);
+                self.request_status(setstat_code, |out| {
+                    target.write(out);
+                    out.changed_attributes(&part);
                 })
                 .await?;
             }
@@ -245,7 +246,7 @@ impl Session {
             let pieces = (length - data.len()).div_ceil(CHUNK_BYTES);
             for n in 0..pieces {
                 let at = data.len() + n * CHUNK_BYTES;
-                self.put(ask::READ, |out| {
+                self.queue_request(ask::READ, |out| {
                     out.string(handle);
                     out.u64(offset.saturating_add(at as u64));
                     out.u32(u32::try_from((length - at).min(CHUNK_BYTES)).unwrap_or(u32::MAX));
@@ -253,9 +254,9 @@ impl Session {
             }
             for answer in self.exchange(u32::try_from(pieces).unwrap_or(u32::MAX)).await? {
                 let piece = match answer {
-                    Answer::Data(piece) => piece,
-                    Answer::End => Bytes::new(),
-                    Answer::Done | Answer::Handle(_) | Answer::Names(_) | Answer::Attributes(_) => {
+                    Response::Data(piece) => piece,
+                    Response::EndOfFile => Bytes::new(),
+                    Response::Done | Response::Handle(_) | Response::Names(_) | Response::Attributes(_) => {
                         return Err(unexpected_response());
                     }
                 };
@@ -276,7 +277,7 @@ impl Session {
     async fn write(&mut self, handle: &[u8], offset: u64, bytes: &[u8]) -> Result<(), FileError> {
         let mut count = 0;
         for (n, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
-            self.put(ask::WRITE, |out| {
+            self.queue_request(ask::WRITE, |out| {
                 out.string(handle);
                 out.u64(offset.saturating_add((n * CHUNK_BYTES) as u64));
                 out.string(piece);
@@ -292,18 +293,18 @@ async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> Result<T,
 }
 
 /// Parses a response and the id of its request.
-fn answer(packet: &[u8]) -> Result<(u32, Result<Answer, FileError>), Malformed> {
-    let mut fields = Fields(packet);
+fn parse_response(packet: &[u8]) -> Result<(u32, Result<Response, FileError>), Malformed> {
+    let mut fields = PacketReader(packet);
     let kind = fields.byte()?;
     let id = fields.u32()?;
     let answer = match kind {
         101 => match fields.u32()? {
-            0 => Ok(Answer::Done),
-            1 => Ok(Answer::End),
-            code => Err(refusal(code, &String::from_utf8_lossy(fields.string().unwrap_or_default()))),
+            0 => Ok(Response::Done),
+            1 => Ok(Response::EndOfFile),
+            code => Err(status_error(code, &String::from_utf8_lossy(fields.string().unwrap_or_default()))),
         },
-        102 => Ok(Answer::Handle(fields.string()?.to_vec())),
-        103 => Ok(Answer::Data(Bytes::copy_from_slice(fields.string()?))),
+        102 => Ok(Response::Handle(fields.string()?.to_vec())),
+        103 => Ok(Response::Data(Bytes::copy_from_slice(fields.string()?))),
         104 => {
             let mut names = VecDeque::new();
             for _ in 0..fields.u32()? {
@@ -311,19 +312,19 @@ fn answer(packet: &[u8]) -> Result<(u32, Result<Answer, FileError>), Malformed> 
                 let _long = fields.string()?;
                 names.push_back(FileEntry {
                     name: OsStr::from_bytes(name).to_owned(),
-                    attributes: wire::file(&mut fields)?,
+                    attributes: wire::parse_file_attributes(&mut fields)?,
                 });
             }
-            Ok(Answer::Names(names))
+            Ok(Response::Names(names))
         }
-        105 => Ok(Answer::Attributes(wire::file(&mut fields)?)),
+        105 => Ok(Response::Attributes(wire::parse_file_attributes(&mut fields)?)),
         _ => return Err(Malformed),
     };
     Ok((id, answer))
 }
 
 /// Converts an error. The protocol has only two specific codes; other reasons are found at the end of the text.
-fn refusal(code: u32, text: &str) -> FileError {
+fn status_error(code: u32, text: &str) -> FileError {
     let ends = |with: &[&str]| with.iter().any(|with| text.to_ascii_lowercase().ends_with(with));
     match code {
         2 => FileError::NotFound,
@@ -356,7 +357,7 @@ impl OpenFile for RemoteFile {
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let mut session = self.session.lock().await;
         let offset = if self.append {
-            session.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await?.size
+            session.request_attributes(ask::FSTAT, RequestTarget::Handle(&self.handle)).await?.size
         } else {
             offset
         };
@@ -364,19 +365,19 @@ impl OpenFile for RemoteFile {
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        self.session.lock().await.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await
+        self.session.lock().await.request_attributes(ask::FSTAT, RequestTarget::Handle(&self.handle)).await
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        self.session.lock().await.set(Subject::Handle(&self.handle), set).await
+        self.session.lock().await.set_attributes(RequestTarget::Handle(&self.handle), set).await
     }
 
     async fn sync(&self) -> Result<(), FileError> {
-        let sync = |out: &mut Packets| {
+        let sync = |out: &mut PacketWriter| {
             out.string(wire::FSYNC);
             out.string(&self.handle);
         };
-        self.session.lock().await.run(ask::EXTENDED, sync).await
+        self.session.lock().await.request_status(ask::EXTENDED, sync).await
     }
 }
 
@@ -384,43 +385,44 @@ impl OpenFile for RemoteFile {
 struct RemoteDir {
     session: Mutex<Session>,
     handle: Vec<u8>,
-    rest: VecDeque<FileEntry>,
+    buffered_entries: VecDeque<FileEntry>,
     /// Number of further responses that may contain only `.` and `..`. A server may send them one at a time.
-    dots: u8,
+    dot_responses_left: u8,
 }
 
 /// Whether an entry can have this name. The guest is not trusted, and callers may build paths from the name.
-fn is_name(name: &OsStr) -> bool {
+fn is_valid_name(name: &OsStr) -> bool {
     let name = name.as_bytes();
-    (1..=MAX_NAME).contains(&name.len()) && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
-fn is_dots(name: &OsStr) -> bool {
+fn is_dot_entry(name: &OsStr) -> bool {
     name == "." || name == ".."
 }
 
 #[async_trait]
 impl OpenDir for RemoteDir {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
-        while self.rest.is_empty() {
+        while self.buffered_entries.is_empty() {
             let session = self.session.get_mut();
-            match session.ask(ask::READDIR, |out| out.string(&self.handle)).await? {
-                Answer::Names(names) => self.rest = names,
-                Answer::End => return Ok(Vec::new()),
-                Answer::Done | Answer::Handle(_) | Answer::Data(_) | Answer::Attributes(_) => {
+            match session.request(ask::READDIR, |out| out.string(&self.handle)).await? {
+                Response::Names(names) => self.buffered_entries = names,
+                Response::EndOfFile => return Ok(Vec::new()),
+                Response::Done | Response::Handle(_) | Response::Data(_) | Response::Attributes(_) => {
                     return Err(unexpected_response());
                 }
             }
-            let dots = self.rest.iter().any(|entry| is_dots(&entry.name));
-            self.rest.retain(|entry| is_name(&entry.name) && !is_dots(&entry.name));
-            if self.rest.is_empty() {
+            let dots = self.buffered_entries.iter().any(|entry| is_dot_entry(&entry.name));
+            self.buffered_entries.retain(|entry| is_valid_name(&entry.name) && !is_dot_entry(&entry.name));
+            if self.buffered_entries.is_empty() {
                 // Otherwise a guest could keep this loop running forever.
-                let left = if dots { self.dots.checked_sub(1) } else { None };
-                self.dots = left.ok_or_else(|| session.give_up("directory listing without file names"))?;
+                let left = if dots { self.dot_responses_left.checked_sub(1) } else { None };
+                self.dot_responses_left =
+                    left.ok_or_else(|| session.abandon("directory listing without file names"))?;
             }
         }
-        let count = count.min(self.rest.len());
-        Ok(self.rest.drain(..count).collect())
+        let count = count.min(self.buffered_entries.len());
+        Ok(self.buffered_entries.drain(..count).collect())
     }
 }
 
@@ -428,101 +430,108 @@ fn absolute(path: &Path) -> PathBuf {
     Path::new("/").join(path)
 }
 
-fn flags(how: OpenOptions) -> u32 {
+fn open_flags(options: OpenOptions) -> u32 {
     let wanted = [
-        (how.read, READ),
-        (how.write, WRITE),
-        (how.create.is_some(), CREATE),
-        (how.truncate, TRUNCATE),
-        (how.exclusive, EXCLUSIVE),
+        (options.read, READ),
+        (options.write, WRITE),
+        (options.create.is_some(), CREATE),
+        (options.truncate, TRUNCATE),
+        (options.exclusive, EXCLUSIVE),
     ];
     wanted.into_iter().filter(|(wanted, _)| *wanted).map(|(_, flag)| flag).sum()
 }
 
 impl<S: FileServers> ServedFiles<S> {
-    async fn session(&self, tree: Tree) -> Result<Session, FileError> {
+    async fn open_session(&self, tree: Tree) -> Result<Session, FileError> {
         Session::open(&self.0, tree).await
     }
 
     /// Sends a request with two paths. `extension` is the name of the request if `kind` is `EXTENDED`.
     async fn send_two_paths(&self, tree: Tree, kind: u8, extension: &[u8], paths: [&Path; 2]) -> Result<(), FileError> {
-        let fill = |out: &mut Packets| {
+        let fill = |out: &mut PacketWriter| {
             if kind == ask::EXTENDED {
                 out.string(extension);
             }
             paths.into_iter().for_each(|path| out.string(path.as_os_str().as_bytes()));
         };
-        self.session(tree).await?.run(kind, fill).await
+        self.open_session(tree).await?.request_status(kind, fill).await
     }
 }
 
 #[async_trait]
 impl<S: FileServers> Files for ServedFiles<S> {
     async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
-        let how = if follow { ask::STAT } else { ask::LSTAT };
-        self.session(tree).await?.attributes(how, Subject::Path(&absolute(path))).await
+        let stat_code = if follow { ask::STAT } else { ask::LSTAT };
+        self.open_session(tree).await?.request_attributes(stat_code, RequestTarget::Path(&absolute(path))).await
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        self.session(tree).await?.set(Subject::Path(&absolute(path)), set).await
+        self.open_session(tree).await?.set_attributes(RequestTarget::Path(&absolute(path)), set).await
     }
 
-    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
-        let mut session = self.session(tree).await?;
+    async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
+        let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        let found = session.kind(ask::STAT, &path).await?;
-        match found {
+        let existing_kind = session.file_kind(ask::STAT, &path).await?;
+        match existing_kind {
             Some(FileKind::File) | None => {}
             Some(FileKind::Dir) => return Err(FileError::IsDir),
             Some(_) => return Err(FileError::Invalid("Not a regular file".into())),
         }
-        let open = |out: &mut Packets| {
-            Subject::Path(&path).write(out);
-            out.u32(flags(how));
-            out.set(&SetAttributes::default());
+        let open = |out: &mut PacketWriter| {
+            RequestTarget::Path(&path).write(out);
+            out.u32(open_flags(options));
+            out.changed_attributes(&SetAttributes::default());
         };
-        let handle = session.handle(ask::OPEN, open).await?;
-        if let (Some(mode), None) = (how.create, found) {
+        let handle = session.request_handle(ask::OPEN, open).await?;
+        if let (Some(mode), None) = (options.create, existing_kind) {
             let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
-            session.set(Subject::Handle(&handle), mode).await?;
+            session.set_attributes(RequestTarget::Handle(&handle), mode).await?;
         }
-        Ok(Arc::new(RemoteFile { session: Mutex::new(session), handle, append: how.append }))
+        Ok(Arc::new(RemoteFile { session: Mutex::new(session), handle, append: options.append }))
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
-        let mut session = self.session(tree).await?;
+        let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        let handle = session.handle(ask::OPENDIR, |out| Subject::Path(&path).write(out)).await?;
-        Ok(Box::new(RemoteDir { session: Mutex::new(session), handle, rest: VecDeque::new(), dots: 2 }))
+        let handle = session.request_handle(ask::OPENDIR, |out| RequestTarget::Path(&path).write(out)).await?;
+        Ok(Box::new(RemoteDir {
+            session: Mutex::new(session),
+            handle,
+            buffered_entries: VecDeque::new(),
+            dot_responses_left: 2,
+        }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
-        let mut session = self.session(tree).await?;
+        let mut session = self.open_session(tree).await?;
         let path = absolute(path);
         let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
-        let make = |out: &mut Packets| {
-            Subject::Path(&path).write(out);
-            out.set(&mode);
+        let make = |out: &mut PacketWriter| {
+            RequestTarget::Path(&path).write(out);
+            out.changed_attributes(&mode);
         };
-        session.run(ask::MKDIR, make).await?;
+        session.request_status(ask::MKDIR, make).await?;
         // Some servers ignore the mode.
-        session.set(Subject::Path(&path), mode).await
+        session.set_attributes(RequestTarget::Path(&path), mode).await
     }
 
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        let mut session = self.session(tree).await?;
+        let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        match session.kind(ask::LSTAT, &path).await? {
+        match session.file_kind(ask::LSTAT, &path).await? {
             Some(FileKind::Dir) => Err(FileError::IsDir),
-            Some(_) | None => session.run(ask::REMOVE, |out| Subject::Path(&path).write(out)).await,
+            Some(_) | None => session.request_status(ask::REMOVE, |out| RequestTarget::Path(&path).write(out)).await,
         }
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
-        let mut session = self.session(tree).await?;
+        let mut session = self.open_session(tree).await?;
         let path = absolute(path);
-        match session.kind(ask::LSTAT, &path).await? {
-            Some(FileKind::Dir) | None => session.run(ask::RMDIR, |out| Subject::Path(&path).write(out)).await,
+        match session.file_kind(ask::LSTAT, &path).await? {
+            Some(FileKind::Dir) | None => {
+                session.request_status(ask::RMDIR, |out| RequestTarget::Path(&path).write(out)).await
+            }
             Some(_) => Err(FileError::NotDir),
         }
     }
@@ -533,7 +542,7 @@ impl<S: FileServers> Files for ServedFiles<S> {
         if replace {
             return self.send_two_paths(tree, ask::EXTENDED, wire::POSIX_RENAME, [&from, &to]).await;
         }
-        match self.session(tree).await?.kind(ask::LSTAT, &to).await? {
+        match self.open_session(tree).await?.file_kind(ask::LSTAT, &to).await? {
             Some(_) => Err(FileError::Exists),
             None => self.send_two_paths(tree, ask::RENAME, b"", [&from, &to]).await,
         }
@@ -549,8 +558,9 @@ impl<S: FileServers> Files for ServedFiles<S> {
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = absolute(path);
-        let answer = self.session(tree).await?.ask(ask::READLINK, |out| Subject::Path(&path).write(out)).await?;
-        let Answer::Names(mut names) = answer else { return Err(unexpected_response()) };
+        let answer =
+            self.open_session(tree).await?.request(ask::READLINK, |out| RequestTarget::Path(&path).write(out)).await?;
+        let Response::Names(mut names) = answer else { return Err(unexpected_response()) };
         names.pop_front().map(|entry| entry.name.into()).ok_or_else(unexpected_response)
     }
 }

@@ -24,17 +24,17 @@ use basalt_port::files::{FileAttributes, FileError, Files, OpenDir, OpenFile, Op
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, WriteHalf};
 
-use self::uploads::Pending;
-use self::wire::{Code, MAX_DATA, MAX_PACKET, Packets, Request};
+use self::uploads::PendingUpload;
+use self::wire::{MAX_DATA_BYTES, MAX_PACKET_BYTES, PacketWriter, Request, StatusCode};
 
 /// Most files and directories that a session may have open.
 const MAX_HANDLES: usize = 1024;
-/// Entries of a directory in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET`].
+/// Entries of a directory in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET_BYTES`].
 const ENTRIES_PER_RESPONSE: usize = 128;
 /// Size in bytes at which buffered responses are sent, even if more requests are waiting.
 const FLUSH_THRESHOLD: usize = 512 * 1024;
 /// Bytes of input read at once.
-const BUFFER: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Flags of OPEN.
 const READ: u32 = 1;
@@ -45,10 +45,10 @@ const TRUNCATE: u32 = 16;
 const EXCLUSIVE: u32 = 32;
 
 /// Modes of new files and directories if the client gives none.
-const FILE_MODE: u32 = 0o644;
-const DIR_MODE: u32 = 0o755;
+const DEFAULT_FILE_MODE: u32 = 0o644;
+const DEFAULT_DIR_MODE: u32 = 0o755;
 
-/// Serves one client until it closes its side, or until `withdrawn` completes. A running request is finished first.
+/// Serves one client until it closes its side, or until `access_revoked` completes. A running request is finished first.
 ///
 /// # Errors
 /// The stream failed, its data is not SFTP, or the client has lost its access.
@@ -56,51 +56,55 @@ pub async fn serve<S>(
     stream: S,
     files: Arc<dyn Files>,
     tree: Tree,
-    withdrawn: impl Future<Output = ()>,
+    access_revoked: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let (input, output) = tokio::io::split(stream);
-    let mut link = Link { input: BufReader::with_capacity(BUFFER, input), output, answers: Packets::default() };
-    let mut session = Session { files, tree, handles: BTreeMap::new(), uploads: BTreeMap::new(), last: 0 };
-    let served = serve_requests(&mut link, &mut session, withdrawn).await;
+    let mut connection = Connection {
+        input: BufReader::with_capacity(READ_BUFFER_BYTES, input),
+        output,
+        responses: PacketWriter::default(),
+    };
+    let mut session = Session { files, tree, handles: BTreeMap::new(), uploads: BTreeMap::new(), last_handle: 0 };
+    let served = serve_requests(&mut connection, &mut session, access_revoked).await;
     session.discard_uploads().await;
     served
 }
 
 async fn serve_requests<S>(
-    link: &mut Link<S>,
+    connection: &mut Connection<S>,
     session: &mut Session,
-    withdrawn: impl Future<Output = ()>,
+    access_revoked: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut withdrawn = std::pin::pin!(withdrawn);
+    let mut access_revoked = std::pin::pin!(access_revoked);
     let mut packet = Vec::new();
     let mut is_first = true;
     loop {
         let has_packet = tokio::select! {
             biased;
-            () = &mut withdrawn => return Err(io::Error::other("the client no longer has access")),
-            read = link.read(&mut packet) => read?,
+            () = &mut access_revoked => return Err(io::Error::other("the client no longer has access")),
+            read = connection.read(&mut packet) => read?,
         };
         if !has_packet {
             return Ok(());
         }
         if is_first {
-            let version = wire::init(&packet).map_err(invalid_data)?;
+            let version = wire::parse_init(&packet).map_err(invalid_data)?;
             if version < wire::VERSION {
                 return Err(invalid_data(format!("the client supports only version {version}")));
             }
-            link.answers.version();
+            connection.responses.version();
             is_first = false;
         } else {
-            session.answer(&packet, &mut link.answers).await;
+            session.handle_packet(&packet, &mut connection.responses).await;
         }
         // Release the memory that one large request needed.
-        packet.shrink_to(BUFFER);
+        packet.shrink_to(READ_BUFFER_BYTES);
     }
 }
 
@@ -109,23 +113,23 @@ fn invalid_data(why: impl ToString) -> io::Error {
 }
 
 /// Both directions of the stream.
-struct Link<S> {
+struct Connection<S> {
     input: BufReader<tokio::io::ReadHalf<S>>,
     output: WriteHalf<S>,
-    answers: Packets,
+    responses: PacketWriter,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Link<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Reads a packet; returns false at the end of the stream. Sends all responses before it waits for the client.
     async fn read(&mut self, packet: &mut Vec<u8>) -> io::Result<bool> {
-        if !self.has_whole_packet() || self.answers.bytes().len() >= FLUSH_THRESHOLD {
+        if !self.has_whole_packet() || self.responses.bytes().len() >= FLUSH_THRESHOLD {
             self.flush().await?;
         }
         if self.input.fill_buf().await?.is_empty() {
             return Ok(false);
         }
         let length = self.input.read_u32().await? as usize;
-        if length == 0 || length > MAX_PACKET {
+        if length == 0 || length > MAX_PACKET_BYTES {
             return Err(invalid_data(format!("invalid packet length: {length} bytes")));
         }
         packet.resize(length, 0);
@@ -140,9 +144,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Link<S> {
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        self.output.write_all(self.answers.bytes()).await?;
+        self.output.write_all(self.responses.bytes()).await?;
         self.output.flush().await?;
-        self.answers.clear();
+        self.responses.clear();
         Ok(())
     }
 }
@@ -158,16 +162,16 @@ struct Session {
     tree: Tree,
     handles: BTreeMap<u32, Handle>,
     /// Uncommitted uploads, by the handle of their new content.
-    uploads: BTreeMap<u32, Pending>,
+    uploads: BTreeMap<u32, PendingUpload>,
     /// Last handle given out.
-    last: u32,
+    last_handle: u32,
 }
 
 /// Reason for refusing a request.
 enum Refusal {
     File(FileError),
     /// Status code and text of the protocol.
-    Protocol(Code, &'static str),
+    Protocol(StatusCode, &'static str),
 }
 
 impl From<FileError> for Refusal {
@@ -176,43 +180,43 @@ impl From<FileError> for Refusal {
     }
 }
 
-type Answered = Result<(), Refusal>;
+type RequestResult = Result<(), Refusal>;
 
-const NO_HANDLE: Refusal = Refusal::Protocol(Code::Failure, "no such handle");
+const NO_HANDLE: Refusal = Refusal::Protocol(StatusCode::Failure, "no such handle");
 
 impl Session {
     /// Performs one request and adds exactly one response.
-    async fn answer(&mut self, packet: &[u8], answers: &mut Packets) {
+    async fn handle_packet(&mut self, packet: &[u8], responses: &mut PacketWriter) {
         let (id, request) = wire::decode(packet);
         let Some(id) = id else {
             // Without an id, the client cannot identify which request was refused.
-            answers.status(0, Code::BadMessage, "malformed packet");
+            responses.status(0, StatusCode::BadMessage, "malformed packet");
             return;
         };
-        let done = match request {
-            Ok(request) => self.perform(id, request, answers).await,
+        let result = match request {
+            Ok(request) => self.perform(id, request, responses).await,
             Err(malformed) => {
-                answers.status(id, Code::BadMessage, &malformed.to_string());
+                responses.status(id, StatusCode::BadMessage, &malformed.to_string());
                 return;
             }
         };
-        match done {
+        match result {
             Ok(()) => {}
-            Err(Refusal::Protocol(code, text)) => answers.status(id, code, text),
-            Err(Refusal::File(error)) => answers.status(id, code(&error), &error.to_string()),
+            Err(Refusal::Protocol(code, text)) => responses.status(id, code, text),
+            Err(Refusal::File(error)) => responses.status(id, status_code(&error), &error.to_string()),
         }
     }
 
-    async fn perform(&mut self, id: u32, request: Request<'_>, answers: &mut Packets) -> Answered {
+    async fn perform(&mut self, id: u32, request: Request<'_>, responses: &mut PacketWriter) -> RequestResult {
         self.commit_before(&request).await?;
         match request {
-            Request::Open { path, flags, set } => self.open(id, path, options(flags, &set), answers).await,
-            Request::OpenDir { path } => self.open_dir(id, path, answers).await,
-            Request::Read { handle, offset, length } => self.read(id, handle, offset, length, answers).await,
-            Request::ReadDir { handle } => self.read_dir(id, handle, answers).await,
+            Request::Open { path, flags, set } => self.open(id, path, open_options(flags, &set), responses).await,
+            Request::OpenDir { path } => self.open_dir(id, path, responses).await,
+            Request::Read { handle, offset, length } => self.read(id, handle, offset, length, responses).await,
+            Request::ReadDir { handle } => self.read_dir(id, handle, responses).await,
             Request::Stat { path, follow } => {
                 let found = self.files.stat(self.tree, path, follow).await?;
-                answers.attributes(id, &self.with_new_size(path, found).await?);
+                responses.attributes(id, &self.with_new_size(path, found).await?);
                 Ok(())
             }
             Request::HandleStat { handle } => {
@@ -220,21 +224,21 @@ impl Session {
                     Some(pending) => pending.attributes().await?,
                     None => self.file(handle)?.attributes().await?,
                 };
-                answers.attributes(id, &found);
+                responses.attributes(id, &found);
                 Ok(())
             }
             Request::RealPath { path } => {
-                let path = canonical(path);
-                answers.names(id, &[(path.as_os_str(), path.to_string_lossy().into_owned(), None)]);
+                let path = normalize_path(path);
+                responses.names(id, &[(path.as_os_str(), path.to_string_lossy().into_owned(), None)]);
                 Ok(())
             }
             Request::ReadLink { path } => {
                 let target = self.files.readlink(self.tree, path).await?;
-                answers.names(id, &[(target.as_os_str(), target.to_string_lossy().into_owned(), None)]);
+                responses.names(id, &[(target.as_os_str(), target.to_string_lossy().into_owned(), None)]);
                 Ok(())
             }
             Request::Limits => {
-                answers.limits(id, MAX_HANDLES);
+                responses.limits(id, MAX_HANDLES);
                 Ok(())
             }
             Request::Close { .. }
@@ -249,15 +253,15 @@ impl Session {
             | Request::Symlink { .. }
             | Request::HardLink { .. }
             | Request::Unknown => {
-                self.change(request).await?;
-                answers.status(id, Code::Ok, "");
+                self.perform_change(request).await?;
+                responses.status(id, StatusCode::Ok, "");
                 Ok(())
             }
         }
     }
 
     /// Performs requests whose response is only a status.
-    async fn change(&mut self, request: Request<'_>) -> Answered {
+    async fn perform_change(&mut self, request: Request<'_>) -> RequestResult {
         let files = &self.files;
         match request {
             Request::Close { handle } => self.handles.remove(&handle).map(drop).ok_or(NO_HANDLE)?,
@@ -275,7 +279,7 @@ impl Session {
                 None => self.file(handle)?.set_attributes(set).await?,
             },
             Request::Remove { path } => files.remove_file(self.tree, path).await?,
-            Request::Mkdir { path, set } => files.mkdir(self.tree, path, set.mode.unwrap_or(DIR_MODE)).await?,
+            Request::Mkdir { path, set } => files.mkdir(self.tree, path, set.mode.unwrap_or(DEFAULT_DIR_MODE)).await?,
             Request::Rmdir { path } => files.remove_dir(self.tree, path).await?,
             Request::Rename { from, to, replace } => files.rename(self.tree, from, to, replace).await?,
             Request::Symlink { target, path } => files.symlink(self.tree, target, path).await?,
@@ -289,56 +293,69 @@ impl Session {
             | Request::RealPath { .. }
             | Request::ReadLink { .. }
             | Request::Limits
-            | Request::Unknown => return Err(Refusal::Protocol(Code::Unsupported, "not supported")),
+            | Request::Unknown => return Err(Refusal::Protocol(StatusCode::Unsupported, "not supported")),
         }
         Ok(())
     }
 
-    async fn open(&mut self, id: u32, path: &Path, how: OpenOptions, answers: &mut Packets) -> Answered {
-        self.has_space()?;
-        if let Some(pending) = self.begin_upload(path, how).await? {
-            answers.handle(id, self.keep_upload(pending));
+    async fn open(
+        &mut self,
+        id: u32,
+        path: &Path,
+        open_mode: OpenOptions,
+        responses: &mut PacketWriter,
+    ) -> RequestResult {
+        self.check_handle_limit()?;
+        if let Some(pending) = self.begin_upload(path, open_mode).await? {
+            responses.handle(id, self.add_upload(pending));
             return Ok(());
         }
-        let reads_only = how == OpenOptions { read: true, ..OpenOptions::default() };
-        let opened = match self.files.open(self.tree, path, how).await {
+        let reads_only = open_mode == OpenOptions { read: true, ..OpenOptions::default() };
+        let opened = match self.files.open(self.tree, path, open_mode).await {
             // open(2) also opens a directory for reading. The Incus client opens any path first, and then checks its
             // type.
             Err(FileError::IsDir) if reads_only => Handle::Dir(self.files.open_dir(self.tree, path).await?),
             opened => Handle::File(opened?),
         };
-        answers.handle(id, self.keep(opened));
+        responses.handle(id, self.add_handle(opened));
         Ok(())
     }
 
-    async fn open_dir(&mut self, id: u32, path: &Path, answers: &mut Packets) -> Answered {
-        self.has_space()?;
+    async fn open_dir(&mut self, id: u32, path: &Path, responses: &mut PacketWriter) -> RequestResult {
+        self.check_handle_limit()?;
         let dir = self.files.open_dir(self.tree, path).await?;
-        answers.handle(id, self.keep(Handle::Dir(dir)));
+        responses.handle(id, self.add_handle(Handle::Dir(dir)));
         Ok(())
     }
 
-    async fn read(&self, id: u32, handle: u32, offset: u64, length: u32, answers: &mut Packets) -> Answered {
-        let length = (length as usize).min(MAX_DATA);
+    async fn read(
+        &self,
+        id: u32,
+        handle: u32,
+        offset: u64,
+        length: u32,
+        responses: &mut PacketWriter,
+    ) -> RequestResult {
+        let length = (length as usize).min(MAX_DATA_BYTES);
         let data = self.file(handle)?.read_at(offset, length).await?;
         if data.is_empty() && length > 0 {
-            answers.status(id, Code::Eof, "end of file")
+            responses.status(id, StatusCode::Eof, "end of file")
         } else {
-            answers.data(id, &data)
+            responses.data(id, &data)
         }
         Ok(())
     }
 
-    async fn read_dir(&mut self, id: u32, handle: u32, answers: &mut Packets) -> Answered {
+    async fn read_dir(&mut self, id: u32, handle: u32, responses: &mut PacketWriter) -> RequestResult {
         let Some(Handle::Dir(dir)) = self.handles.get_mut(&handle) else { return Err(NO_HANDLE) };
         let entries = dir.next(ENTRIES_PER_RESPONSE).await?;
         let name = |entry: &basalt_port::files::FileEntry| wire::long_name(&entry.name, &entry.attributes);
         let names: Vec<(&OsStr, String, Option<&FileAttributes>)> =
             entries.iter().map(|entry| (entry.name.as_os_str(), name(entry), Some(&entry.attributes))).collect();
         if names.is_empty() {
-            answers.status(id, Code::Eof, "end of directory")
+            responses.status(id, StatusCode::Eof, "end of directory")
         } else {
-            answers.names(id, &names)
+            responses.names(id, &names)
         }
         Ok(())
     }
@@ -350,39 +367,39 @@ impl Session {
         }
     }
 
-    fn has_space(&self) -> Answered {
+    fn check_handle_limit(&self) -> RequestResult {
         if self.handles.len() < MAX_HANDLES {
             Ok(())
         } else {
-            Err(Refusal::Protocol(Code::Failure, "too many open handles"))
+            Err(Refusal::Protocol(StatusCode::Failure, "too many open handles"))
         }
     }
 
-    fn keep(&mut self, handle: Handle) -> u32 {
+    fn add_handle(&mut self, handle: Handle) -> u32 {
         loop {
-            self.last = self.last.wrapping_add(1);
-            if self.last != 0 && !self.handles.contains_key(&self.last) {
-                self.handles.insert(self.last, handle);
-                return self.last;
+            self.last_handle = self.last_handle.wrapping_add(1);
+            if self.last_handle != 0 && !self.handles.contains_key(&self.last_handle) {
+                self.handles.insert(self.last_handle, handle);
+                return self.last_handle;
             }
         }
     }
 }
 
-fn options(flags: u32, set: &SetAttributes) -> OpenOptions {
+fn open_options(flags: u32, set: &SetAttributes) -> OpenOptions {
     let has = |bit| flags & bit != 0;
     OpenOptions {
         read: has(READ),
         write: has(WRITE) || has(APPEND),
         append: has(APPEND),
         truncate: has(TRUNCATE),
-        create: has(CREATE).then(|| set.mode.unwrap_or(FILE_MODE)),
+        create: has(CREATE).then(|| set.mode.unwrap_or(DEFAULT_FILE_MODE)),
         exclusive: has(EXCLUSIVE),
     }
 }
 
 /// Returns the absolute form of a path, from its text alone: clients ask for paths that do not exist yet.
-fn canonical(path: &Path) -> PathBuf {
+fn normalize_path(path: &Path) -> PathBuf {
     let mut out = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -396,10 +413,10 @@ fn canonical(path: &Path) -> PathBuf {
     out
 }
 
-fn code(error: &FileError) -> Code {
+fn status_code(error: &FileError) -> StatusCode {
     match error {
-        FileError::NotFound => Code::NoSuchFile,
-        FileError::Permission => Code::PermissionDenied,
+        FileError::NotFound => StatusCode::NoSuchFile,
+        FileError::Permission => StatusCode::PermissionDenied,
         FileError::Exists
         | FileError::NotEmpty
         | FileError::IsDir
@@ -410,7 +427,7 @@ fn code(error: &FileError) -> Code {
         | FileError::ReadOnly
         | FileError::Invalid(_)
         | FileError::Other(_)
-        | FileError::Guest(_) => Code::Failure,
+        | FileError::Guest(_) => StatusCode::Failure,
     }
 }
 

@@ -118,28 +118,28 @@ impl Client {
 async fn files_are_written_and_read() {
     let files = Arc::new(MemoryFiles::default());
     let mut client = Client::new(&files).await;
-    assert_eq!(client.open("/a", READ).await.code(), Code::NoSuchFile as u32);
+    assert_eq!(client.open("/a", READ).await.code(), StatusCode::NoSuchFile as u32);
     let set = [number(4), number(0o100_600)].concat();
     let handle = client.call(3, &[text("/a"), number(READ | WRITE | CREATE), set]).await.handle();
     assert_eq!(client.call(6, &[handle.clone(), long(0), text("hello")]).await.code(), 0);
     assert_eq!(client.call(6, &[handle.clone(), long(5), text(" world")]).await.code(), 0);
     let read = client.call(5, &[handle.clone(), long(6), number(100)]).await;
     assert_eq!((read.kind, read.string(0)), (103, &b"world"[..]));
-    assert_eq!(client.call(5, &[handle.clone(), long(11), number(1)]).await.code(), Code::Eof as u32);
+    assert_eq!(client.call(5, &[handle.clone(), long(11), number(1)]).await.code(), StatusCode::Eof as u32);
     let stat = client.call(8, std::slice::from_ref(&handle)).await;
     assert_eq!((stat.kind, stat.number(0), stat.number(8), stat.number(20)), (105, 15, 11, 0o100_600));
     let size = [number(1), long(5)].concat();
     assert_eq!(client.call(10, &[handle.clone(), size]).await.code(), 0);
     assert_eq!(client.call(200, &[text("fsync@openssh.com"), handle.clone()]).await.code(), 0);
     assert_eq!(client.call(4, std::slice::from_ref(&handle)).await.code(), 0);
-    assert_eq!(client.call(4, std::slice::from_ref(&handle)).await.code(), Code::Failure as u32);
-    assert_eq!(client.call(5, &[handle, long(0), number(1)]).await.code(), Code::Failure as u32);
+    assert_eq!(client.call(4, std::slice::from_ref(&handle)).await.code(), StatusCode::Failure as u32);
+    assert_eq!(client.call(5, &[handle, long(0), number(1)]).await.code(), StatusCode::Failure as u32);
     assert_eq!(files.content("/a").unwrap(), b"hello");
     let owner = [number(2 | 4 | 8), number(7), number(8), number(0o755), number(1), number(2)].concat();
     assert_eq!(client.call(9, &[text("/a"), owner]).await.code(), 0);
     let stat = client.call(17, &[text("/a")]).await;
     assert_eq!([stat.number(12), stat.number(16), stat.number(20), stat.number(28)], [7, 8, 0o100_755, 2]);
-    assert_eq!(client.open("/a", WRITE | CREATE | EXCLUSIVE).await.code(), Code::Failure as u32);
+    assert_eq!(client.open("/a", WRITE | CREATE | EXCLUSIVE).await.code(), StatusCode::Failure as u32);
 }
 
 /// Returns a session that has begun to overwrite `/a`, with the handle of that file.
@@ -203,9 +203,9 @@ async fn directories_links_and_names() {
     assert_eq!(client.call(14, &[text("/d"), number(0)]).await.code(), 0);
     // Opening a directory succeeds but reading from it fails, as with open(2).
     let handle = client.open("/d", READ).await.handle();
-    assert_eq!(client.call(5, &[handle.clone(), long(0), number(1)]).await.code(), Code::Failure as u32);
+    assert_eq!(client.call(5, &[handle.clone(), long(0), number(1)]).await.code(), StatusCode::Failure as u32);
     assert_eq!(client.call(4, &[handle]).await.code(), 0);
-    assert_eq!(client.open("/d", READ | WRITE).await.code(), Code::Failure as u32);
+    assert_eq!(client.open("/d", READ | WRITE).await.code(), StatusCode::Failure as u32);
     for n in 0..300 {
         let handle = client.open(&format!("/d/{n}"), WRITE | CREATE).await.handle();
         client.call(4, &[handle]).await;
@@ -215,7 +215,7 @@ async fn directories_links_and_names() {
     loop {
         let names = client.call(12, std::slice::from_ref(&dir)).await;
         if names.kind == 101 {
-            assert_eq!(names.code(), Code::Eof as u32);
+            assert_eq!(names.code(), StatusCode::Eof as u32);
             break;
         }
         assert!(String::from_utf8_lossy(&names.rest).contains("-rw-r--r--"), "{names:?}");
@@ -228,18 +228,18 @@ async fn directories_links_and_names() {
     let target = client.call(19, &[text("/link")]).await;
     assert_eq!((target.kind, target.number(0), target.string(4)), (104, 1, &b"/d/1"[..]));
     assert_eq!(client.call(7, &[text("/link")]).await.number(20) & 0o170_000, 0o120_000);
-    assert_eq!(client.call(18, &[text("/d/1"), text("/d/2")]).await.code(), Code::Failure as u32);
+    assert_eq!(client.call(18, &[text("/d/1"), text("/d/2")]).await.code(), StatusCode::Failure as u32);
     assert_eq!(client.call(200, &[text("posix-rename@openssh.com"), text("/d/1"), text("/d/2")]).await.code(), 0);
     assert_eq!(client.call(200, &[text("hardlink@openssh.com"), text("/d/2"), text("/hard")]).await.code(), 0);
     assert_eq!(client.call(13, &[text("/hard")]).await.code(), 0);
-    assert_eq!(client.call(15, &[text("/d")]).await.code(), Code::Failure as u32);
-    assert_eq!(client.call(200, &[text("nonsense@x"), text("y")]).await.code(), Code::Unsupported as u32);
-    assert_eq!(client.call(77, &[]).await.code(), Code::Unsupported as u32);
+    assert_eq!(client.call(15, &[text("/d")]).await.code(), StatusCode::Failure as u32);
+    assert_eq!(client.call(200, &[text("nonsense@x"), text("y")]).await.code(), StatusCode::Unsupported as u32);
+    assert_eq!(client.call(77, &[]).await.code(), StatusCode::Unsupported as u32);
     for (path, real) in [(".", "/"), ("", "/"), ("/a/../b/./c/", "/b/c"), ("../..", "/"), ("x", "/x")] {
         assert_eq!(client.call(16, &[text(path)]).await.string(4), real.as_bytes());
     }
     let limits = client.call(200, &[text("limits@openssh.com")]).await;
-    assert_eq!((limits.kind, limits.number(12)), (201, u32::try_from(MAX_DATA).unwrap()));
+    assert_eq!((limits.kind, limits.number(12)), (201, u32::try_from(MAX_DATA_BYTES).unwrap()));
 }
 
 #[tokio::test]
@@ -247,11 +247,12 @@ async fn many_requests_at_once_are_answered_in_order() {
     let files = Arc::new(MemoryFiles::default());
     let mut client = Client::new(&files).await;
     let handle = client.open("/big", READ | WRITE | CREATE).await.handle();
-    let block = vec![7u8; MAX_DATA];
+    let block = vec![7u8; MAX_DATA_BYTES];
     let (mut reader, mut writer) = tokio::io::split(client.stream);
     let mut packets = Vec::new();
     for n in 0..16u32 {
-        let write = [vec![6], number(n), handle.clone(), long(u64::from(n) * MAX_DATA as u64), text(&block)].concat();
+        let write =
+            [vec![6], number(n), handle.clone(), long(u64::from(n) * MAX_DATA_BYTES as u64), text(&block)].concat();
         packets.extend(text(write));
         packets.extend(text([vec![5], number(100 + n), handle.clone(), long(0), number(10)].concat()));
     }
@@ -268,7 +269,7 @@ async fn many_requests_at_once_are_answered_in_order() {
     };
     let ((), ids) = tokio::join!(sending, receiving);
     assert_eq!(ids, (0..16).flat_map(|n| [n, 100 + n]).collect::<Vec<u32>>());
-    assert_eq!(files.content("/big").unwrap().len(), 16 * MAX_DATA);
+    assert_eq!(files.content("/big").unwrap().len(), 16 * MAX_DATA_BYTES);
 }
 
 #[tokio::test]
@@ -278,11 +279,11 @@ async fn bounds_hold() {
     for _ in 0..MAX_HANDLES {
         client.open("/a", WRITE | CREATE).await.handle();
     }
-    assert_eq!(client.open("/a", READ).await.code(), Code::Failure as u32);
+    assert_eq!(client.open("/a", READ).await.code(), StatusCode::Failure as u32);
     // A read of 4 GiB returns at most as much as fits into one packet.
     let handle = text(number(1));
     client.call(10, &[handle.clone(), [number(1), long(1 << 20)].concat()]).await;
-    assert_eq!(client.call(5, &[handle, long(0), number(u32::MAX)]).await.string(0).len(), MAX_DATA);
+    assert_eq!(client.call(5, &[handle, long(0), number(u32::MAX)]).await.string(0).len(), MAX_DATA_BYTES);
     // Packet too large: the session ends.
     client.stream.write_all(&number(1 << 30)).await.unwrap();
     assert!(client.packet().await.is_none());
@@ -297,17 +298,17 @@ async fn malformed_requests_are_refused_and_the_session_goes_on() {
     let files = Arc::new(MemoryFiles::default());
     let mut client = Client::new(&files).await;
     for kind in 3..=20 {
-        assert_eq!(client.call(kind, &[vec![0xff, 0xff]]).await.code(), Code::BadMessage as u32, "{kind}");
+        assert_eq!(client.call(kind, &[vec![0xff, 0xff]]).await.code(), StatusCode::BadMessage as u32, "{kind}");
     }
     client.send(&[3]).await;
-    assert_eq!(client.answer().await.code(), Code::BadMessage as u32);
+    assert_eq!(client.answer().await.code(), StatusCode::BadMessage as u32);
     assert_eq!(client.call(17, &[text("/")]).await.number(20), 0o040_755);
 }
 
 proptest! {
     #[test]
     fn decoding_is_total(packet in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let _ = wire::init(&packet);
+        let _ = wire::parse_init(&packet);
         let _ = wire::decode(&packet);
     }
 
@@ -321,10 +322,10 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let files: Arc<dyn Files> = Arc::new(MemoryFiles::default());
-            let mut session = Session { files, tree: tree(), handles: BTreeMap::new(), uploads: BTreeMap::new(), last: 0 };
+            let mut session = Session { files, tree: tree(), handles: BTreeMap::new(), uploads: BTreeMap::new(), last_handle: 0 };
             for (kind, body) in packets {
-                let mut answers = Packets::default();
-                session.answer(&[&[kind][..], &body].concat(), &mut answers).await;
+                let mut answers = PacketWriter::default();
+                session.handle_packet(&[&[kind][..], &body].concat(), &mut answers).await;
                 assert!(!answers.bytes().is_empty(), "every request has an answer");
             }
         });
@@ -332,9 +333,9 @@ proptest! {
 
     #[test]
     fn canonical_paths_are_absolute_and_stay(path in "[a./]{0,20}") {
-        let once = canonical(Path::new(&path));
+        let once = normalize_path(Path::new(&path));
         prop_assert!(once.is_absolute() && !once.components().any(|part| part == Component::ParentDir));
-        prop_assert_eq!(canonical(&once), once);
+        prop_assert_eq!(normalize_path(&once), once);
     }
 
     #[test]
@@ -342,6 +343,6 @@ proptest! {
         let of = FileAttributes { kind: FileKind::File, mode, uid: 0, gid: 0, size, links: 1, modified };
         let long = wire::long_name(OsStr::new("n"), &of);
         prop_assert!(long.ends_with(" n"));
-        Packets::default().attributes(1, &of);
+        PacketWriter::default().attributes(1, &of);
     }
 }

@@ -11,10 +11,10 @@ use basalt_port::files::upload::Upload;
 use basalt_port::files::{FileAttributes, FileError, FileKind, OpenOptions, SetAttributes};
 
 use crate::wire::Request;
-use crate::{Handle, Session, canonical};
+use crate::{Handle, Session, normalize_path};
 
 /// An upload that is not committed yet.
-pub(crate) struct Pending {
+pub(crate) struct PendingUpload {
     /// The path that the client gave, in canonical form.
     path: PathBuf,
     upload: Upload,
@@ -23,21 +23,26 @@ pub(crate) struct Pending {
 
 impl Session {
     /// Starts an upload, if opening the file would destroy its content.
-    pub(crate) async fn begin_upload(&self, path: &Path, how: OpenOptions) -> Result<Option<Pending>, FileError> {
-        if !how.write || !how.truncate || how.append || how.exclusive {
+    pub(crate) async fn begin_upload(
+        &self,
+        path: &Path,
+        options: OpenOptions,
+    ) -> Result<Option<PendingUpload>, FileError> {
+        if !options.write || !options.truncate || options.append || options.exclusive {
             return Ok(None);
         }
-        let found = self.files.stat(self.tree, path, true).await;
-        if !found.is_ok_and(|found| found.kind == FileKind::File && found.size > 0) {
+        let existing_file = self.files.stat(self.tree, path, true).await;
+        if !existing_file.is_ok_and(|existing_file| existing_file.kind == FileKind::File && existing_file.size > 0) {
             return Ok(None);
         }
-        let upload = Upload::begin(self.files.clone(), self.tree, path, OpenOptions { create: None, ..how }).await?;
-        Ok(Some(Pending { path: canonical(path), upload, is_written: false }))
+        let upload =
+            Upload::begin(self.files.clone(), self.tree, path, OpenOptions { create: None, ..options }).await?;
+        Ok(Some(PendingUpload { path: normalize_path(path), upload, is_written: false }))
     }
 
     /// Returns the handle for the new content of an upload.
-    pub(crate) fn keep_upload(&mut self, pending: Pending) -> u32 {
-        let handle = self.keep(Handle::File(pending.upload.content().clone()));
+    pub(crate) fn add_upload(&mut self, pending: PendingUpload) -> u32 {
+        let handle = self.add_handle(Handle::File(pending.upload.content().clone()));
         self.uploads.insert(handle, pending);
         handle
     }
@@ -49,7 +54,7 @@ impl Session {
         {
             pending.is_written = true;
         }
-        let affected = self.uploads.iter().filter(|(handle, pending)| pending.ends_with(**handle, request));
+        let affected = self.uploads.iter().filter(|(handle, pending)| pending.must_commit_before(**handle, request));
         let affected: Vec<u32> = affected.map(|(handle, _)| *handle).collect();
         for handle in affected {
             let Some(pending) = self.uploads.remove(&handle) else { continue };
@@ -62,11 +67,15 @@ impl Session {
     }
 
     /// Returns the attributes that a file has for this session.
-    pub(crate) async fn with_new_size(&self, path: &Path, found: FileAttributes) -> Result<FileAttributes, FileError> {
-        let pending = self.uploads.values().find(|pending| pending.path == canonical(path));
+    pub(crate) async fn with_new_size(
+        &self,
+        path: &Path,
+        existing_file: FileAttributes,
+    ) -> Result<FileAttributes, FileError> {
+        let pending = self.uploads.values().find(|pending| pending.path == normalize_path(path));
         match pending {
-            Some(pending) if found.kind == FileKind::File => pending.attributes().await,
-            Some(_) | None => Ok(found),
+            Some(pending) if existing_file.kind == FileKind::File => pending.attributes().await,
+            Some(_) | None => Ok(existing_file),
         }
     }
 
@@ -87,7 +96,7 @@ impl Session {
     }
 }
 
-impl Pending {
+impl PendingUpload {
     /// Returns the attributes of the existing file, with the new size.
     pub(crate) async fn attributes(&self) -> Result<FileAttributes, FileError> {
         let new = self.upload.content().attributes().await?;
@@ -102,18 +111,18 @@ impl Pending {
         self.upload.existing().unwrap_or(self.upload.content()).set_attributes(set).await
     }
 
-    /// Whether this upload, which has the handle `own`, must be committed before a request.
-    fn ends_with(&self, own: u32, request: &Request<'_>) -> bool {
-        let is_own = |path: &Path| canonical(path) == self.path;
+    /// Whether this upload, which has the handle `own_handle`, must be committed before a request.
+    fn must_commit_before(&self, own_handle: u32, request: &Request<'_>) -> bool {
+        let is_own = |path: &Path| normalize_path(path) == self.path;
         // Clients set attributes before or after writing. The Incus client checks that result, but not that of `Close`.
         let completes = |set: &SetAttributes| self.is_written || set.size.is_some() || set.times.is_some();
         match request {
-            Request::Close { handle } | Request::Sync { handle } => *handle == own,
-            Request::HandleSetStat { handle, set } => *handle == own && completes(set),
+            Request::Close { handle } | Request::Sync { handle } => *handle == own_handle,
+            Request::HandleSetStat { handle, set } => *handle == own_handle && completes(set),
             Request::SetStat { path, set } => is_own(path) && completes(set),
             Request::Open { path, .. } | Request::Remove { path } => is_own(path),
             Request::HardLink { existing, .. } => is_own(existing),
-            Request::Rename { from, to, .. } => self.path.starts_with(canonical(from)) || is_own(to),
+            Request::Rename { from, to, .. } => self.path.starts_with(normalize_path(from)) || is_own(to),
             Request::OpenDir { .. }
             | Request::Read { .. }
             | Request::ReadDir { .. }

@@ -10,16 +10,16 @@ use std::path::Path;
 use basalt_port::files::{FileAttributes, FileKind, SetAttributes};
 
 /// Largest accepted packet, in bytes. Clients send at most 256 KiB of data in one.
-pub(super) const MAX_PACKET: usize = 257 * 1024;
+pub(super) const MAX_PACKET_BYTES: usize = 257 * 1024;
 /// Most data in one response or write, in bytes.
-pub(super) const MAX_DATA: usize = 256 * 1024;
+pub(super) const MAX_DATA_BYTES: usize = 256 * 1024;
 pub(super) const VERSION: u32 = 3;
 
-const SIZE: u32 = 1;
-const OWNERS: u32 = 2;
-const PERMISSIONS: u32 = 4;
-const TIMES: u32 = 8;
-const EXTENDED: u32 = 0x8000_0000;
+const ATTR_SIZE: u32 = 1;
+const ATTR_UIDGID: u32 = 2;
+const ATTR_PERMISSIONS: u32 = 4;
+const ATTR_TIMES: u32 = 8;
+const ATTR_EXTENDED: u32 = 0x8000_0000;
 
 pub(super) const POSIX_RENAME: &[u8] = b"posix-rename@openssh.com";
 pub(super) const HARD_LINK: &[u8] = b"hardlink@openssh.com";
@@ -28,7 +28,7 @@ const LIMITS: &[u8] = b"limits@openssh.com";
 
 /// Status codes of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Code {
+pub(super) enum StatusCode {
     Ok = 0,
     Eof = 1,
     NoSuchFile = 2,
@@ -123,8 +123,8 @@ pub(super) enum Request<'a> {
 }
 
 /// Parses the version in a client's first packet.
-pub(super) fn init(packet: &[u8]) -> Result<u32, Malformed> {
-    let mut fields = Fields(packet);
+pub(super) fn parse_init(packet: &[u8]) -> Result<u32, Malformed> {
+    let mut fields = PacketReader(packet);
     match fields.byte()? {
         1 => fields.u32(),
         _ => Err(Malformed),
@@ -133,14 +133,14 @@ pub(super) fn init(packet: &[u8]) -> Result<u32, Malformed> {
 
 /// Parses a request and its id. A malformed request may still have an id, which the refusal needs.
 pub(super) fn decode(packet: &[u8]) -> (Option<u32>, Result<Request<'_>, Malformed>) {
-    let mut fields = Fields(packet);
+    let mut fields = PacketReader(packet);
     match (fields.byte(), fields.u32()) {
-        (Ok(kind), Ok(id)) => (Some(id), request(kind, &mut fields)),
+        (Ok(kind), Ok(id)) => (Some(id), parse_request(kind, &mut fields)),
         (Err(_), _) | (_, Err(_)) => (None, Err(Malformed)),
     }
 }
 
-fn request<'a>(kind: u8, fields: &mut Fields<'a>) -> Result<Request<'a>, Malformed> {
+fn parse_request<'a>(kind: u8, fields: &mut PacketReader<'a>) -> Result<Request<'a>, Malformed> {
     Ok(match kind {
         3 => Request::Open { path: fields.path()?, flags: fields.u32()?, set: fields.attributes()? },
         4 => Request::Close { handle: fields.handle()? },
@@ -160,12 +160,12 @@ fn request<'a>(kind: u8, fields: &mut Fields<'a>) -> Result<Request<'a>, Malform
         18 => Request::Rename { from: fields.path()?, to: fields.path()?, replace: false },
         19 => Request::ReadLink { path: fields.path()? },
         20 => Request::Symlink { target: fields.path()?, path: fields.path()? },
-        200 => extended(fields)?,
+        200 => parse_extended(fields)?,
         _ => Request::Unknown,
     })
 }
 
-fn extended<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, Malformed> {
+fn parse_extended<'a>(fields: &mut PacketReader<'a>) -> Result<Request<'a>, Malformed> {
     Ok(match fields.string()? {
         POSIX_RENAME => Request::Rename { from: fields.path()?, to: fields.path()?, replace: true },
         HARD_LINK => Request::HardLink { existing: fields.path()?, path: fields.path()? },
@@ -176,9 +176,9 @@ fn extended<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, Malformed> {
 }
 
 /// Unread rest of a packet.
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(super) struct PacketReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> PacketReader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.0.split_at_checked(count).ok_or(Malformed)?;
         self.0 = rest;
@@ -218,20 +218,20 @@ impl<'a> Fields<'a> {
     fn attributes(&mut self) -> Result<SetAttributes, Malformed> {
         let flags = self.u32()?;
         let mut set = SetAttributes::default();
-        if flags & SIZE != 0 {
+        if flags & ATTR_SIZE != 0 {
             set.size = Some(self.u64()?);
         }
-        if flags & OWNERS != 0 {
+        if flags & ATTR_UIDGID != 0 {
             set.uid = Some(self.u32()?);
             set.gid = Some(self.u32()?);
         }
-        if flags & PERMISSIONS != 0 {
+        if flags & ATTR_PERMISSIONS != 0 {
             set.mode = Some(self.u32()? & 0o7777);
         }
-        if flags & TIMES != 0 {
+        if flags & ATTR_TIMES != 0 {
             set.times = Some((self.u32()?.into(), self.u32()?.into()));
         }
-        if flags & EXTENDED != 0 {
+        if flags & ATTR_EXTENDED != 0 {
             for _ in 0..self.u32()? {
                 let _name = self.string()?;
                 let _value = self.string()?;
@@ -243,9 +243,9 @@ impl<'a> Fields<'a> {
 
 /// Buffer of outgoing packets.
 #[derive(Debug, Default)]
-pub(super) struct Packets(Vec<u8>);
+pub(super) struct PacketWriter(Vec<u8>);
 
-impl Packets {
+impl PacketWriter {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -264,7 +264,7 @@ impl Packets {
         });
     }
 
-    pub(super) fn status(&mut self, id: u32, code: Code, text: &str) {
+    pub(super) fn status(&mut self, id: u32, code: StatusCode, text: &str) {
         self.packet(101, |out| {
             out.u32(id);
             out.u32(code as u32);
@@ -296,7 +296,7 @@ impl Packets {
                 out.string(name.as_bytes());
                 out.string(long.as_bytes());
                 match attributes {
-                    Some(attributes) => out.file(attributes),
+                    Some(attributes) => out.file_attributes(attributes),
                     None => out.u32(0),
                 }
             }
@@ -306,7 +306,7 @@ impl Packets {
     pub(super) fn attributes(&mut self, id: u32, attributes: &FileAttributes) {
         self.packet(105, |out| {
             out.u32(id);
-            out.file(attributes);
+            out.file_attributes(attributes);
         });
     }
 
@@ -314,7 +314,7 @@ impl Packets {
     pub(super) fn limits(&mut self, id: u32, handles: usize) {
         self.packet(201, |out| {
             out.u32(id);
-            for limit in [MAX_PACKET, MAX_DATA, MAX_DATA, handles] {
+            for limit in [MAX_PACKET_BYTES, MAX_DATA_BYTES, MAX_DATA_BYTES, handles] {
                 out.u64(limit as u64);
             }
         });
@@ -344,10 +344,11 @@ impl Packets {
     }
 
     /// Writes the attributes to change. The protocol sets owner and group only together.
-    pub(super) fn set(&mut self, set: &SetAttributes) {
+    pub(super) fn changed_attributes(&mut self, set: &SetAttributes) {
         let owners = set.uid.zip(set.gid);
-        let flags = [(set.size.is_some(), SIZE), (owners.is_some(), OWNERS), (set.mode.is_some(), PERMISSIONS)];
-        let flags = flags.into_iter().chain([(set.times.is_some(), TIMES)]);
+        let flags =
+            [(set.size.is_some(), ATTR_SIZE), (owners.is_some(), ATTR_UIDGID), (set.mode.is_some(), ATTR_PERMISSIONS)];
+        let flags = flags.into_iter().chain([(set.times.is_some(), ATTR_TIMES)]);
         self.u32(flags.filter(|(has, _)| *has).map(|(_, flag)| flag).sum());
         set.size.into_iter().for_each(|size| self.u64(size));
         owners.into_iter().flat_map(<[u32; 2]>::from).for_each(|id| self.u32(id));
@@ -356,8 +357,8 @@ impl Packets {
         set.times.into_iter().flat_map(<[i64; 2]>::from).for_each(|time| self.u32(seconds(time)));
     }
 
-    fn file(&mut self, attributes: &FileAttributes) {
-        self.u32(SIZE | OWNERS | PERMISSIONS | TIMES);
+    fn file_attributes(&mut self, attributes: &FileAttributes) {
+        self.u32(ATTR_SIZE | ATTR_UIDGID | ATTR_PERMISSIONS | ATTR_TIMES);
         self.u64(attributes.size);
         self.u32(attributes.uid);
         self.u32(attributes.gid);
@@ -370,15 +371,15 @@ impl Packets {
 }
 
 /// Parses the attributes of a file from a server, which may omit those that it does not know.
-pub(super) fn file(fields: &mut Fields<'_>) -> Result<FileAttributes, Malformed> {
-    let mut raw = Fields(fields.0);
+pub(super) fn parse_file_attributes(fields: &mut PacketReader<'_>) -> Result<FileAttributes, Malformed> {
+    let mut raw = PacketReader(fields.0);
     let flags = raw.u32()?;
     // The mode also contains the file type, which is dropped when parsing requests.
-    raw.take(if flags & SIZE != 0 { 8 } else { 0 } + if flags & OWNERS != 0 { 8 } else { 0 })?;
-    let mode = if flags & PERMISSIONS != 0 { raw.u32()? } else { 0 };
+    raw.take(if flags & ATTR_SIZE != 0 { 8 } else { 0 } + if flags & ATTR_UIDGID != 0 { 8 } else { 0 })?;
+    let mode = if flags & ATTR_PERMISSIONS != 0 { raw.u32()? } else { 0 };
     let known = fields.attributes()?;
     Ok(FileAttributes {
-        kind: KINDS.into_iter().find(|kind| type_bits(*kind) == mode & TYPE).unwrap_or(FileKind::File),
+        kind: KINDS.into_iter().find(|kind| type_bits(*kind) == mode & FILE_TYPE_MASK).unwrap_or(FileKind::File),
         mode: mode & 0o7777,
         uid: known.uid.unwrap_or(0),
         gid: known.gid.unwrap_or(0),
@@ -388,7 +389,7 @@ pub(super) fn file(fields: &mut Fields<'_>) -> Result<FileAttributes, Malformed>
     })
 }
 
-const TYPE: u32 = 0o170_000;
+const FILE_TYPE_MASK: u32 = 0o170_000;
 const KINDS: [FileKind; 7] = [
     FileKind::File,
     FileKind::Dir,
@@ -412,8 +413,8 @@ fn type_bits(kind: FileKind) -> u32 {
 }
 
 /// Formats an entry like `ls -l`: some clients show nothing else.
-pub(super) fn long_name(name: &OsStr, of: &FileAttributes) -> String {
-    let kind = match of.kind {
+pub(super) fn long_name(name: &OsStr, attributes: &FileAttributes) -> String {
+    let kind = match attributes.kind {
         FileKind::Fifo => 'p',
         FileKind::CharDevice => 'c',
         FileKind::Dir => 'd',
@@ -422,14 +423,14 @@ pub(super) fn long_name(name: &OsStr, of: &FileAttributes) -> String {
         FileKind::Symlink => 'l',
         FileKind::Socket => 's',
     };
-    let bit = |n: usize| if of.mode & (0o400 >> n) != 0 { ['r', 'w', 'x'][n % 3] } else { '-' };
+    let bit = |n: usize| if attributes.mode & (0o400 >> n) != 0 { ['r', 'w', 'x'][n % 3] } else { '-' };
     let mode: String = (0..9).map(bit).collect();
-    let at = time::OffsetDateTime::from_unix_timestamp(of.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
+    let at = time::OffsetDateTime::from_unix_timestamp(attributes.modified).unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
     let month = &at.month().to_string()[..3];
-    let links = of.links;
-    let uid = of.uid;
-    let gid = of.gid;
-    let size = of.size;
+    let links = attributes.links;
+    let uid = attributes.uid;
+    let gid = attributes.gid;
+    let size = attributes.size;
     let name = name.to_string_lossy();
     format!("{kind}{mode} {links:>4} {uid:<8} {gid:<8} {size:>8} {month} {:>2}  {} {name}", at.day(), at.year())
 }

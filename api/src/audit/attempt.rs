@@ -17,30 +17,30 @@ use crate::auth::Origin;
 use crate::route::Need;
 
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct AuditedRequest {
     pub(super) method: Method,
     pub(super) uri: Uri,
-    pub(super) facts: RouteFacts,
+    pub(super) route_facts: RouteFacts,
     pub(super) is_forwarded: bool,
     route: Option<MatchedPath>,
-    remote: Option<SocketAddr>,
+    remote_address: Option<SocketAddr>,
     /// Empty if the credentials were refused.
-    pub(super) who: OnceLock<Identity>,
+    pub(super) caller: OnceLock<Identity>,
     /// The part of a JSON body that was read.
     pub(super) body: Mutex<Vec<u8>>,
 }
 
-impl Attempt {
-    pub(super) fn of(request: &Request, facts: RouteFacts) -> Self {
+impl AuditedRequest {
+    pub(super) fn from_request(request: &Request, facts: RouteFacts) -> Self {
         let origin = request.extensions().get::<Origin>();
-        Attempt {
+        AuditedRequest {
             method: request.method().clone(),
             uri: request.uri().clone(),
-            facts,
+            route_facts: facts,
             is_forwarded: matches!(origin, Some(Origin::Cluster { .. })),
             route: request.extensions().get::<MatchedPath>().cloned(),
-            remote: if let Some(Origin::Tls { remote, .. }) = origin { Some(*remote) } else { None },
-            who: OnceLock::new(),
+            remote_address: if let Some(Origin::Tls { remote, .. }) = origin { Some(*remote) } else { None },
+            caller: OnceLock::new(),
             body: Mutex::default(),
         }
     }
@@ -56,34 +56,35 @@ impl Attempt {
     }
 
     /// Returns the caller's IP address.
-    pub(super) fn address(&self) -> String {
-        let remote = self.remote.or_else(|| self.who.get()?.seen.address.parse().ok());
+    pub(super) fn caller_address(&self) -> String {
+        let remote = self.remote_address.or_else(|| self.caller.get()?.principal.address.parse().ok());
         remote.map(|remote| remote.ip().to_canonical().to_string()).unwrap_or_default()
     }
 
     /// Returns the project that the request is about.
     pub(super) fn project(&self) -> Option<ProjectName> {
         if self.route().starts_with("/1.0/projects/") {
-            return ProjectName::new(basalt_types::unescaped(self.uri.path().split('/').nth(3)?)).ok();
+            return ProjectName::new(basalt_types::percent_decode(self.uri.path().split('/').nth(3)?)).ok();
         }
-        let given = self.facts.in_project.then(|| self.query().remove("project").unwrap_or_default())?;
-        if basalt_service::call::means_default(&given) {
+        let parameter = self.route_facts.takes_project.then(|| self.query().remove("project").unwrap_or_default())?;
+        if basalt_service::call::means_default_project(&parameter) {
             return Some(ProjectName::default_project());
         }
-        ProjectName::new(given).ok()
+        ProjectName::new(parameter).ok()
     }
 
     pub(super) fn role(&self, project: Option<&ProjectName>) -> Role {
-        self.who.get().map_or(Role::Outsider, |who| caller::role(who, project))
+        self.caller.get().map_or(Role::Outsider, |who| caller::role(who, project))
     }
 
     /// Returns the key for the rate limit: the request's project, or else the caller's first project. The identity is
     /// not used, since a tenant can create new identities. Callers without a project share one key.
-    pub(super) fn tenant(&self) -> Option<String> {
-        let counts = self.facts.is_recorded && !self.is_forwarded;
-        let who = self.who.get().filter(|who| counts && who.trusted() && !is_staff(who))?;
-        let named = self.project();
-        let project = named.iter().chain(who.rights.projects.keys()).find(|project| who.may(Need::View, project));
+    pub(super) fn rate_limit_key(&self) -> Option<String> {
+        let is_limited = self.route_facts.is_recorded && !self.is_forwarded;
+        let who = self.caller.get().filter(|who| is_limited && who.is_trusted() && !is_staff(who))?;
+        let request_project = self.project();
+        let project =
+            request_project.iter().chain(who.rights.projects.keys()).find(|project| who.has_right(Need::View, project));
         Some(project.map(ToString::to_string).unwrap_or_default())
     }
 }

@@ -3,20 +3,20 @@
 
 use basalt_model::access::Method;
 use basalt_service::network::{acl, address_set, balancer, forward, peer, zone};
-use basalt_service::outcome::Shown;
-use basalt_service::volume::{Place, find};
+use basalt_service::outcome::ObjectResult;
+use basalt_service::volume::{VolumeParams, find};
 use basalt_service::{Call, backup_target, certificate, cluster, image, network, pool, profile, project, server};
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Returns the object at `path` in the view of `call`; `None` if it is of another kind, or cannot be read without waiting.
-pub(super) fn of(call: Call, path: &str) -> Option<Value> {
+pub(super) fn read_object(call: Call, path: &str) -> Option<Value> {
     let segments: Vec<&str> = path.split('/').skip(2).collect();
     match segments[..] {
-        [] => Some(json!({"config": server::shown_config(&call)})),
+        [] => Some(json!({"config": server::visible_config(&call)})),
         ["instances", name] => {
-            let instance = call.instance(name).ok()?;
+            let instance = call.find_instance(name).ok()?;
             let spec = &instance.spec;
             Some(json!({
                 "config": spec.config,
@@ -27,39 +27,43 @@ pub(super) fn of(call: Call, path: &str) -> Option<Value> {
             }))
         }
         ["storage-pools", pool, "volumes", "custom", volume] => {
-            let place = Place { name: pool.into(), kind: "custom".into(), volume: volume.into() };
-            let volume = find::custom(&call, &place).ok()?;
+            let volume_path = VolumeParams { pool_name: pool.into(), kind: "custom".into(), volume: volume.into() };
+            let volume = find::custom(&call, &volume_path).ok()?;
             Some(json!({"config": volume.config, "description": volume.description}))
         }
-        ["auth", "groups", name] => shown(basalt_auth::group::get(call, name.into())),
-        ["auth", "identity-provider-groups", name] => shown(basalt_auth::provider_group::get(call, name.into())),
+        ["auth", "groups", name] => json_if_ready(basalt_auth::group::get(call, name.into())),
+        ["auth", "identity-provider-groups", name] => {
+            json_if_ready(basalt_auth::provider_group::get(call, name.into()))
+        }
         ["auth", "identities", method, name] => {
             let methods = [Method::Tls, Method::Oidc, Method::Local, Method::Bearer];
             let method = methods.into_iter().find(|known| known.as_str() == method)?;
-            shown(basalt_auth::identity::get(call, method, name.into()))
+            json_if_ready(basalt_auth::identity::get(call, method, name.into()))
         }
-        ["backup-targets", name] => shown(backup_target::get(call, name.into())),
-        ["certificates", name] => shown(certificate::get(call, name.into())),
-        ["cluster", "groups", name] => shown(cluster::group::get(call, name.into())),
-        ["cluster", "members", name] => shown(cluster::member::get(call, name.into())),
-        ["images", name] => shown(image::get(call, name.into())),
-        ["images", "aliases", name] => shown(image::alias::get(call, name.into())),
-        ["network-acls", name] => shown(acl::get(call, name.into())),
-        ["network-address-sets", name] => shown(address_set::get(call, name.into())),
-        ["network-zones", name] => shown(zone::get(call, name.into())),
-        ["network-zones", name, "records", record] => shown(zone::record::get(call, name.into(), record.into())),
-        ["networks", name] => shown(network::get(call, name.into())),
-        ["networks", name, "forwards", listen] => shown(forward::get(call, name.into(), listen.into())),
-        ["networks", name, "load-balancers", listen] => shown(balancer::get(call, name.into(), listen.into())),
-        ["networks", name, "peers", other] => shown(peer::get(call, name.into(), other.into())),
-        ["profiles", name] => shown(profile::get(call, name.into())),
-        ["projects", name] => shown(project::get(call, name.into())),
-        ["storage-pools", name] => shown(pool::get(call, name.into())),
+        ["backup-targets", name] => json_if_ready(backup_target::get(call, name.into())),
+        ["certificates", name] => json_if_ready(certificate::get(call, name.into())),
+        ["cluster", "groups", name] => json_if_ready(cluster::group::get(call, name.into())),
+        ["cluster", "members", name] => json_if_ready(cluster::member::get(call, name.into())),
+        ["images", name] => json_if_ready(image::get(call, name.into())),
+        ["images", "aliases", name] => json_if_ready(image::alias::get(call, name.into())),
+        ["network-acls", name] => json_if_ready(acl::get(call, name.into())),
+        ["network-address-sets", name] => json_if_ready(address_set::get(call, name.into())),
+        ["network-zones", name] => json_if_ready(zone::get(call, name.into())),
+        ["network-zones", name, "records", record] => {
+            json_if_ready(zone::record::get(call, name.into(), record.into()))
+        }
+        ["networks", name] => json_if_ready(network::get(call, name.into())),
+        ["networks", name, "forwards", listen] => json_if_ready(forward::get(call, name.into(), listen.into())),
+        ["networks", name, "load-balancers", listen] => json_if_ready(balancer::get(call, name.into(), listen.into())),
+        ["networks", name, "peers", other] => json_if_ready(peer::get(call, name.into(), other.into())),
+        ["profiles", name] => json_if_ready(profile::get(call, name.into())),
+        ["projects", name] => json_if_ready(project::get(call, name.into())),
+        ["storage-pools", name] => json_if_ready(pool::get(call, name.into())),
         _ => None,
     }
 }
 
-fn shown<T: Serialize>(get: impl Future<Output = Shown<T>>) -> Option<Value> {
+fn json_if_ready<T: Serialize>(get: impl Future<Output = ObjectResult<T>>) -> Option<Value> {
     let (object, _) = get.now_or_never()?.ok()?;
     serde_json::to_value(object).ok()
 }

@@ -2,27 +2,27 @@
 
 use axum::response::Response;
 use basalt_audit::request::caller;
-use basalt_audit::request::changes::{changed, field};
-use basalt_audit::request::scrub::{Scrubber, shortened};
+use basalt_audit::request::changes::{changed_names, field_ignoring_case};
+use basalt_audit::request::scrub::{Scrubber, truncate};
 use basalt_model::{ProjectName, StateView};
 use basalt_service::Call;
 use basalt_service::call::Parameters;
 use basalt_types::audit::{Kind, Record};
 use basalt_types::envelope::Envelope;
 use basalt_types::operation::Operation;
-use basalt_types::unescaped;
+use basalt_types::percent_decode;
 use http::Method;
 use http::header::LOCATION;
 use serde_json::Value;
 
-use super::Login;
-use super::attempt::Attempt;
+use super::LoginOutcome;
+use super::attempt::AuditedRequest;
 use crate::api::Api;
 use crate::body::parse_json;
 
 /// Longest text that a caller can choose, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
-const DISCONNECTED: &str = "the connection ended before the response: the request may have taken effect";
+const DISCONNECTED_MESSAGE: &str = "the connection ended before the response: the request may have taken effect";
 
 /// The parts of a response that are recorded. The default value means that no response was sent.
 #[derive(Debug, Default)]
@@ -30,48 +30,54 @@ pub(super) struct Outcome {
     status: u16,
     error: String,
     /// URL of the object that was created.
-    created: Option<String>,
+    created_url: Option<String>,
     operation: Option<Operation>,
-    login: Option<Login>,
+    login: Option<LoginOutcome>,
 }
 
 impl Outcome {
-    pub(super) fn of(response: &Response, envelope: Option<Envelope<Operation>>, login: Option<Login>) -> Self {
+    pub(super) fn from_response(
+        response: &Response,
+        envelope: Option<Envelope<Operation>>,
+        login: Option<LoginOutcome>,
+    ) -> Self {
         let status = response.status().as_u16();
         let (error, operation) = envelope.map(|envelope| (envelope.error, envelope.metadata)).unwrap_or_default();
         let error = login.as_ref().and_then(|login| login.failure.clone()).unwrap_or(error);
         let location = if status == 201 { response.headers().get(LOCATION) } else { None };
         let created = location.map(|url| String::from_utf8_lossy(url.as_bytes()).into_owned());
-        Outcome { status, error, created, operation, login }
+        Outcome { status, error, created_url: created, operation, login }
     }
 }
 
-pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &Outcome) -> Record {
-    let sent = std::mem::take(&mut *attempt.body.lock());
-    let body: Value = parse_json(&sent).unwrap_or_default();
-    let path = canonical(attempt.uri.path());
-    let object = object(attempt, &path, &body, outcome);
-    let created = || ProjectName::new(object.strip_prefix("/1.0/projects/")?).ok();
-    let project = attempt.project().or_else(created);
+pub(super) fn build_record(api: &Api, attempt: &AuditedRequest, before: StateView, outcome: &Outcome) -> Record {
+    let body_bytes = std::mem::take(&mut *attempt.body.lock());
+    let body: Value = parse_json(&body_bytes).unwrap_or_default();
+    let path = canonical_path(attempt.uri.path());
+    let object = object_path(attempt, &path, &body, outcome);
+    let created_project = || ProjectName::new(object.strip_prefix("/1.0/projects/")?).ok();
+    let project = attempt.project().or_else(created_project);
     let mut record = Record {
         role: outcome.login.is_none().then(|| attempt.role(project.as_ref())),
-        address: attempt.address(),
-        verb: shortened(attempt.method.as_str(), 16),
+        address: attempt.caller_address(),
+        verb: truncate(attempt.method.as_str(), 16),
         route: attempt.route().to_owned(),
         project: project.map(|project| project.to_string()).unwrap_or_default(),
-        object: shortened(&object, MAX_TEXT_BYTES),
-        program: program(attempt, &body).unwrap_or_default(),
+        object: truncate(&object, MAX_TEXT_BYTES),
+        program: exec_program(attempt, &body).unwrap_or_default(),
         status: outcome.status,
-        ..caller_of(attempt, &before, outcome)
+        ..record_with_caller(attempt, &before, outcome)
     };
-    if let Some(who) = attempt.who.get().filter(|who| who.trusted()) {
+    if let Some(who) = attempt.caller.get().filter(|who| who.is_trusted()) {
         let target = attempt.query().remove("target");
         let parameters = Parameters { project: Some(record.project.clone()), target, ..Parameters::default() };
-        let call = Call { service: api.service(), who: who.clone(), view: before, parameters };
+        let call = Call { service: api.service(), caller: who.clone(), view: before, parameters };
         // A refused request is not compared: its record would confirm a guess at a value that the caller may not read.
-        let edits = matches!(attempt.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
-        let present = if edits { super::before::of(call, &path).unwrap_or_default() } else { Value::Null };
-        record.keys = changed(&body, &present, attempt.method == Method::PUT);
+        let is_successful_edit =
+            matches!(attempt.method, Method::PUT | Method::PATCH) && (200..300).contains(&outcome.status);
+        let old_object =
+            if is_successful_edit { super::before::read_object(call, &path).unwrap_or_default() } else { Value::Null };
+        record.keys = changed_names(&body, &old_object, attempt.method == Method::PUT);
     }
     if let Some(operation) = &outcome.operation {
         // Use the clock that also times the end of the operation, which may precede the response.
@@ -80,33 +86,37 @@ pub(super) fn record(api: &Api, attempt: &Attempt, before: StateView, outcome: &
         record.operation.clone_from(&operation.id);
     }
     if outcome.status == 0 {
-        record.error = DISCONNECTED.into();
+        record.error = DISCONNECTED_MESSAGE.into();
     } else if !outcome.error.is_empty() {
         let query = attempt.query();
         let mut scrubber = Scrubber::default();
         query.iter().for_each(|(name, value)| scrubber.add(name, value));
         scrubber.add_json("", &body);
-        record.error = scrubber.clean(&outcome.error, &record);
+        record.error = scrubber.scrub(&outcome.error, &record);
     }
     record
 }
 
 /// Returns a record with only the kind and the caller.
-fn caller_of(attempt: &Attempt, view: &StateView, outcome: &Outcome) -> Record {
+fn record_with_caller(attempt: &AuditedRequest, view: &StateView, outcome: &Outcome) -> Record {
     if let Some(login) = &outcome.login {
-        let identity = shortened(&login.identity, MAX_TEXT_BYTES);
+        let identity = truncate(&login.identity, MAX_TEXT_BYTES);
         let method = login.method.into();
         let id = identity.split_once('/').map_or("", |(_, id)| id);
-        let known = view.access.identities.values().find(|known| known.id.id == id && known.id.to_string() == identity);
-        let name = shortened(known.map_or(id, |known| &known.name), MAX_TEXT_BYTES);
+        let stored_identity = view
+            .access
+            .identities
+            .values()
+            .find(|stored_identity| stored_identity.id.id == id && stored_identity.id.to_string() == identity);
+        let name = truncate(stored_identity.map_or(id, |stored_identity| &stored_identity.name), MAX_TEXT_BYTES);
         return Record { kind: Kind::Login, identity, name, method, ..Record::default() };
     }
-    attempt.who.get().map(|who| caller::record(who, view)).unwrap_or_default()
+    attempt.caller.get().map(|who| caller::base_record(who, view)).unwrap_or_default()
 }
 
 /// Returns the decoded path of a URL, with `containers` and `virtual-machines` replaced by `instances`.
-fn canonical(url: &str) -> String {
-    let mut segments: Vec<String> = url.split('?').next().unwrap_or_default().split('/').map(unescaped).collect();
+fn canonical_path(url: &str) -> String {
+    let mut segments: Vec<String> = url.split('?').next().unwrap_or_default().split('/').map(percent_decode).collect();
     if let Some(collection) =
         segments.get_mut(2).filter(|name| ["containers", "virtual-machines"].contains(&name.as_str()))
     {
@@ -116,14 +126,14 @@ fn canonical(url: &str) -> String {
 }
 
 /// Returns the path of the object that a request creates, or else of the last one that its route names.
-fn object(attempt: &Attempt, path: &str, body: &Value, outcome: &Outcome) -> String {
+fn object_path(attempt: &AuditedRequest, path: &str, body: &Value, outcome: &Outcome) -> String {
     let route = attempt.route();
-    if attempt.facts.creates && outcome.login.is_none() {
+    if attempt.route_facts.creates_object && outcome.login.is_none() {
         let kind = if route.ends_with("/volumes") { "/custom" } else { "" };
-        let name = field(body, "name").and_then(Value::as_str).filter(|name| !name.is_empty());
+        let name = field_ignoring_case(body, "name").and_then(Value::as_str).filter(|name| !name.is_empty());
         let resources = outcome.operation.iter().flat_map(|operation| operation.resources.iter().flatten());
-        let mut resources = resources.flat_map(|(_, urls)| urls).map(|url| canonical(url));
-        let created = outcome.created.as_deref().map(canonical);
+        let mut resources = resources.flat_map(|(_, urls)| urls).map(|url| canonical_path(url));
+        let created = outcome.created_url.as_deref().map(canonical_path);
         let created = created.or_else(|| name.map(|name| format!("{path}{kind}/{name}")));
         if let Some(created) = created.or_else(|| resources.find(|url| url.starts_with(path))) {
             return created;
@@ -134,11 +144,11 @@ fn object(attempt: &Attempt, path: &str, body: &Value, outcome: &Outcome) -> Str
 }
 
 /// Returns the program that an exec request runs, without its arguments.
-fn program(attempt: &Attempt, body: &Value) -> Option<String> {
+fn exec_program(attempt: &AuditedRequest, body: &Value) -> Option<String> {
     if !attempt.route().ends_with("/exec") {
         return None;
     }
-    let command = field(body, "command")?;
+    let command = field_ignoring_case(body, "command")?;
     // A whole command line in one word is a common mistake, and its arguments may be secret.
-    Some(shortened(command.get(0)?.as_str()?.split_whitespace().next()?, MAX_TEXT_BYTES))
+    Some(truncate(command.get(0)?.as_str()?.split_whitespace().next()?, MAX_TEXT_BYTES))
 }

@@ -4,7 +4,7 @@
 //! accepted only together with the proof, a second secret that the page sends in a header.
 
 use basalt_auth::login::start::Cookie;
-use basalt_auth::login::{self, Presented, Second, ticket};
+use basalt_auth::login::{self, LoginCredentials, SecondSecret, ticket};
 use basalt_model::access::login::LoginId;
 use basalt_model::{StateView, keys};
 use basalt_types::login::PROOF_HEADER;
@@ -17,13 +17,13 @@ use crate::reply::Reply;
 
 /// Subprotocol that a page offers on a websocket, besides the one that carries its proof.
 const SUBPROTOCOL: &str = "basalt";
-const PROOF_SUBPROTOCOL: &str = "basalt.proof.";
+const PROOF_SUBPROTOCOL_PREFIX: &str = "basalt.proof.";
 
-fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-fn items(headers: &HeaderMap, name: impl AsHeaderName, separator: u8) -> impl Iterator<Item = &str> {
+fn header_items(headers: &HeaderMap, name: impl AsHeaderName, separator: u8) -> impl Iterator<Item = &str> {
     // Split first: another site on this host may have set a cookie that is not text.
     let items =
         headers.get_all(name).into_iter().flat_map(move |value| value.as_bytes().split(move |b| *b == separator));
@@ -34,30 +34,32 @@ fn cookie_name(id: LoginId) -> String {
     format!("__Host-basalt-{}", id.0.simple())
 }
 
-fn proof(headers: &HeaderMap) -> Option<&str> {
-    let offered = || items(headers, SEC_WEBSOCKET_PROTOCOL, b',').find_map(|item| item.strip_prefix(PROOF_SUBPROTOCOL));
-    text(headers, PROOF_HEADER).or_else(offered).filter(|proof| !proof.is_empty())
+fn read_proof(headers: &HeaderMap) -> Option<&str> {
+    let offered = || {
+        header_items(headers, SEC_WEBSOCKET_PROTOCOL, b',').find_map(|item| item.strip_prefix(PROOF_SUBPROTOCOL_PREFIX))
+    };
+    header_text(headers, PROOF_HEADER).or_else(offered).filter(|proof| !proof.is_empty())
 }
 
 /// Returns the login that a request names. It is not checked.
-pub(crate) fn named_login(headers: &HeaderMap) -> Option<LoginId> {
-    login::split(proof(headers)?).map(|(id, _)| id)
+pub(crate) fn unverified_login_id(headers: &HeaderMap) -> Option<LoginId> {
+    login::split_login_id(read_proof(headers)?).map(|(id, _)| id)
 }
 
 /// Returns the login that a request presents; `None` if it has neither a proof nor a ticket.
-pub(super) fn presented(request: &Parts) -> Option<Result<Presented<'_>, Error>> {
-    let split = match proof(&request.headers) {
-        Some(proof) => login::split(proof).map(|(id, secret)| (id, Second::Proof(secret))),
+pub(super) fn presented_login(request: &Parts) -> Option<Result<LoginCredentials<'_>, Error>> {
+    let split = match read_proof(&request.headers) {
+        Some(proof) => login::split_login_id(proof).map(|(id, secret)| (id, SecondSecret::Proof(secret))),
         None if request.method == Method::GET && !request.headers.contains_key(UPGRADE) => {
-            let (url, ticket) = ticket::split(request.uri.path_and_query()?.as_str())?;
-            login::split(ticket).map(|(id, ticket)| (id, Second::Ticket { ticket, url }))
+            let (url, ticket) = ticket::split_off_ticket(request.uri.path_and_query()?.as_str())?;
+            login::split_login_id(ticket).map(|(id, ticket)| (id, SecondSecret::Ticket { ticket, url }))
         }
         None => return None,
     };
-    Some(split.ok_or_else(login::ended).map(|(id, second)| {
+    Some(split.ok_or_else(login::login_ended_error).map(|(id, second)| {
         let name = format!("{}=", cookie_name(id));
-        let cookie = items(&request.headers, COOKIE, b';').find_map(|item| item.strip_prefix(&name));
-        Presented { id, cookie: cookie.unwrap_or_default(), second }
+        let cookie = header_items(&request.headers, COOKIE, b';').find_map(|item| item.strip_prefix(&name));
+        LoginCredentials { id, cookie: cookie.unwrap_or_default(), second_secret: second }
     }))
 }
 
@@ -72,21 +74,21 @@ pub(crate) fn with_cookie(reply: Reply, cookie: &Cookie) -> Reply {
 }
 
 /// Whether a page of another origin made the request.
-pub(crate) fn is_foreign(headers: &HeaderMap, view: &StateView) -> bool {
-    let site = text(headers, "sec-fetch-site");
-    let own = |origin: &str| {
-        let same_host = |authority: &str| {
-            let host = text(headers, HOST).unwrap_or_default();
+pub(crate) fn is_cross_origin(headers: &HeaderMap, view: &StateView) -> bool {
+    let site = header_text(headers, "sec-fetch-site");
+    let is_own_origin = |origin: &str| {
+        let is_same_host = |authority: &str| {
+            let host = header_text(headers, HOST).unwrap_or_default();
             host.trim_end_matches(":443").eq_ignore_ascii_case(authority.trim_end_matches(":443"))
         };
         match origin.split_once("://") {
             Some(("https", authority)) => {
-                same_host(authority) || keys::cluster::CORE_WEB_URL.of(&view.config).is_some_and(|url| url == origin)
+                is_same_host(authority) || keys::cluster::CORE_WEB_URL.of(&view.config).is_some_and(|url| url == origin)
             }
             // An SSH tunnel preserves the browser's `Host`. Without a port, the origin is port 80 and not this server.
             Some(("http", authority)) => {
-                let loopback = |(host, _)| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
-                authority.rsplit_once(':').is_some_and(loopback) && same_host(authority)
+                let is_loopback = |(host, _)| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
+                authority.rsplit_once(':').is_some_and(is_loopback) && is_same_host(authority)
             }
             // No page has such an origin. pylxd sends the URL of the websocket.
             Some(("ws" | "wss", _)) => true,
@@ -94,12 +96,13 @@ pub(crate) fn is_foreign(headers: &HeaderMap, view: &StateView) -> bool {
             Some(_) | None => origin == "null" && site == Some("same-origin"),
         }
     };
-    matches!(site, Some("cross-site" | "same-site")) || text(headers, ORIGIN).is_some_and(|origin| !own(origin))
+    matches!(site, Some("cross-site" | "same-site"))
+        || header_text(headers, ORIGIN).is_some_and(|origin| !is_own_origin(origin))
 }
 
 /// Whether the request offers our subprotocol.
 pub(crate) fn offers_subprotocol(headers: &HeaderMap) -> bool {
-    items(headers, SEC_WEBSOCKET_PROTOCOL, b',').any(|item| item == SUBPROTOCOL)
+    header_items(headers, SEC_WEBSOCKET_PROTOCOL, b',').any(|item| item == SUBPROTOCOL)
 }
 
 /// Selects `SUBPROTOCOL` unless the handler has selected another: a browser closes the websocket if the server selects

@@ -24,60 +24,60 @@ use super::Guest;
 use crate::api::Api;
 use crate::error::Error;
 use crate::reply;
-use crate::stream::socket::PING;
+use crate::stream::socket::PING_INTERVAL;
 
 /// Minimum interval between two comparisons of the state. The cluster may change more often.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Largest message from a guest in bytes. None is expected.
-const MAX_MESSAGE: usize = 4 * 1024;
+const MAX_MESSAGE_BYTES: usize = 4 * 1024;
 
 /// What a guest can see of its instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct VisibleState {
     config: Config,
     devices: Devices,
 }
 
-impl Seen {
+impl VisibleState {
     /// Returns `None` if the guest API is disabled for the instance.
-    pub fn of(view: &StateView, instance: &Instance) -> Option<Self> {
+    pub fn of_instance(view: &StateView, instance: &Instance) -> Option<Self> {
         let config = view.expanded_config(&instance.project, &instance.spec);
-        let seen = || Seen { config: cloud_init::for_guest(&config), devices: devices(view, instance) };
+        let seen = || VisibleState { config: cloud_init::for_guest(&config), devices: visible_devices(view, instance) };
         keys::has_guest_api(&config).then(seen)
     }
 
     /// Returns the events from this state to the next one.
-    pub fn changes(&self, next: &Seen) -> Vec<Value> {
+    pub fn events_until(&self, next: &VisibleState) -> Vec<Value> {
         let text = |config: &Config, key: &String| config.get(key).cloned().unwrap_or_default();
         let all = self.config.keys().chain(next.config.keys().filter(|key| !self.config.contains_key(*key)));
         let all = all.map(|key| (key, text(&self.config, key), text(&next.config, key)));
         let config = all.filter(|(_, old, new)| old != new).map(|(key, old, new)| {
             let metadata = json!({ "key": key, "old_value": old, "value": new });
-            event("config", metadata)
+            build_event("config", metadata)
         });
-        let gone = self.devices.iter().filter(|(name, _)| !next.devices.contains_key(*name));
-        let gone = gone.map(|(name, device)| (name, "removed", device));
+        let removed = self.devices.iter().filter(|(name, _)| !next.devices.contains_key(*name));
+        let removed = removed.map(|(name, device)| (name, "removed", device));
         let new = next.devices.iter().filter_map(|(name, device)| match self.devices.get(name) {
             None => Some((name, "added", device)),
             Some(old) => (old != device).then_some((name, "updated", device)),
         });
-        let devices = gone.chain(new).map(|(name, action, device)| {
+        let devices = removed.chain(new).map(|(name, action, device)| {
             let metadata = json!({ "name": name, "action": action, "config": device });
-            event("device", metadata)
+            build_event("device", metadata)
         });
         config.chain(devices).collect()
     }
 }
 
-fn event(kind: &str, metadata: Value) -> Value {
+fn build_event(kind: &str, metadata: Value) -> Value {
     json!({ "type": kind, "timestamp": clock::now_text(), "metadata": metadata })
 }
 
 /// Returns the expanded devices, including generated MAC addresses, by which the guest identifies its NICs.
-pub(super) fn devices(view: &StateView, instance: &Instance) -> Devices {
+pub(super) fn visible_devices(view: &StateView, instance: &Instance) -> Devices {
     let mut devices = view.expanded_devices(&instance.project, &instance.spec);
     for name in view.interfaces(&instance.project, &instance.spec) {
-        let generated = instance.spec.config.get(&keys::hwaddr(&name));
+        let generated = instance.spec.config.get(&keys::hwaddr_key(&name));
         if let (Some(device), Some(mac)) = (devices.get_mut(&name), generated) {
             device.entry(nic::HWADDR.name().to_owned()).or_insert_with(|| mac.clone());
         }
@@ -103,14 +103,14 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
     let listener = Listener {
         api: Arc::clone(guest.api),
         id: guest.instance.id,
-        view: guest.view.clone(),
+        reported_view: guest.view.clone(),
         kinds,
-        ready: VecDeque::new(),
+        queued_events: VecDeque::new(),
         _permit: Arc::clone(guest.permit),
     };
     if !request.headers().contains_key(UPGRADE) {
         let lines = stream::unfold(listener, |mut listener| async move {
-            let event = listener.next().await?;
+            let event = listener.next_event().await?;
             Some((Ok::<_, Infallible>(format!("{event}\n")), listener))
         });
         return Ok(reply::raw("application/json", Body::from_stream(lines)));
@@ -118,7 +118,7 @@ pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Respon
     let (mut parts, _) = request.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
     let upgrade = upgrade.map_err(|e| Error::invalid("websocket", e.body_text()))?;
-    let upgrade = upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE);
+    let upgrade = upgrade.max_message_size(MAX_MESSAGE_BYTES).max_frame_size(MAX_MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(move |socket| listener.send_to(socket)))
 }
 
@@ -127,40 +127,40 @@ struct Listener {
     api: Arc<Api>,
     id: InstanceId,
     /// The state that was last reported. A shared view avoids a copy of possibly long values for each connection.
-    view: StateView,
+    reported_view: StateView,
     kinds: Vec<String>,
-    ready: VecDeque<Value>,
+    queued_events: VecDeque<Value>,
     /// Counts the listener against the guest's connection limit.
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl Listener {
     /// Waits for the next event. Returns `None` at shutdown, or if the instance or its guest API is gone. Cancel-safe.
-    async fn next(&mut self) -> Option<Value> {
+    async fn next_event(&mut self) -> Option<Value> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
+            if let Some(event) = self.queued_events.pop_front() {
                 return Some(event);
             }
             let tasks = &self.api.tasks;
             tokio::select! {
                 () = tasks.spawner.shutdown().cancelled() => return None,
-                _ = tasks.cluster.changed_since(self.view.version) => {}
+                _ = tasks.cluster.changed_since(self.reported_view.version) => {}
             }
             tokio::time::sleep(MIN_POLL_INTERVAL).await;
             let id = self.id;
-            let now = self.api.latest();
-            let seen = |view: &StateView| Seen::of(view, view.instances.get(&id)?);
-            let changes = seen(&self.view)?.changes(&seen(&now)?).into_iter();
-            self.ready.extend(changes.filter(|event| self.kinds.iter().any(|kind| event["type"] == **kind)));
-            self.view = now;
+            let latest_view = self.api.latest_view();
+            let visible_state = |view: &StateView| VisibleState::of_instance(view, view.instances.get(&id)?);
+            let changes = visible_state(&self.reported_view)?.events_until(&visible_state(&latest_view)?).into_iter();
+            self.queued_events.extend(changes.filter(|event| self.kinds.iter().any(|kind| event["type"] == **kind)));
+            self.reported_view = latest_view;
         }
     }
 
     async fn send_to(mut self, mut socket: WebSocket) {
-        let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING, PING);
+        let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             let message = tokio::select! {
-                event = self.next() => match event {
+                event = self.next_event() => match event {
                     Some(event) => Message::text(event.to_string()),
                     None => Message::Close(None),
                 },
@@ -186,13 +186,13 @@ mod tests {
 
     #[test]
     fn changes_name_old_and_new_values() {
-        let seen = |config: &[(&str, &str)], devices: &[(&str, &str)]| Seen {
+        let seen = |config: &[(&str, &str)], devices: &[(&str, &str)]| VisibleState {
             config: map(config),
             devices: devices.iter().map(|(name, kind)| ((*name).to_owned(), map(&[("type", *kind)]))).collect(),
         };
         let before = seen(&[("user.a", "1"), ("user.b", "2"), ("user.c", "3")], &[("a", "disk"), ("b", "nic")]);
         let after = seen(&[("user.a", "1"), ("user.b", "x"), ("user.d", "4")], &[("b", "disk"), ("c", "nic")]);
-        let changes = before.changes(&after);
+        let changes = before.events_until(&after);
         let reported: Vec<&Value> = changes.iter().map(|event| &event["metadata"]).collect();
         let expected = [
             json!({ "key": "user.b", "old_value": "2", "value": "x" }),
@@ -203,6 +203,6 @@ mod tests {
             json!({ "name": "c", "action": "added", "config": { "type": "nic" } }),
         ];
         assert_eq!(reported, expected.iter().collect::<Vec<_>>());
-        assert_eq!(after.changes(&after), Vec::<Value>::new());
+        assert_eq!(after.events_until(&after), Vec::<Value>::new());
     }
 }

@@ -7,70 +7,70 @@ use std::sync::Arc;
 use basalt_model::instance::Instance;
 use basalt_port::clock;
 use basalt_service::Call;
-use basalt_service::protection::{Assessor, Copies, backup};
+use basalt_service::protection::{ProtectionAssessor, StandbyCopyAges, backup};
 use basalt_types::protection::Level;
 use parking_lot::Mutex;
 
 /// The standby copies that the members reported after the previous scrape. A scrape never waits for other members.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct KnownCopies(Arc<Mutex<Option<Arc<Copies>>>>);
+pub(crate) struct StandbyCopyCache(Arc<Mutex<Option<Arc<StandbyCopyAges>>>>);
 
-impl KnownCopies {
+impl StandbyCopyCache {
     /// Returns the last report, and asks for the next one.
-    fn take_and_renew(&self, call: &Call) -> Option<Arc<Copies>> {
-        let known = self.clone();
+    fn get_and_refresh(&self, call: &Call) -> Option<Arc<StandbyCopyAges>> {
+        let cache = self.clone();
         let telemetry = call.ports.telemetry.clone();
         call.tasks.spawner.spawn("standby copies for metrics", async move {
             let copies = Arc::new(telemetry.standby_copies().await);
-            *known.0.lock() = Some(copies);
+            *cache.0.lock() = Some(copies);
         });
         self.0.lock().clone()
     }
 }
 
 /// Renders the protection verdicts of instances. A kind of protection that is not configured has no sample.
-pub(crate) fn of_instances(call: &Call, known: &KnownCopies, instances: &[&Instance]) -> String {
+pub(crate) fn render_instance_verdicts(call: &Call, cache: &StandbyCopyCache, instances: &[&Instance]) -> String {
     let has_copies = instances.iter().any(|instance| call.view.standbys.contains_key(&instance.id));
-    let copies = if has_copies { known.take_and_renew(call) } else { None };
-    let standing = call.tasks.cluster.standing();
-    let mut assessor = Assessor::new(&call.view, &standing, copies.as_deref(), clock::now());
+    let copies = if has_copies { cache.get_and_refresh(call) } else { None };
+    let standing = call.tasks.cluster.raft_status();
+    let mut assessor = ProtectionAssessor::new(&call.view, &standing, copies.as_deref(), clock::now());
     let mut samples = Vec::new();
     for instance in instances {
         let protection = assessor.assess(instance);
         for (kind, verdict) in protection.verdicts() {
-            samples.push((format!("kind={kind:?},{}", labels(instance)), verdict.level));
+            samples.push((format!("kind={kind:?},{}", instance_labels(instance)), verdict.level));
         }
     }
-    family("basalt_instance_protection", "Verdict on the failover, standby copies or backups", &samples)
+    render_verdict_family("basalt_instance_protection", "Verdict on the failover, standby copies or backups", &samples)
 }
 
 /// Renders whether each instance runs. A stopped one has no other samples, and would look deleted.
-pub(crate) fn running(instances: &[&Instance]) -> String {
+pub(crate) fn render_running(instances: &[&Instance]) -> String {
     const NAME: &str = "basalt_instance_running";
     if instances.is_empty() {
         return String::new();
     }
     let mut text = format!("# HELP {NAME} 1 if the guest runs or is frozen.\n# TYPE {NAME} gauge\n");
     for instance in instances {
-        let _ = writeln!(text, "{NAME}{{{}}} {}", labels(instance), u8::from(instance.runs()));
+        let _ = writeln!(text, "{NAME}{{{}}} {}", instance_labels(instance), u8::from(instance.runs()));
     }
     text
 }
 
-fn labels(instance: &Instance) -> String {
+fn instance_labels(instance: &Instance) -> String {
     format!("name={:?},project={:?}", instance.name.as_str(), instance.project.as_str())
 }
 
 /// Renders the verdicts on all backup targets.
-pub(crate) fn of_targets(call: &Call) -> String {
-    let standing = call.tasks.cluster.standing();
+pub(crate) fn render_target_verdicts(call: &Call) -> String {
+    let standing = call.tasks.cluster.raft_status();
     let samples = call.view.backup_targets.values().map(|target| {
-        (format!("target={:?}", target.name.as_str()), backup::of_target(&call.view, &standing, target).level)
+        (format!("target={:?}", target.name.as_str()), backup::assess_target(&call.view, &standing, target).level)
     });
-    family("basalt_backup_target_verdict", "Verdict on a backup target", &samples.collect::<Vec<_>>())
+    render_verdict_family("basalt_backup_target_verdict", "Verdict on a backup target", &samples.collect::<Vec<_>>())
 }
 
-fn family(name: &str, help: &str, samples: &[(String, Level)]) -> String {
+fn render_verdict_family(name: &str, help: &str, samples: &[(String, Level)]) -> String {
     let mut text = String::new();
     for (labels, level) in samples {
         let value = match level {

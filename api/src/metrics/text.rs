@@ -9,7 +9,7 @@ use prometheus::{Encoder, Registry, TextEncoder};
 
 /// Samples of one instance.
 #[derive(Debug, Clone)]
-pub(crate) struct Sample {
+pub(crate) struct InstanceSample {
     pub(crate) name: String,
     pub(crate) project: String,
     /// `container` or `virtual-machine`.
@@ -19,7 +19,7 @@ pub(crate) struct Sample {
 
 /// Metrics of the daemon itself.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Daemon {
+pub(crate) struct DaemonSample {
     pub(crate) uptime_secs: f64,
     pub(crate) operations: usize,
     pub(crate) warnings: usize,
@@ -35,30 +35,30 @@ struct Family {
 
 /// Naming scheme for metrics of instances and of the daemon. Metrics from the registry always have Basalt's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum NamingScheme {
     Lxd,
     Incus,
     /// Names that follow Prometheus conventions.
     Basalt,
 }
 
-impl Names {
+impl NamingScheme {
     /// Parses `?format=`.
     pub(crate) fn parse(word: &str) -> Option<Self> {
         match word {
-            "lxd" => Some(Names::Lxd),
-            "incus" => Some(Names::Incus),
-            "basalt" => Some(Names::Basalt),
+            "lxd" => Some(NamingScheme::Lxd),
+            "incus" => Some(NamingScheme::Incus),
+            "basalt" => Some(NamingScheme::Basalt),
             _ => None,
         }
     }
 
     /// Returns the full name of the metric that LXD and Incus call `name` after their prefix.
-    fn name(self, name: &str) -> String {
+    fn full_name(self, name: &str) -> String {
         match self {
-            Names::Lxd => format!("lxd_{name}"),
-            Names::Incus => format!("incus_{name}"),
-            Names::Basalt => match BASALT_NAMES.iter().find(|(theirs, _)| *theirs == name) {
+            NamingScheme::Lxd => format!("lxd_{name}"),
+            NamingScheme::Incus => format!("incus_{name}"),
+            NamingScheme::Basalt => match BASALT_NAMES.iter().find(|(theirs, _)| *theirs == name) {
                 Some((_, ours)) => format!("basalt_{ours}"),
                 None => format!("basalt_instance_{}", name.to_ascii_lowercase()),
             },
@@ -83,14 +83,19 @@ const BASALT_NAMES: &[(&str, &str)] = &[
 ];
 
 /// Renders the page. Labels are sorted by name and the page ends in `# EOF`, as on stock servers.
-pub(crate) fn page(names: Names, instances: &[Sample], daemon: Option<Daemon>, registry: Option<&Registry>) -> String {
+pub(crate) fn render_page(
+    names: NamingScheme,
+    instances: &[InstanceSample],
+    daemon: Option<DaemonSample>,
+    registry: Option<&Registry>,
+) -> String {
     let mut page = String::new();
-    for family in families(instances, daemon) {
+    for family in collect_families(instances, daemon) {
         if family.samples.is_empty() {
             continue;
         }
         let Family { name, kind, help, samples } = family;
-        let name = names.name(name);
+        let name = names.full_name(name);
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for (labels, value) in samples {
             let _ = if labels.is_empty() {
@@ -101,9 +106,9 @@ pub(crate) fn page(names: Names, instances: &[Sample], daemon: Option<Daemon>, r
         }
     }
     if let Some(registry) = registry {
-        let mut ours = Vec::new();
-        match TextEncoder::new().encode(&registry.gather(), &mut ours) {
-            Ok(()) => page.push_str(&String::from_utf8_lossy(&ours)),
+        let mut encoded = Vec::new();
+        match TextEncoder::new().encode(&registry.gather(), &mut encoded) {
+            Ok(()) => page.push_str(&String::from_utf8_lossy(&encoded)),
             Err(error) => tracing::error!(%error, "metrics cannot be written"),
         }
     }
@@ -111,40 +116,55 @@ pub(crate) fn page(names: Names, instances: &[Sample], daemon: Option<Daemon>, r
     page
 }
 
-fn families(instances: &[Sample], daemon: Option<Daemon>) -> Vec<Family> {
+fn collect_families(instances: &[InstanceSample], daemon: Option<DaemonSample>) -> Vec<Family> {
     let mut families = vec![
-        family("cpu_effective_total", "gauge", "The total number of effective CPUs.", effective(instances)),
-        cpu_seconds(instances),
+        family("cpu_effective_total", "gauge", "The total number of effective CPUs.", effective_cpu_samples(instances)),
+        cpu_seconds_family(instances),
     ];
-    for (name, help, parts) in MEMORY {
+    for (name, help, parts) in MEMORY_METRICS {
         let sum = |live: &LiveState| parts.iter().filter_map(|part| live.memory_parts.get(*part)).sum::<u64>();
-        let known = instances.iter().filter(|i| parts.iter().all(|part| i.live.memory_parts.contains_key(*part)));
-        families.push(family(name, "gauge", help, known.map(|i| (labels(i, &[]), sum(&i.live) as f64)).collect()));
+        let measured_instances =
+            instances.iter().filter(|instance| parts.iter().all(|part| instance.live.memory_parts.contains_key(*part)));
+        families.push(family(
+            name,
+            "gauge",
+            help,
+            measured_instances.map(|instance| (format_labels(instance, &[]), sum(&instance.live) as f64)).collect(),
+        ));
     }
-    for (name, kind, help, value) in PLAIN {
-        families.push(family(name, kind, help, instances.iter().map(|i| (labels(i, &[]), value(&i.live))).collect()));
+    for (name, kind, help, value) in INSTANCE_METRICS {
+        families.push(family(
+            name,
+            kind,
+            help,
+            instances.iter().map(|instance| (format_labels(instance, &[]), value(&instance.live))).collect(),
+        ));
     }
-    for (name, help, size) in FILE_SYSTEM {
-        let of = |i: &'_ Sample| {
+    for (name, help, size) in FILE_SYSTEM_METRICS {
+        let samples_of = |instance: &'_ InstanceSample| {
             let sample = |f: &LiveFileSystem| {
-                (labels(i, &[("device", &f.device), ("fstype", &f.kind), ("mountpoint", &f.path)]), size(f) as f64)
+                (
+                    format_labels(instance, &[("device", &f.device), ("fstype", &f.kind), ("mountpoint", &f.path)]),
+                    size(f) as f64,
+                )
             };
-            file_systems(&i.live).iter().map(sample).collect::<Vec<_>>()
+            file_systems(&instance.live).iter().map(sample).collect::<Vec<_>>()
         };
-        families.push(family(name, "gauge", help, instances.iter().flat_map(of).collect()));
+        families.push(family(name, "gauge", help, instances.iter().flat_map(samples_of).collect()));
     }
-    for (name, help, value) in DISK {
-        let of = |i: &'_ Sample| {
-            let one =
-                |(device, used): (&String, &basalt_port::LiveDisk)| (labels(i, &[("device", device)]), value(used));
-            i.live.disks.iter().map(one).collect::<Vec<_>>()
+    for (name, help, value) in DISK_METRICS {
+        let samples_of = |instance: &'_ InstanceSample| {
+            let one = |(device, used): (&String, &basalt_port::LiveDisk)| {
+                (format_labels(instance, &[("device", device)]), value(used))
+            };
+            instance.live.disks.iter().map(one).collect::<Vec<_>>()
         };
-        families.push(family(name, "counter", help, instances.iter().flat_map(of).collect()));
+        families.push(family(name, "counter", help, instances.iter().flat_map(samples_of).collect()));
     }
-    for (name, help, value) in NETWORK {
-        let samples = instances
-            .iter()
-            .flat_map(|i| i.live.interfaces.iter().map(move |n| (labels(i, &[("device", &n.name)]), value(n))));
+    for (name, help, value) in NETWORK_METRICS {
+        let samples = instances.iter().flat_map(|instance| {
+            instance.live.interfaces.iter().map(move |n| (format_labels(instance, &[("device", &n.name)]), value(n)))
+        });
         families.push(family(name, "counter", help, samples.collect()));
     }
     if let Some(daemon) = daemon {
@@ -152,10 +172,20 @@ fn families(instances: &[Sample], daemon: Option<Daemon>) -> Vec<Family> {
             "operations_total",
             "gauge",
             "The number of running operations.",
-            one(daemon.operations as f64),
+            unlabeled_sample(daemon.operations as f64),
         ));
-        families.push(family("uptime_seconds", "gauge", "The daemon uptime in seconds.", one(daemon.uptime_secs)));
-        families.push(family("warnings_total", "gauge", "The number of active warnings.", one(daemon.warnings as f64)));
+        families.push(family(
+            "uptime_seconds",
+            "gauge",
+            "The daemon uptime in seconds.",
+            unlabeled_sample(daemon.uptime_secs),
+        ));
+        families.push(family(
+            "warnings_total",
+            "gauge",
+            "The number of active warnings.",
+            unlabeled_sample(daemon.warnings as f64),
+        ));
     }
     families
 }
@@ -164,14 +194,14 @@ fn family(name: &'static str, kind: &'static str, help: &'static str, samples: V
     Family { name, kind, help, samples }
 }
 
-fn one(value: f64) -> Vec<(String, f64)> {
+fn unlabeled_sample(value: f64) -> Vec<(String, f64)> {
     vec![(String::new(), value)]
 }
 
-type Plain = (&'static str, &'static str, &'static str, fn(&LiveState) -> f64);
+type InstanceMetric = (&'static str, &'static str, &'static str, fn(&LiveState) -> f64);
 
 /// Metrics with one sample per instance.
-const PLAIN: &[Plain] = &[
+const INSTANCE_METRICS: &[InstanceMetric] = &[
     ("memory_MemTotal_bytes", "gauge", "The amount of memory the instance may use.", |l| l.memory_total as f64),
     ("memory_MemAvailable_bytes", "gauge", "The amount of available memory.", |l| {
         l.memory_free.map_or(l.memory_total.saturating_sub(l.memory), |(_, available)| available) as f64
@@ -186,7 +216,7 @@ const PLAIN: &[Plain] = &[
 ];
 
 /// Metrics of memory by use, each with the kernel counters that it sums up.
-const MEMORY: &[(&str, &str, &[&str])] = &[
+const MEMORY_METRICS: &[(&str, &str, &[&str])] = &[
     ("memory_Active_anon_bytes", "The amount of anonymous memory on active LRU list.", &["active_anon"]),
     ("memory_Active_bytes", "The amount of memory on active LRU list.", &["active_anon", "active_file"]),
     ("memory_Active_file_bytes", "The amount of file-backed memory on active LRU list.", &["active_file"]),
@@ -201,25 +231,25 @@ const MEMORY: &[(&str, &str, &[&str])] = &[
     ("memory_Writeback_bytes", "The amount of memory queued for syncing to disk.", &["file_writeback"]),
 ];
 
-fn effective(instances: &[Sample]) -> Vec<(String, f64)> {
-    let known = instances.iter().filter(|i| i.live.cpus > 0);
-    known.map(|i| (labels(i, &[]), f64::from(i.live.cpus))).collect()
+fn effective_cpu_samples(instances: &[InstanceSample]) -> Vec<(String, f64)> {
+    let measured_instances = instances.iter().filter(|i| i.live.cpus > 0);
+    measured_instances.map(|i| (format_labels(i, &[]), f64::from(i.live.cpus))).collect()
 }
 
-type Disk = (&'static str, &'static str, fn(&basalt_port::LiveDisk) -> f64);
+type DiskMetric = (&'static str, &'static str, fn(&basalt_port::LiveDisk) -> f64);
 
 /// Metrics with one sample per block device of the host.
-const DISK: &[Disk] = &[
+const DISK_METRICS: &[DiskMetric] = &[
     ("disk_read_bytes_total", "The total number of bytes read.", |d| d.read_bytes as f64),
     ("disk_reads_completed_total", "The total number of completed reads.", |d| d.reads as f64),
     ("disk_written_bytes_total", "The total number of bytes written.", |d| d.written_bytes as f64),
     ("disk_writes_completed_total", "The total number of completed writes.", |d| d.writes as f64),
 ];
 
-type Network = (&'static str, &'static str, fn(&basalt_port::LiveInterface) -> f64);
+type NetworkMetric = (&'static str, &'static str, fn(&basalt_port::LiveInterface) -> f64);
 
 /// Metrics with one sample per interface.
-const NETWORK: &[Network] = &[
+const NETWORK_METRICS: &[NetworkMetric] = &[
     ("network_receive_bytes_total", "The amount of received bytes on a given interface.", |n| n.bytes_received as f64),
     ("network_receive_packets_total", "The amount of received packets on a given interface.", |n| {
         n.packets_received as f64
@@ -238,31 +268,32 @@ const NETWORK: &[Network] = &[
     }),
 ];
 
-fn cpu_seconds(instances: &[Sample]) -> Family {
+fn cpu_seconds_family(instances: &[InstanceSample]) -> Family {
     let mut samples = Vec::new();
-    for i in instances {
-        if !i.live.cpu_times.is_empty() {
-            let times = i.live.cpu_times.iter();
+    for instance in instances {
+        if !instance.live.cpu_times.is_empty() {
+            let times = instance.live.cpu_times.iter();
             samples.extend(times.map(|time| {
-                (labels(i, &[("cpu", &time.cpu.to_string()), ("mode", &time.mode)]), time.ns as f64 / 1e9)
+                (format_labels(instance, &[("cpu", &time.cpu.to_string()), ("mode", &time.mode)]), time.ns as f64 / 1e9)
             }));
             continue;
         }
-        let known = i.live.cpu_user_ns + i.live.cpu_system_ns;
+        let user_and_system_ns = instance.live.cpu_user_ns + instance.live.cpu_system_ns;
         // If only the sum is known, it counts as user time.
-        let user = if known == 0 { i.live.cpu_ns } else { i.live.cpu_user_ns };
-        let steal = if i.kind == Kind::VirtualMachine.as_str() { Some(("steal", i.live.steal_ns)) } else { None };
-        for (mode, ns) in steal.into_iter().chain([("system", i.live.cpu_system_ns), ("user", user)]) {
-            samples.push((labels(i, &[("cpu", "0"), ("mode", mode)]), ns as f64 / 1e9));
+        let user = if user_and_system_ns == 0 { instance.live.cpu_ns } else { instance.live.cpu_user_ns };
+        let steal =
+            if instance.kind == Kind::VirtualMachine.as_str() { Some(("steal", instance.live.steal_ns)) } else { None };
+        for (mode, ns) in steal.into_iter().chain([("system", instance.live.cpu_system_ns), ("user", user)]) {
+            samples.push((format_labels(instance, &[("cpu", "0"), ("mode", mode)]), ns as f64 / 1e9));
         }
     }
     family("cpu_seconds_total", "counter", "The total number of CPU time used in seconds.", samples)
 }
 
-type SizeOf = (&'static str, &'static str, fn(&LiveFileSystem) -> u64);
+type FileSystemMetric = (&'static str, &'static str, fn(&LiveFileSystem) -> u64);
 
 /// Metrics with one sample per file system.
-const FILE_SYSTEM: &[SizeOf] = &[
+const FILE_SYSTEM_METRICS: &[FileSystemMetric] = &[
     ("filesystem_avail_bytes", "The number of available space in bytes.", |f| f.available),
     ("filesystem_free_bytes", "The number of free space in bytes.", |f| f.free),
     ("filesystem_size_bytes", "The size of the filesystem in bytes.", |f| f.size),
@@ -279,9 +310,9 @@ fn file_systems(live: &LiveState) -> Vec<LiveFileSystem> {
     vec![LiveFileSystem { device, kind, path, size, free, available: free }]
 }
 
-/// Returns the labels of an instance together with `more`, sorted and escaped.
-fn labels(instance: &Sample, more: &[(&str, &str)]) -> String {
-    let mut all: BTreeMap<&str, &str> = more.iter().copied().collect();
+/// Returns the labels of an instance together with `extra_labels`, sorted and escaped.
+fn format_labels(instance: &InstanceSample, extra_labels: &[(&str, &str)]) -> String {
+    let mut all: BTreeMap<&str, &str> = extra_labels.iter().copied().collect();
     all.insert("name", &instance.name);
     all.insert("project", &instance.project);
     all.insert("type", instance.kind);

@@ -7,17 +7,17 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 use super::refine;
-use crate::route::{Access, Answer, Parameter, Route, Verb};
+use crate::route::{Access, Parameter, ResponseKind, Route, Verb};
 use crate::routes;
 use basalt_types::operation::Operation;
 
 /// Location of the schemas in the document.
-const SCHEMAS: &str = "#/components/schemas/";
+const SCHEMA_PREFIX: &str = "#/components/schemas/";
 
 /// Schemas of requests and of responses. They differ: a field that callers may omit is always present in responses.
 struct Schemas {
     requests: SchemaGenerator,
-    answers: SchemaGenerator,
+    responses: SchemaGenerator,
 }
 
 impl Schemas {
@@ -25,26 +25,26 @@ impl Schemas {
         let settings = || SchemaSettings::draft2020_12().with(|s| s.definitions_path = "/components/schemas".into());
         Schemas {
             requests: settings().for_deserialize().into_generator(),
-            answers: settings().for_serialize().into_generator(),
+            responses: settings().for_serialize().into_generator(),
         }
     }
 
     /// Returns all named schemas. A type that is both sent and received has two: `…Input` is the one for requests.
-    fn named(mut self, paths: &mut Value) -> Map<String, Value> {
+    fn into_named_schemas(mut self, paths: &mut Value) -> Map<String, Value> {
         let requests = self.requests.take_definitions(true);
-        let mut all = self.answers.take_definitions(true);
-        let twice: Vec<String> = requests.keys().filter(|name| all.contains_key(*name)).cloned().collect();
+        let mut all = self.responses.take_definitions(true);
+        let shared_names: Vec<String> = requests.keys().filter(|name| all.contains_key(*name)).cloned().collect();
         let mut requests = Value::Object(requests);
-        without_defaults(&mut requests);
-        rename(&mut requests, &twice);
+        remove_defaults(&mut requests);
+        refer_to_input_schemas(&mut requests, &shared_names);
         for operation in paths.as_object_mut().into_iter().flat_map(|p| p.values_mut()).flat_map(Value::as_object_mut) {
             for body in operation.values_mut().filter_map(|o| o.get_mut("requestBody")) {
-                rename(body, &twice);
+                refer_to_input_schemas(body, &shared_names);
             }
         }
-        all.values_mut().for_each(without_defaults);
+        all.values_mut().for_each(remove_defaults);
         if let Value::Object(requests) = requests {
-            let input = |name: String| if twice.contains(&name) { format!("{name}Input") } else { name };
+            let input = |name: String| if shared_names.contains(&name) { format!("{name}Input") } else { name };
             all.extend(requests.into_iter().map(|(name, schema)| (input(name), schema)));
         }
         all
@@ -52,32 +52,32 @@ impl Schemas {
 }
 
 /// Removes defaults. They serve old callers that omit a field, and would say nothing useful in the document.
-fn without_defaults(value: &mut Value) {
+fn remove_defaults(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             // A property named `default` would have a schema: an object, or `true`.
             if fields.get("type").is_some() || fields.contains_key("$ref") || fields.contains_key("anyOf") {
                 fields.remove("default");
             }
-            fields.values_mut().for_each(without_defaults);
+            fields.values_mut().for_each(remove_defaults);
         }
-        Value::Array(items) => items.iter_mut().for_each(without_defaults),
+        Value::Array(items) => items.iter_mut().for_each(remove_defaults),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
 /// Makes references to `names` point to their `…Input` schemas.
-fn rename(value: &mut Value, names: &[String]) {
+fn refer_to_input_schemas(value: &mut Value, names: &[String]) {
     match value {
         Value::Object(fields) => {
             if let Some(Value::String(reference)) = fields.get_mut("$ref")
-                && names.iter().any(|n| reference.strip_prefix(SCHEMAS) == Some(n))
+                && names.iter().any(|n| reference.strip_prefix(SCHEMA_PREFIX) == Some(n))
             {
                 reference.push_str("Input");
             }
-            fields.values_mut().for_each(|v| rename(v, names));
+            fields.values_mut().for_each(|v| refer_to_input_schemas(v, names));
         }
-        Value::Array(items) => items.iter_mut().for_each(|v| rename(v, names)),
+        Value::Array(items) => items.iter_mut().for_each(|v| refer_to_input_schemas(v, names)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
@@ -88,13 +88,13 @@ pub(super) fn document() -> Value {
     let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
     for route in routes::all() {
         let operation = operation(&route, &mut schemas);
-        paths.entry(route.path.clone()).or_default().insert(verb(route.description.verb).into(), operation);
+        paths.entry(route.path.clone()).or_default().insert(verb_name(route.description.verb).into(), operation);
     }
     let mut paths = json!(paths);
-    let mut named = envelopes();
-    refine::add_messages(&mut schemas.answers);
-    named.extend(schemas.named(&mut paths));
-    refine::schemas(&mut named);
+    let mut named = envelope_schemas();
+    refine::add_websocket_messages(&mut schemas.responses);
+    named.extend(schemas.into_named_schemas(&mut paths));
+    refine::refine_schemas(&mut named);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -110,7 +110,7 @@ pub(super) fn document() -> Value {
         "paths": paths,
         "components": {
             "schemas": named,
-            "responses": {"Refused": refused()},
+            "responses": {"Refused": refusal_response()},
             "securitySchemes": {
                 "certificate": {"type": "mutualTLS", "description": "A client certificate that the cluster trusts."},
             },
@@ -118,7 +118,7 @@ pub(super) fn document() -> Value {
     })
 }
 
-fn verb(verb: Verb) -> &'static str {
+fn verb_name(verb: Verb) -> &'static str {
     match verb {
         Verb::Get => "get",
         Verb::Put => "put",
@@ -129,7 +129,7 @@ fn verb(verb: Verb) -> &'static str {
 }
 
 /// Returns the schemas of the envelopes that all responses share.
-fn envelopes() -> Map<String, Value> {
+fn envelope_schemas() -> Map<String, Value> {
     let envelope = |kind: &str, metadata: Value| {
         json!({
             "type": "object",
@@ -147,15 +147,15 @@ fn envelopes() -> Map<String, Value> {
     };
     let mut named = Map::new();
     named.insert("Sync".into(), envelope("sync", json!({})));
-    named.insert("Async".into(), envelope("async", json!({"$ref": format!("{SCHEMAS}Operation")})));
+    named.insert("Async".into(), envelope("async", json!({"$ref": format!("{SCHEMA_PREFIX}Operation")})));
     named.insert("Refusal".into(), envelope("error", json!({"type": "null"})));
     named
 }
 
-fn refused() -> Value {
+fn refusal_response() -> Value {
     json!({
         "description": "Refused: `error` gives the reason and names the field or limit.",
-        "content": {"application/json": {"schema": {"$ref": format!("{SCHEMAS}Refusal")}}},
+        "content": {"application/json": {"schema": {"$ref": format!("{SCHEMA_PREFIX}Refusal")}}},
     })
 }
 
@@ -163,7 +163,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let mut operation = json!({
         "operationId": operation_id(route),
         "summary": route.description.summary,
-        "tags": [tag(&route.path)],
+        "tags": [path_tag(&route.path)],
         "parameters": parameters(route),
         "responses": responses(route, schemas),
         "x-access": route.rules.access.as_str(),
@@ -173,7 +173,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         if matches!(route.rules.access, Access::Public) {
             fields.insert("security".into(), json!([]));
         }
-        if route.description.deprecated {
+        if route.description.is_deprecated {
             fields.insert("deprecated".into(), json!(true));
         }
         if !route.description.bodies.is_empty() {
@@ -197,10 +197,10 @@ fn operation_id(route: &Route) -> String {
     let words = route.path.split('/').map(|s| s.trim_matches(['{', '}']).replace(['-', '.'], "_"));
     let words: Vec<String> = words.filter(|s| !s.is_empty() && s != "1_0").collect();
     let rest = if words.is_empty() { route.path.replace(['/', '.'], "_") } else { format!("_{}", words.join("_")) };
-    format!("{}{rest}", verb(route.description.verb))
+    format!("{}{rest}", verb_name(route.description.verb))
 }
 
-fn tag(path: &str) -> &str {
+fn path_tag(path: &str) -> &str {
     if path.starts_with("/oidc/") { "auth" } else { path.split('/').nth(2).unwrap_or("server") }
 }
 
@@ -208,8 +208,8 @@ fn parameters(route: &Route) -> Vec<Value> {
     let in_path = route.path.split('/').filter_map(|s| s.strip_circumfix('{', '}')).map(
         |name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string", "minLength": 1}}),
     );
-    let mut all: Vec<Value> = in_path.chain(route.description.parameters.iter().map(|p| in_query(*p))).collect();
-    if route.description.guarded {
+    let mut all: Vec<Value> = in_path.chain(route.description.parameters.iter().map(|p| query_parameter(*p))).collect();
+    if route.description.accepts_if_match {
         all.push(json!({
             "name": "If-Match", "in": "header", "required": false, "schema": {"type": "string"},
             "description": "The ETag of the object as last seen by the caller.",
@@ -218,7 +218,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     all
 }
 
-fn in_query(parameter: Parameter) -> Value {
+fn query_parameter(parameter: Parameter) -> Value {
     let text = || json!({"type": "string"});
     let (name, schema, description) = match parameter {
         Parameter::Address => ("address", text(), "Destination IP address of the packet."),
@@ -298,7 +298,7 @@ fn in_query(parameter: Parameter) -> Value {
     json!({"name": name, "in": "query", "required": required, "schema": schema, "description": description})
 }
 
-fn header(description: &str) -> Value {
+fn header_schema(description: &str) -> Value {
     json!({"description": description, "schema": {"type": "string"}})
 }
 
@@ -306,7 +306,7 @@ fn header(description: &str) -> Value {
 fn sync(metadata: &Value) -> Value {
     json!({
         "allOf": [
-            {"$ref": format!("{SCHEMAS}Sync")},
+            {"$ref": format!("{SCHEMA_PREFIX}Sync")},
             {"type": "object", "properties": {"metadata": metadata}},
         ],
     })
@@ -314,13 +314,13 @@ fn sync(metadata: &Value) -> Value {
 
 fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
     let mut all: Map<String, Value> = Map::new();
-    for answer in &route.description.answers {
+    for answer in &route.description.responses {
         let (code, response) = response(answer, schemas);
         match all.get_mut(code) {
             // Two kinds of 200, which differ in media type.
-            Some(present) => {
+            Some(existing) => {
                 for (media, schema) in response["content"].as_object().into_iter().flatten() {
-                    present["content"][media] = schema.clone();
+                    existing["content"][media] = schema.clone();
                 }
             }
             None => {
@@ -334,49 +334,51 @@ fn responses(route: &Route, schemas: &mut Schemas) -> Map<String, Value> {
     all
 }
 
-fn response(answer: &Answer, schemas: &mut Schemas) -> (&'static str, Value) {
+fn response(answer: &ResponseKind, schemas: &mut Schemas) -> (&'static str, Value) {
     let json_content = |schema: Value| json!({"application/json": {"schema": schema}});
     match answer {
-        Answer::Object { shape, editable } => {
-            let schema = sync(&json!((shape.schema)(&mut schemas.answers)));
+        ResponseKind::Object { shape, editable } => {
+            let schema = sync(&json!((shape.schema)(&mut schemas.responses)));
             let mut response = json!({"description": "The object.", "content": json_content(schema)});
             if *editable {
-                response["headers"] = json!({"ETag": header("Changes when the editable fields of the object change.")});
+                response["headers"] =
+                    json!({"ETag": header_schema("Changes when the editable fields of the object change.")});
             }
             ("200", response)
         }
-        Answer::List(shapes) => {
+        ResponseKind::List(shapes) => {
             let mut items = vec![json!({"type": "string"})];
-            items.extend(shapes.iter().map(|shape| json!((shape.schema)(&mut schemas.answers))));
+            items.extend(shapes.iter().map(|shape| json!((shape.schema)(&mut schemas.responses))));
             let lists: Vec<Value> = items.iter().map(|item| json!({"type": "array", "items": item})).collect();
             let schema = sync(&json!({"anyOf": lists}));
             ("200", json!({"description": "URLs; objects with `recursion`.", "content": json_content(schema)}))
         }
-        Answer::Done => {
+        ResponseKind::Done => {
             let schema = sync(&json!({"type": "object"}));
             ("200", json!({"description": "Done.", "content": json_content(schema)}))
         }
-        Answer::Created => {
-            let headers = json!({"Location": header("Path of the resource that was made.")});
+        ResponseKind::Created => {
+            let headers = json!({"Location": header_schema("Path of the resource that was made.")});
             let schema = sync(&json!({"type": "null"}));
             ("201", json!({"description": "Made.", "headers": headers, "content": json_content(schema)}))
         }
-        Answer::Operation => {
+        ResponseKind::Operation => {
             // The envelope refers to this schema by name.
-            let _ = schemas.answers.subschema_for::<Operation>();
-            let headers = json!({"Location": header("Path of the operation.")});
-            let schema = json!({"$ref": format!("{SCHEMAS}Async")});
+            let _ = schemas.responses.subschema_for::<Operation>();
+            let headers = json!({"Location": header_schema("Path of the operation.")});
+            let schema = json!({"$ref": format!("{SCHEMA_PREFIX}Async")});
             (
                 "202",
                 json!({"description": "The operation continues in the background.", "headers": headers, "content": json_content(schema)}),
             )
         }
-        Answer::Raw(media) => {
+        ResponseKind::Raw(media) => {
             ("200", json!({"description": "The content itself.", "content": {(*media): {"schema": {}}}}))
         }
-        Answer::Redirect => {
-            ("303", json!({"description": "See other.", "headers": {"Location": header("URL of the next page.")}}))
-        }
-        Answer::Upgrade(protocol) => ("101", json!({"description": format!("Switches to {protocol}.")})),
+        ResponseKind::Redirect => (
+            "303",
+            json!({"description": "See other.", "headers": {"Location": header_schema("URL of the next page.")}}),
+        ),
+        ResponseKind::Upgrade(protocol) => ("101", json!({"description": format!("Switches to {protocol}.")})),
     }
 }

@@ -7,23 +7,23 @@ use basalt_types::watch;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-const KINDS: &[&str] = &["container", "virtual-machine"];
-const STATES: &[&str] = &["Running", "Stopped", "Frozen", "Error"];
+const INSTANCE_KINDS: &[&str] = &["container", "virtual-machine"];
+const INSTANCE_STATES: &[&str] = &["Running", "Stopped", "Frozen", "Error"];
 
 /// Fields of responses, each with the values that this release sends.
-const VALUES: &[(&str, &str, &[&str])] = &[
+const ENUMERATIONS: &[(&str, &str, &[&str])] = &[
     ("Certificate", "type", &["client", "metrics"]),
-    ("Image", "type", KINDS),
-    ("Instance", "status", STATES),
-    ("Instance", "type", KINDS),
-    ("InstanceFull", "status", STATES),
-    ("InstanceFull", "type", KINDS),
+    ("Image", "type", INSTANCE_KINDS),
+    ("Instance", "status", INSTANCE_STATES),
+    ("Instance", "type", INSTANCE_KINDS),
+    ("InstanceFull", "status", INSTANCE_STATES),
+    ("InstanceFull", "type", INSTANCE_KINDS),
     (
         "InstancePlacement",
         "cause",
         &["creation", "import", "target", "move", "evacuation", "return", "rebalancing", "failover"],
     ),
-    ("InstanceState", "status", STATES),
+    ("InstanceState", "status", INSTANCE_STATES),
     ("Member", "status", &["Online", "Offline", "Evacuated", "Unknown"]),
     ("Migration", "status", &["waiting", "copying", "stopping", "down"]),
     ("NetworkPeer", "status", &["Created", "Pending"]),
@@ -35,11 +35,11 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ("WatchMessage", "type", &["snapshot", "changes", "heartbeat"]),
     ("WatchRow", "activity", &["", "creating", "starting", "stopping", "restarting", "freezing", "moving", "deleting"]),
     ("WatchRow", "status", &["Running", "Stopped", "Frozen", "Error", "Unknown"]),
-    ("WatchRow", "type", KINDS),
+    ("WatchRow", "type", INSTANCE_KINDS),
 ];
 
 /// Keys of an operation's metadata under which its progress is shown, as text.
-const PROGRESS: &[&str] = &[
+const PROGRESS_KEYS: &[&str] = &[
     "balance_progress",
     "create_backup_progress",
     "create_from_backup_progress",
@@ -57,26 +57,27 @@ const PROGRESS: &[&str] = &[
 ];
 
 /// Adds the types that only websockets send.
-pub(super) fn add_messages(answers: &mut SchemaGenerator) {
-    answers.subschema_for::<watch::Message>();
-    answers.subschema_for::<Lifecycle>();
-    answers.subschema_for::<Logging>();
+pub(super) fn add_websocket_messages(generator: &mut SchemaGenerator) {
+    generator.subschema_for::<watch::Message>();
+    generator.subschema_for::<Lifecycle>();
+    generator.subschema_for::<Logging>();
 }
 
 /// Completes the named schemas.
-pub(super) fn schemas(named: &mut Map<String, Value>) {
-    for (schema, field, values) in VALUES {
-        property(named, schema, field)["enum"] = json!(values);
+pub(super) fn refine_schemas(schemas_by_name: &mut Map<String, Value>) {
+    for (schema, field, values) in ENUMERATIONS {
+        property(schemas_by_name, schema, field)["enum"] = json!(values);
     }
     let statuses: Vec<&str> = (0..500).filter_map(Status::from_code).map(Status::as_str).collect();
-    property(named, "Operation", "status")["enum"] = json!(statuses);
-    *property(named, "Operation", "metadata") = json!({"anyOf": [reference("OperationMetadata"), {"type": "null"}]});
-    named.insert("OperationMetadata".into(), operation_metadata());
-    named.insert("Event".into(), event());
+    property(schemas_by_name, "Operation", "status")["enum"] = json!(statuses);
+    *property(schemas_by_name, "Operation", "metadata") =
+        json!({"anyOf": [reference("OperationMetadata"), {"type": "null"}]});
+    schemas_by_name.insert("OperationMetadata".into(), operation_metadata_schema());
+    schemas_by_name.insert("Event".into(), event_schema());
 }
 
-fn property<'a>(named: &'a mut Map<String, Value>, schema: &str, field: &str) -> &'a mut Value {
-    let found = named.get_mut(schema).and_then(|schema| schema.get_mut("properties")?.get_mut(field));
+fn property<'a>(schemas_by_name: &'a mut Map<String, Value>, schema: &str, field: &str) -> &'a mut Value {
+    let found = schemas_by_name.get_mut(schema).and_then(|schema| schema.get_mut("properties")?.get_mut(field));
     found.unwrap_or_else(|| panic!("{schema} has no field {field}"))
 }
 
@@ -84,7 +85,7 @@ fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-fn operation_metadata() -> Value {
+fn operation_metadata_schema() -> Value {
     let text = json!({"type": "string"});
     let texts = |description: &str| json!({"type": "object", "additionalProperties": text, "description": description});
     let integer = |description: &str| json!({"type": "integer", "description": description});
@@ -100,7 +101,7 @@ fn operation_metadata() -> Value {
         "warning": text,
         "warnings": {"type": "array", "items": text},
     });
-    for key in PROGRESS {
+    for key in PROGRESS_KEYS {
         properties[*key] = text.clone();
     }
     json!({
@@ -111,8 +112,8 @@ fn operation_metadata() -> Value {
     })
 }
 
-fn event() -> Value {
-    let of = |(kind, metadata): (&str, Value)| {
+fn event_schema() -> Value {
+    let variant_schema = |(kind, metadata): (&str, Value)| {
         json!({
             "type": "object",
             "required": ["type", "timestamp", "location", "metadata"],
@@ -131,5 +132,5 @@ fn event() -> Value {
         ("logging", reference("LoggingEvent")),
         ("network-acl", json!({"type": "object", "additionalProperties": true})),
     ];
-    json!({"description": "A text frame of `/1.0/events`.", "oneOf": kinds.map(of)})
+    json!({"description": "A text frame of `/1.0/events`.", "oneOf": kinds.map(variant_schema)})
 }

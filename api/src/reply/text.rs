@@ -15,42 +15,42 @@ const FIRST_CHUNK_BYTES: usize = 2048;
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
-pub(super) struct Text {
-    full: VecDeque<Vec<u8>>,
-    last: Vec<u8>,
+pub(super) struct ChunkedBuffer {
+    full_chunks: VecDeque<Vec<u8>>,
+    current_chunk: Vec<u8>,
 }
 
-impl Text {
+impl ChunkedBuffer {
     pub(super) fn new() -> Self {
-        Text { full: VecDeque::new(), last: Vec::with_capacity(FIRST_CHUNK_BYTES) }
+        ChunkedBuffer { full_chunks: VecDeque::new(), current_chunk: Vec::with_capacity(FIRST_CHUNK_BYTES) }
     }
 
     pub(super) fn into_body(mut self) -> Body {
-        if self.full.is_empty() {
-            return Body::from(self.last);
+        if self.full_chunks.is_empty() {
+            return Body::from(self.current_chunk);
         }
-        self.full.push_back(self.last);
-        Body::new(Chunks(self.full))
+        self.full_chunks.push_back(self.current_chunk);
+        Body::new(ChunkedBody(self.full_chunks))
     }
 
     #[cold]
-    fn begin_chunk(&mut self, least: usize) {
-        let full = std::mem::replace(&mut self.last, Vec::with_capacity(least.max(CHUNK_BYTES)));
-        self.full.push_back(full);
+    fn begin_chunk(&mut self, min_capacity: usize) {
+        let full = std::mem::replace(&mut self.current_chunk, Vec::with_capacity(min_capacity.max(CHUNK_BYTES)));
+        self.full_chunks.push_back(full);
     }
 }
 
-impl Write for Text {
+impl Write for ChunkedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_all(bytes).map(|()| bytes.len())
     }
 
     #[inline]
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() > self.last.capacity() - self.last.len() {
+        if bytes.len() > self.current_chunk.capacity() - self.current_chunk.len() {
             self.begin_chunk(bytes.len());
         }
-        self.last.extend_from_slice(bytes);
+        self.current_chunk.extend_from_slice(bytes);
         Ok(())
     }
 
@@ -60,9 +60,9 @@ impl Write for Text {
 }
 
 /// A body of known length. Each chunk is freed once it is sent.
-struct Chunks(VecDeque<Vec<u8>>);
+struct ChunkedBody(VecDeque<Vec<u8>>);
 
-impl HttpBody for Chunks {
+impl HttpBody for ChunkedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -92,7 +92,7 @@ mod tests {
             &[1, FIRST_CHUNK_BYTES, 2 * CHUNK_BYTES, 7],
             &[1000; 200],
         ] {
-            let mut text = Text::new();
+            let mut text = ChunkedBuffer::new();
             let mut whole = Vec::new();
             for (size, byte) in sizes.iter().zip(0..=u8::MAX) {
                 text.write_all(&vec![byte; *size]).unwrap();

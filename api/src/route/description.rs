@@ -8,12 +8,12 @@ use http::header::CONTENT_TYPE;
 use super::{Route, Verb};
 
 /// Media type of files and other binary data.
-pub(crate) const BYTES: &str = "application/octet-stream";
+pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
 
 /// Whether the body is a file, for routes that take JSON as well.
-pub(crate) fn is_file(headers: &HeaderMap) -> bool {
-    let given = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    given.to_ascii_lowercase().starts_with(BYTES)
+pub(crate) fn has_file_body(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    content_type.to_ascii_lowercase().starts_with(OCTET_STREAM)
 }
 
 /// Type of `basalt_types`; in tests it must have a schema.
@@ -28,14 +28,14 @@ impl<T> WireType for T {}
 
 /// Generator function for the schema of a type.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct SchemaSource {
     #[cfg(test)]
     pub(crate) schema: fn(&mut schemars::SchemaGenerator) -> schemars::Schema,
 }
 
-impl Shape {
+impl SchemaSource {
     fn of<T: WireType>() -> Self {
-        Shape {
+        SchemaSource {
             #[cfg(test)]
             schema: schemars::SchemaGenerator::subschema_for::<T>,
         }
@@ -86,11 +86,11 @@ pub(crate) enum Parameter {
 /// Kind of response. Error responses are described once for all routes.
 #[derive(Debug)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only the document's test reads it"))]
-pub(crate) enum Answer {
+pub(crate) enum ResponseKind {
     /// 200 with this metadata, and an ETag if the object can be edited.
-    Object { shape: Shape, editable: bool },
+    Object { shape: SchemaSource, editable: bool },
     /// 200 with URLs, or with objects of these types, depending on `recursion`.
-    List(Vec<Shape>),
+    List(Vec<SchemaSource>),
     /// 200 without a result.
     Done,
     /// 201 with `Location`.
@@ -113,11 +113,11 @@ pub(crate) struct Description {
     pub(crate) summary: &'static str,
     pub(crate) parameters: Vec<Parameter>,
     /// Media types and shapes of accepted bodies.
-    pub(crate) bodies: Vec<(&'static str, Option<Shape>)>,
-    pub(crate) answers: Vec<Answer>,
-    pub(crate) deprecated: bool,
+    pub(crate) bodies: Vec<(&'static str, Option<SchemaSource>)>,
+    pub(crate) responses: Vec<ResponseKind>,
+    pub(crate) is_deprecated: bool,
     /// Accepts `If-Match`.
-    pub(crate) guarded: bool,
+    pub(crate) accepts_if_match: bool,
 }
 
 impl Description {
@@ -127,33 +127,33 @@ impl Description {
             summary,
             parameters: Vec::new(),
             bodies: Vec::new(),
-            answers: Vec::new(),
-            deprecated: false,
-            guarded: false,
+            responses: Vec::new(),
+            is_deprecated: false,
+            accepts_if_match: false,
         }
     }
 }
 
 impl Route {
     /// Accepts these parameters too.
-    pub(crate) fn with(mut self, parameters: &[Parameter]) -> Self {
+    pub(crate) fn with_parameters(mut self, parameters: &[Parameter]) -> Self {
         self.description.parameters.extend(parameters);
         self
     }
 
     /// Handles objects of a project.
     pub(crate) fn in_project(self) -> Self {
-        self.with(&[Parameter::Project])
+        self.with_parameters(&[Parameter::Project])
     }
 
     /// Runs on the member that `target` names.
-    pub(crate) fn at_member(self) -> Self {
-        self.with(&[Parameter::Target])
+    pub(crate) fn with_target(self) -> Self {
+        self.with_parameters(&[Parameter::Target])
     }
 
     /// Accepts this type as JSON.
     pub(crate) fn takes<T: WireType>(mut self) -> Self {
-        self.description.bodies.push(("application/json", Some(Shape::of::<T>())));
+        self.description.bodies.push(("application/json", Some(SchemaSource::of::<T>())));
         self
     }
 
@@ -165,77 +165,78 @@ impl Route {
 
     /// Whether the handler reads the body itself, because it may be a large file.
     pub(crate) fn takes_files(&self) -> bool {
-        self.description.bodies.iter().any(|(media, _)| *media == BYTES)
+        self.description.bodies.iter().any(|(media, _)| *media == OCTET_STREAM)
     }
 
-    fn answers(mut self, answer: Answer) -> Self {
-        self.description.answers.push(answer);
+    fn with_response(mut self, answer: ResponseKind) -> Self {
+        self.description.responses.push(answer);
         self
     }
 
     pub(crate) fn returns<T: WireType>(self) -> Self {
-        self.answers(Answer::Object { shape: Shape::of::<T>(), editable: false })
+        self.with_response(ResponseKind::Object { shape: SchemaSource::of::<T>(), editable: false })
     }
 
     /// Returns an object with an ETag.
     pub(crate) fn returns_editable<T: WireType>(self) -> Self {
-        self.answers(Answer::Object { shape: Shape::of::<T>(), editable: true })
+        self.with_response(ResponseKind::Object { shape: SchemaSource::of::<T>(), editable: true })
     }
 
     /// Returns URLs, or objects when `recursion` is 1.
     pub(crate) fn lists<T: WireType>(self) -> Self {
-        self.with(&[Parameter::Recursion]).answers(Answer::List(vec![Shape::of::<T>()]))
+        self.with_parameters(&[Parameter::Recursion]).with_response(ResponseKind::List(vec![SchemaSource::of::<T>()]))
     }
 
     /// Returns URLs, the first type when `recursion` is 1, the second when it is 2.
-    pub(crate) fn lists_both<T: WireType, U: WireType>(self) -> Self {
-        self.with(&[Parameter::Recursion]).answers(Answer::List(vec![Shape::of::<T>(), Shape::of::<U>()]))
+    pub(crate) fn lists_by_recursion<T: WireType, U: WireType>(self) -> Self {
+        self.with_parameters(&[Parameter::Recursion])
+            .with_response(ResponseKind::List(vec![SchemaSource::of::<T>(), SchemaSource::of::<U>()]))
     }
 
     /// Finishes before responding, and returns nothing.
     pub(crate) fn returns_nothing(self) -> Self {
-        self.answers(Answer::Done)
+        self.with_response(ResponseKind::Done)
     }
 
     /// Changes an object before responding, if it still matches `If-Match`.
     pub(crate) fn edits(mut self) -> Self {
-        self.description.guarded = true;
-        self.answers(Answer::Done)
+        self.description.accepts_if_match = true;
+        self.with_response(ResponseKind::Done)
     }
 
     /// Creates an object before responding.
     pub(crate) fn creates(self) -> Self {
-        self.answers(Answer::Created)
+        self.with_response(ResponseKind::Created)
     }
 
     pub(crate) fn starts_operation(self) -> Self {
-        self.answers(Answer::Operation)
+        self.with_response(ResponseKind::Operation)
     }
 
     /// Changes an object in an operation, if it still matches `If-Match`.
     pub(crate) fn edits_in_operation(mut self) -> Self {
-        self.description.guarded = true;
-        self.answers(Answer::Operation)
+        self.description.accepts_if_match = true;
+        self.with_response(ResponseKind::Operation)
     }
 
     /// Returns a body of this media type, without an envelope.
     pub(crate) fn returns_raw(self, media: &'static str) -> Self {
-        self.answers(Answer::Raw(media))
+        self.with_response(ResponseKind::Raw(media))
     }
 
     /// Sends a browser to another page.
     pub(crate) fn redirects(self) -> Self {
-        self.answers(Answer::Redirect)
+        self.with_response(ResponseKind::Redirect)
     }
 
     /// Switches to another protocol.
     pub(crate) fn upgrades(self, protocol: &'static str) -> Self {
-        self.answers(Answer::Upgrade(protocol))
+        self.with_response(ResponseKind::Upgrade(protocol))
     }
 
     /// Sets whether a newer route replaces this one.
     pub(crate) fn deprecated(mut self, deprecated: bool) -> Self {
-        self.description.deprecated = deprecated;
+        self.description.is_deprecated = deprecated;
         self
     }
 }

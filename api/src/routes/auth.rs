@@ -4,7 +4,7 @@
 mod credential;
 mod login;
 
-use basalt_auth::identity::tls::{self, Created};
+use basalt_auth::identity::tls::{self, CreatedIdentity};
 use basalt_auth::{group, identity, permission, provider_group};
 use basalt_model::access::Method;
 use basalt_service::Call;
@@ -45,24 +45,30 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes::<wire::TlsPost>()
         .returns::<AddToken>()
         .creates(),
-        Route::get("/permissions", Access::Projects, Need::Nothing, permissions, "Permissions that can be granted.")
-            .in_project()
-            .with(&[Parameter::EntityType])
-            .returns::<Vec<wire::PermissionInfo>>(),
+        Route::get(
+            "/permissions",
+            Access::Projects,
+            Need::Nothing,
+            list_permissions,
+            "Permissions that can be granted.",
+        )
+        .in_project()
+        .with_parameters(&[Parameter::EntityType])
+        .returns::<Vec<wire::PermissionInfo>>(),
     ]
     .into_iter()
-    .chain(methods.into_iter().flat_map(identities))
-    .chain(groups())
-    .chain(provider_groups())
-    .map(|route| route.under("/1.0/auth"))
+    .chain(methods.into_iter().flat_map(identity_routes))
+    .chain(group_routes())
+    .chain(provider_group_routes())
+    .map(|route| route.with_prefix("/1.0/auth"))
     .chain(login::routes())
     .chain(credential::routes())
     .collect()
 }
 
-fn identities(method: Method) -> Vec<Route> {
-    let all = format!("/identities/{}", method.as_str());
-    let one = format!("{all}/{{name}}");
+fn identity_routes(method: Method) -> Vec<Route> {
+    let collection_path = format!("/identities/{}", method.as_str());
+    let object_path = format!("{collection_path}/{{name}}");
     let list = move |call: Call| identity::list(call, Some(method));
     let get = move |call: Call, name: String| identity::get(call, method, name);
     let update = |replace| {
@@ -73,28 +79,41 @@ fn identities(method: Method) -> Vec<Route> {
     let (access, need) =
         if method == Method::Bearer { (Access::Projects, Need::Nothing) } else { (Access::Admin, Need::Tenancy) };
     vec![
-        Route::get(&all, Access::Projects, Need::Nothing, list, "Identities of one kind.").lists::<wire::Identity>(),
-        Route::get(&one, Access::Projects, Need::Nothing, get, "An identity, by id or name.")
+        Route::get(&collection_path, Access::Projects, Need::Nothing, list, "Identities of one kind.")
+            .lists::<wire::Identity>(),
+        Route::get(&object_path, Access::Projects, Need::Nothing, get, "An identity, by id or name.")
             .returns_editable::<wire::Identity>(),
         Route::put(
-            &one,
+            &object_path,
             Access::Admin,
             Need::Tenancy,
             update(true),
             "Replaces the groups of an identity, or disables it.",
         )
-        .merged()
+        .merges_changes()
         .takes::<wire::IdentityPut>()
         .edits(),
-        Route::patch(&one, Access::Admin, Need::Tenancy, update(false), "Adds an identity to groups, or disables it.")
-            .takes::<wire::IdentityPut>()
-            .edits(),
-        Route::delete(&one, access, need, delete, "Deletes an identity, with its logins and the tokens that it made.")
-            .returns_nothing(),
+        Route::patch(
+            &object_path,
+            Access::Admin,
+            Need::Tenancy,
+            update(false),
+            "Adds an identity to groups, or disables it.",
+        )
+        .takes::<wire::IdentityPut>()
+        .edits(),
+        Route::delete(
+            &object_path,
+            access,
+            need,
+            delete,
+            "Deletes an identity, with its logins and the tokens that it made.",
+        )
+        .returns_nothing(),
     ]
 }
 
-fn groups() -> Vec<Route> {
+fn group_routes() -> Vec<Route> {
     use group::{create, delete, get, list, patch, put, rename};
     const ONE: &str = "/groups/{name}";
     vec![
@@ -105,7 +124,7 @@ fn groups() -> Vec<Route> {
         Route::get(ONE, Access::Projects, Need::Nothing, get, "A group of identities.")
             .returns_editable::<wire::Group>(),
         Route::put(ONE, Access::Admin, Need::Tenancy, put, "Replaces the permissions of a group.")
-            .merged()
+            .merges_changes()
             .takes::<wire::GroupPut>()
             .edits(),
         Route::patch(ONE, Access::Admin, Need::Tenancy, patch, "Adds permissions to a group.")
@@ -116,7 +135,7 @@ fn groups() -> Vec<Route> {
     ]
 }
 
-fn provider_groups() -> Vec<Route> {
+fn provider_group_routes() -> Vec<Route> {
     use provider_group::{create, delete, get, list, patch, put, rename};
     const ALL: &str = "/identity-provider-groups";
     const ONE: &str = "/identity-provider-groups/{name}";
@@ -140,11 +159,11 @@ fn provider_groups() -> Vec<Route> {
 
 async fn create_tls(call: Call, body: wire::TlsPost) -> Reply {
     match tls::create(call, body).await? {
-        Created::Trusted(done) => reply::done(done),
-        Created::Pending(token) => reply::sync(token),
+        CreatedIdentity::Trusted(done) => reply::from_done(done),
+        CreatedIdentity::Pending(token) => reply::sync(token),
     }
 }
 
-async fn permissions(call: HttpCall) -> Reply {
+async fn list_permissions(call: HttpCall) -> Reply {
     reply::sync(permission::list(&call, call.query("entity-type"))?)
 }

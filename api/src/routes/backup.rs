@@ -4,7 +4,7 @@ pub(super) mod receive;
 pub(super) mod several;
 
 use axum::body::Body;
-use basalt_service::outcome::{Outcome, Shown};
+use basalt_service::outcome::{ObjectResult, Outcome};
 use basalt_service::volume::find;
 use basalt_service::{Call, backup as service, render};
 use basalt_types::backup as wire;
@@ -14,7 +14,7 @@ use http::header::CONTENT_DISPOSITION;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::BYTES;
+use crate::route::OCTET_STREAM;
 use crate::volume_path::VolumePath;
 
 pub(super) async fn list(call: HttpCall, path: VolumePath) -> Reply {
@@ -22,7 +22,7 @@ pub(super) async fn list(call: HttpCall, path: VolumePath) -> Reply {
     let all = render::backups(&call.view, volume.id);
     match call.recursion() {
         0 => {
-            let suffix = volume.project().suffix();
+            let suffix = volume.project().query_suffix();
             reply::sync(all.iter().map(|one| format!("{}/{}{suffix}", call.path, one.name)).collect::<Vec<_>>())
         }
         _ => reply::sync(all),
@@ -33,7 +33,7 @@ pub(super) async fn create(call: Call, path: VolumePath, body: wire::Post) -> Ou
     service::create(&call, path.find(&call)?, body).await
 }
 
-pub(super) async fn get(call: Call, path: VolumePath, name: String) -> Shown<wire::Backup> {
+pub(super) async fn get(call: Call, path: VolumePath, name: String) -> ObjectResult<wire::Backup> {
     service::get(&call, path.find(&call)?, &name)
 }
 
@@ -48,17 +48,17 @@ pub(super) async fn delete(call: Call, path: VolumePath, name: String) -> Outcom
 /// Streams the backup file. Any other member than the volume's owner forwards the request.
 pub(super) async fn export(mut call: HttpCall, path: VolumePath, name: String) -> Reply {
     let volume_id = match &path {
-        VolumePath::Instance(instance) => call.local_instance(instance).await?.id.into(),
-        VolumePath::Pool(place) => {
-            let volume = find::local(&mut call, place).await?;
+        VolumePath::Instance(instance) => call.find_instance_or_forward(instance).await?.id.into(),
+        VolumePath::Pool(volume_path) => {
+            let volume = find::custom_or_forward(&mut call, volume_path).await?;
             find::check_local(&call, &volume)?;
             volume.id
         }
     };
     let without_volumes = call.flag("without-volumes");
-    let (proposed, file) = service::export(call.into(), volume_id, &name, without_volumes).await?;
-    let mut answer = reply::raw(BYTES, Body::from_stream(file));
-    let value = HeaderValue::from_str(&format!("attachment;filename={proposed}"));
-    answer.headers_mut().insert(CONTENT_DISPOSITION, value.map_err(|why| Error::Internal(why.to_string()))?);
-    Ok(answer)
+    let (file_name, file) = service::export(call.into(), volume_id, &name, without_volumes).await?;
+    let mut response = reply::raw(OCTET_STREAM, Body::from_stream(file));
+    let value = HeaderValue::from_str(&format!("attachment;filename={file_name}"));
+    response.headers_mut().insert(CONTENT_DISPOSITION, value.map_err(|why| Error::Internal(why.to_string()))?);
+    Ok(response)
 }

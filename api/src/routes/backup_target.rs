@@ -1,22 +1,22 @@
 //! Backup targets.
 
-use basalt_service::backup_target::{ROOT, create, delete, find, get, list, patch, put, stored, verify};
+use basalt_service::backup_target::{COLLECTION_URL, create, delete, find, get, list, patch, put, stored, verify};
 use basalt_types::backup_target as wire;
 use basalt_types::network::Put;
 
 use crate::call::HttpCall;
 use crate::reply::Reply;
-use crate::route::{Access, BYTES, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 use crate::stream::files;
 
 pub(crate) fn routes() -> Vec<Route> {
-    targets().into_iter().chain(backups()).map(|route| route.under(ROOT)).collect()
+    target_routes().into_iter().chain(backup_routes()).map(|route| route.with_prefix(COLLECTION_URL)).collect()
 }
 
-fn targets() -> Vec<Route> {
+fn target_routes() -> Vec<Route> {
     vec![
         Route::get("", Access::Admin, Need::Inspect, list, "Backup targets.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::BackupTarget>(),
         Route::post(
             "",
@@ -25,7 +25,7 @@ fn targets() -> Vec<Route> {
             create,
             "Creates a backup target: a directory on a member, or an object store bucket.",
         )
-        .at_member()
+        .with_target()
         .takes::<wire::Post>()
         .creates(),
         Route::get("/{name}", Access::Admin, Need::Inspect, get, "A backup target.")
@@ -45,7 +45,7 @@ fn targets() -> Vec<Route> {
     ]
 }
 
-fn backups() -> Vec<Route> {
+fn backup_routes() -> Vec<Route> {
     vec![
         Route::get("/{name}/backups", Access::Projects, Need::View, stored::list, "Backups in a target, oldest first.")
             .lists::<wire::StoredBackup>(),
@@ -53,22 +53,22 @@ fn backups() -> Vec<Route> {
             "/{name}/backups",
             Access::Admin,
             Need::Cluster,
-            stored::run,
+            stored::start_backup,
             "Backs up an instance or a storage volume now.",
         )
         .in_project()
-        .at_member()
+        .with_target()
         .takes::<wire::RunPost>()
         .starts_operation(),
         Route::post(
             "/{name}/backups/{backup}",
-            Access::Owner(Feature::Volumes),
+            Access::Owner(ProjectFeature::Volumes),
             Need::Edit,
             stored::restore,
             "Creates an instance or storage volume from a backup.",
         )
         .in_project()
-        .at_member()
+        .with_target()
         .takes::<wire::RestorePost>()
         .starts_operation(),
         Route::delete(
@@ -86,23 +86,23 @@ fn backups() -> Vec<Route> {
             verify::verify,
             "Restores a backup into a temporary instance, starts and deletes it, and records the result.",
         )
-        .at_member()
+        .with_target()
         .takes::<wire::VerifyPost>()
         .starts_operation(),
         Route::get(
             "/{name}/backups/{backup}/files",
             Access::Admin,
             Need::Cluster,
-            file,
+            get_file,
             "A file, link or directory in a backup.",
         )
-        .with(&[Parameter::Path, Parameter::Follow])
-        .returns_raw(BYTES)
+        .with_parameters(&[Parameter::Path, Parameter::Follow])
+        .returns_raw(OCTET_STREAM)
         .returns::<Vec<String>>(),
     ]
 }
 
-async fn file(call: HttpCall, name: String, backup: String) -> Reply {
+async fn get_file(call: HttpCall, name: String, backup: String) -> Reply {
     let target = find(&call, &name)?.name;
     let path = call.query("path").unwrap_or_default();
     let opened = call.ports.backup_targets.open(&target, &backup, false).await;
@@ -110,6 +110,12 @@ async fn file(call: HttpCall, name: String, backup: String) -> Reply {
     if let Ok(index) = opened.map(|file| file.index().clone()) {
         call.trace_backup("file-read-from-backup", &index);
     }
-    files::get_stored(&*call.ports.backup_targets, &target, &backup, path, files::Links::from_flag(call.flag("follow")))
-        .await
+    files::get_from_backup(
+        &*call.ports.backup_targets,
+        &target,
+        &backup,
+        path,
+        files::LinkMode::from_flag(call.flag("follow")),
+    )
+    .await
 }

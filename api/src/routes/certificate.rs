@@ -23,11 +23,11 @@ pub(crate) fn routes() -> Vec<Route> {
         // Restricted clients see and renew only their own certificate.
         Route::get(ONE, Access::Projects, Need::Nothing, get, "A certificate.").returns_editable::<wire::Certificate>(),
         Route::put(ONE, Access::Projects, Need::Nothing, update, "Replaces the editable fields of a certificate.")
-            .serialized("certificates")
+            .serialized_on_leader("certificates")
             .takes::<wire::Put>()
             .edits(),
         Route::patch(ONE, Access::Projects, Need::Nothing, update, "Changes a certificate.")
-            .serialized("certificates")
+            .serialized_on_leader("certificates")
             .takes::<wire::Put>()
             .edits(),
         Route::delete(ONE, Access::Admin, Need::Cluster, delete, "Removes a trusted certificate.").returns_nothing(),

@@ -13,17 +13,17 @@ use crate::route::{Access, Need, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/cluster", Access::Admin, Need::Inspect, get, "Membership of this server in a cluster.")
-            .while_joining()
+            .served_while_joining()
             .returns_editable::<Cluster>(),
         Route::put("/1.0/cluster", Access::Admin, Need::Cluster, put, "Creates, joins or leaves a cluster.")
-            .while_joining()
+            .served_while_joining()
             .takes::<Put>()
             .starts_operation(),
         Route::put(
             "/1.0/cluster/certificate",
             Access::Admin,
             Need::Cluster,
-            certificate,
+            put_certificate,
             "Replaces the certificate of the API.",
         )
         .takes::<Certificate>()
@@ -32,7 +32,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/cluster/web-certificate",
             Access::Admin,
             Need::Cluster,
-            web_certificate,
+            put_web_certificate,
             "Replaces the certificate for browsers.",
         )
         .takes::<WebCertificate>()
@@ -69,12 +69,14 @@ pub(crate) fn routes() -> Vec<Route> {
     .collect()
 }
 
-async fn certificate(call: HttpCall, body: Certificate) -> Outcome {
-    service::certificate(call.into(), body, |certificate, key| crate::serve::tls::public(certificate, key).map(drop))
-        .await
+async fn put_certificate(call: HttpCall, body: Certificate) -> Outcome {
+    service::set_api_certificate(call.into(), body, |certificate, key| {
+        crate::serve::tls::public_config(certificate, key).map(drop)
+    })
+    .await
 }
 
-async fn web_certificate(call: HttpCall, body: WebCertificate) -> Outcome {
-    let serves = |certificate: &str, key: &str| crate::serve::tls::web(certificate, key, None).map(drop);
-    service::web_certificate(call.into(), body, serves).await
+async fn put_web_certificate(call: HttpCall, body: WebCertificate) -> Outcome {
+    let check_key_pair = |certificate: &str, key: &str| crate::serve::tls::web_config(certificate, key, None).map(drop);
+    service::set_web_certificate(call.into(), body, check_key_pair).await
 }

@@ -15,30 +15,30 @@ use crate::volume_path::VolumePath;
 /// Returns the file tree if this member has it, and the request may access it now.
 async fn local_tree(call: &mut HttpCall, volume: &VolumePath) -> Result<Tree, Error> {
     Ok(match volume {
-        VolumePath::Instance(name) => Tree::Instance(call.local_instance(name).await?.id),
-        VolumePath::Pool(place) => Tree::Volume(find::with_files(call, place).await?.id),
+        VolumePath::Instance(name) => Tree::Instance(call.find_instance_or_forward(name).await?.id),
+        VolumePath::Pool(place) => Tree::Volume(find::for_file_access(call, place).await?.id),
     })
 }
 
-fn path(call: &HttpCall) -> Result<&str, Error> {
+fn path_parameter(call: &HttpCall) -> Result<&str, Error> {
     call.query("path").ok_or_else(|| Error::invalid("path", "is missing"))
 }
 
 fn publish_event(call: &HttpCall, volume: Volume<'_>, action: &str) {
-    call.tasks.events.lifecycle(volume_resource::event(call, volume, action, volume.path()));
+    call.tasks.events.publish_lifecycle(volume_resource::prepare_event(call, volume, action, volume.path()));
 }
 
 async fn read(call: &HttpCall, volume: Volume<'_>, tree: Tree) -> Reply {
-    let port = call.ports.files.clone();
-    let path = path(call)?;
+    let file_access = call.ports.files.clone();
+    let path = path_parameter(call)?;
     // The routes of custom volumes do not have this parameter.
-    let answer = if volume.instance().is_some() && call.flag("details") {
-        files::list(port, tree, path).await?
+    let response = if volume.instance().is_some() && call.flag("details") {
+        files::list(file_access, tree, path).await?
     } else {
-        files::get(port, tree, path, files::Links::from_flag(call.flag("follow")), &call.method).await?
+        files::get(file_access, tree, path, files::LinkMode::from_flag(call.flag("follow")), &call.method).await?
     };
     publish_event(call, volume, "file-retrieved");
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) async fn get(mut call: HttpCall, volume: VolumePath) -> Reply {
@@ -56,17 +56,18 @@ pub(super) async fn get_in_snapshot(mut call: HttpCall, volume: VolumePath, name
 pub(super) async fn post(mut call: HttpCall, volume: VolumePath) -> Reply {
     let tree = local_tree(&mut call, &volume).await?;
     let body = call.request.take()?.into_body();
-    let answer =
-        files::post(&call.tasks.spawner, call.ports.files.clone(), tree, path(&call)?, &call.headers, body).await?;
+    let response =
+        files::post(&call.tasks.spawner, call.ports.files.clone(), tree, path_parameter(&call)?, &call.headers, body)
+            .await?;
     publish_event(&call, volume.find(&call)?, "file-pushed");
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) async fn delete(mut call: HttpCall, volume: VolumePath) -> Reply {
     let tree = local_tree(&mut call, &volume).await?;
-    let answer = files::delete(call.ports.files.clone(), tree, path(&call)?).await?;
+    let response = files::delete(call.ports.files.clone(), tree, path_parameter(&call)?).await?;
     publish_event(&call, volume.find(&call)?, "file-deleted");
-    Ok(answer)
+    Ok(response)
 }
 
 pub(super) async fn sftp(mut call: HttpCall, volume: VolumePath) -> Reply {

@@ -14,7 +14,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/instances/{name}/history",
             Access::Projects,
             Need::View,
-            instance,
+            instance_history,
             "Past usage of an instance.",
         )
         .in_project(),
@@ -22,35 +22,35 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/cluster/members/{name}/history",
             Access::Admin,
             Need::Inspect,
-            member,
+            member_history,
             "Past usage of a member.",
         ),
         Route::get(
             "/1.0/storage-pools/{name}/history",
             Access::Admin,
             Need::Inspect,
-            pool,
+            pool_history,
             "Past usage of a pool on a member.",
         )
-        .at_member(),
+        .with_target(),
     ];
-    all.into_iter().map(|route| route.with(&[Parameter::Range]).returns::<History>()).collect()
+    all.into_iter().map(|route| route.with_parameters(&[Parameter::Range]).returns::<History>()).collect()
 }
 
-fn range(call: &HttpCall) -> Result<Range, Error> {
+fn range_parameter(call: &HttpCall) -> Result<Range, Error> {
     call.query("range").map_or(Ok(Range::default()), str::parse)
 }
 
-async fn instance(mut call: HttpCall, name: String) -> Reply {
+async fn instance_history(mut call: HttpCall, name: String) -> Reply {
     let store = call.api.history();
-    let range = range(&call)?;
+    let range = range_parameter(&call)?;
     reply::sync(history::of_instance(&mut call, &store, &name, range).await?)
 }
 
-async fn member(call: HttpCall, name: String) -> Reply {
-    reply::sync(history::of_member(&call, &call.api.history(), &name, range(&call)?).await?)
+async fn member_history(call: HttpCall, name: String) -> Reply {
+    reply::sync(history::of_member(&call, &call.api.history(), &name, range_parameter(&call)?).await?)
 }
 
-async fn pool(call: HttpCall, name: String) -> Reply {
-    reply::sync(history::of_pool(&call, &call.api.history(), &name, range(&call)?).await?)
+async fn pool_history(call: HttpCall, name: String) -> Reply {
+    reply::sync(history::of_pool(&call, &call.api.history(), &name, range_parameter(&call)?).await?)
 }

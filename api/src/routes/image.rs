@@ -10,14 +10,14 @@ use basalt_types::image as wire;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Access, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(Feature::Images);
+    const OWNER: Access = Access::Owner(ProjectFeature::Images);
     const ONE: &str = "/1.0/images/{fingerprint}";
     vec![
         Route::get("/1.0/images", Access::Public, Need::Nothing, list, "Images.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Image>(),
         // The member connects to the server, as it does when the caller creates an instance from one of its images.
         Route::get(
@@ -27,15 +27,15 @@ pub(crate) fn routes() -> Vec<Route> {
             list_remote,
             "Images of a simplestreams server.",
         )
-        .with(&[Parameter::Server])
+        .with_parameters(&[Parameter::Server])
         .returns::<Vec<wire::Image>>(),
         Route::get(ONE, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
         Route::put(ONE, OWNER, Need::Edit, put, "Replaces the editable fields of an image.")
-            .serialized("images")
+            .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
         Route::patch(ONE, OWNER, Need::Edit, patch, "Changes an image.")
-            .serialized("images")
+            .serialized_on_leader("images")
             .takes::<wire::Put>()
             .edits(),
         Route::delete(ONE, OWNER, Need::Edit, delete, "Removes an image.").starts_operation(),

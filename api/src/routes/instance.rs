@@ -18,7 +18,7 @@ use basalt_service::filter::Filter;
 use basalt_service::instance::migrate::plan;
 use basalt_service::instance::{self as service, delete, patch, post, rebuild, volatile};
 use basalt_service::outcome::Outcome;
-use basalt_service::protection::{Assessor, standby_age};
+use basalt_service::protection::{ProtectionAssessor, standby_age};
 use basalt_service::render;
 use basalt_types::instance::{Put, Rename};
 use serde_json::Value;
@@ -34,14 +34,14 @@ const ROOTS: [(&str, bool); 3] =
     [("/1.0/instances", false), ("/1.0/containers", true), ("/1.0/virtual-machines", true)];
 
 pub(crate) fn routes() -> Vec<Route> {
-    let under = |(root, older)| {
-        let own = below_root().into_iter();
-        own.map(move |route| route.under(root).in_project().deprecated(older))
+    let routes_under = |(root, is_deprecated)| {
+        let own = relative_routes().into_iter();
+        own.map(move |route| route.with_prefix(root).in_project().deprecated(is_deprecated))
     };
-    ROOTS.into_iter().flat_map(under).collect()
+    ROOTS.into_iter().flat_map(routes_under).collect()
 }
 
-fn below_root() -> Vec<Route> {
+fn relative_routes() -> Vec<Route> {
     vec![
         Route::get(
             "",
@@ -50,16 +50,16 @@ fn below_root() -> Vec<Route> {
             list,
             "Instances. `recursion` may end in `;fields=state.disk,state.network` to request expensive fields.",
         )
-        .with(&[Parameter::AllProjects, Parameter::Filter])
-        .lists_both::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
+        .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
+        .lists_by_recursion::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
         Route::get("/{name}", Access::Projects, Need::View, get, "An instance.")
-            .with(&[Parameter::Recursion])
+            .with_parameters(&[Parameter::Recursion])
             .returns_editable::<basalt_types::instance::Instance>(),
         Route::put("/{name}", Access::Projects, Need::Protect, put, "Replaces the editable fields of an instance.")
             .takes::<Put>()
             .edits_in_operation(),
         Route::patch("/{name}", Access::Projects, Need::Edit, patch, "Changes an instance.")
-            .optimistic()
+            .merges_optimistically()
             .takes::<Put>()
             .edits(),
         Route::post(
@@ -69,7 +69,7 @@ fn below_root() -> Vec<Route> {
             post,
             "Renames or moves an instance, or sends it to another server.",
         )
-        .at_member()
+        .with_target()
         .takes::<Rename>()
         .starts_operation(),
         Route::delete(
@@ -79,13 +79,13 @@ fn below_root() -> Vec<Route> {
             delete::delete,
             "Deletes an instance. With `force`, its member may be offline and deletes it later.",
         )
-        .with(&[Parameter::Force])
+        .with_parameters(&[Parameter::Force])
         .starts_operation(),
         Route::get(
             "/{name}/access",
             Access::Projects,
             Need::View,
-            access::instance,
+            access::list_for_instance,
             "Identities that may use an instance.",
         )
         .returns::<Vec<basalt_types::access::Entry>>(),
@@ -99,8 +99,8 @@ fn below_root() -> Vec<Route> {
         .takes::<basalt_types::instance::Rebuild>()
         .starts_operation(),
         Route::post("/{name}/plan", Access::Projects, Need::View, plan::post, "Previews the move of an instance.")
-            .local()
-            .at_member()
+            .without_quorum()
+            .with_target()
             .takes::<Rename>()
             .returns::<basalt_types::migration::Plan>(),
     ]
@@ -121,7 +121,7 @@ async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
     let kind = call.parameters.kind;
-    let chosen = |project: &ProjectName| {
+    let selected = |project: &ProjectName| {
         let first = (project.clone(), None::<InstanceName>);
         // The index is ordered by project and name.
         call.view
@@ -132,60 +132,67 @@ async fn list(call: HttpCall) -> Reply {
             .filter(|i| kind.is_none_or(|k| k == i.spec.kind))
             .collect::<Vec<_>>()
     };
-    let instances: Vec<&Instance> = projects.iter().flat_map(chosen).collect();
+    let instances: Vec<&Instance> = projects.iter().flat_map(selected).collect();
     match call.recursion() {
-        0 => reply::sync(names(&call, &instances, &filter)),
+        0 => reply::sync(instance_urls(&call, &instances, &filter)),
         1 => {
-            let all = instances.iter().map(|i| call.redacted(&i.project, render::instance(&call.view, i)));
+            let all = instances.iter().map(|i| call.redact_guest_secrets(&i.project, render::instance(&call.view, i)));
             reply::list(all.filter(|i| filter.matches(i)))
         }
         _ => {
-            let fields = call.fields()?;
+            let fields = call.requested_state_fields()?;
             let copies = call.ports.telemetry.standby_copies().await;
-            let live = call.ports.telemetry.live().await;
-            let standing = call.tasks.cluster.standing();
-            let mut assessor = Assessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
+            let live = call.ports.telemetry.live_states().await;
+            let standing = call.tasks.cluster.raft_status();
+            let mut assessor = ProtectionAssessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
             let mut full = |i: &&Instance| {
-                let mut full = render::full(&call.view, i, live.get(&i.id), standby_age(&copies, i.id));
+                let mut full = render::full_instance(&call.view, i, live.get(&i.id), standby_age(&copies, i.id));
                 full.protection = Some(assessor.assess(i));
                 full
             };
-            let all = instances.iter().map(|i| call.redacted(&i.project, full(i)));
-            let chosen = all.filter(|i| filter.matches(i)).map(|i| render::only(i, fields.as_deref()));
-            reply::list(chosen)
+            let all = instances.iter().map(|i| call.redact_guest_secrets(&i.project, full(i)));
+            let selected =
+                all.filter(|i| filter.matches(i)).map(|i| render::retain_requested_fields(i, fields.as_deref()));
+            reply::list(selected)
         }
     }
 }
 
-fn names(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> Vec<String> {
+fn instance_urls(call: &HttpCall, instances: &[&Instance], filter: &Filter) -> Vec<String> {
     let root = call.path.split('/').nth(2).unwrap_or("instances");
-    let url = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.suffix());
-    let object = |i: &Instance| call.redacted(&i.project, render::instance(&call.view, i));
-    let takes = |i: &Instance| filter.matches_all() || filter.matches(&object(i));
-    instances.iter().filter(|i| takes(i)).map(|i| url(i)).collect()
+    let url = |i: &Instance| format!("/1.0/{root}/{}{}", i.name, i.project.query_suffix());
+    let object = |i: &Instance| call.redact_guest_secrets(&i.project, render::instance(&call.view, i));
+    let is_selected = |i: &Instance| filter.is_empty() || filter.matches(&object(i));
+    instances.iter().filter(|i| is_selected(i)).map(|i| url(i)).collect()
 }
 
 /// Time limit for asking the owner for a sample. The owner may have failed without being marked offline yet.
 const SAMPLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 async fn get(call: HttpCall, name: String) -> Reply {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     // The ETag includes a hash of secret values, which would let a viewer test guesses.
-    let reads_secrets = call.who.may(Need::Guest, &instance.project);
-    let etag = if reads_secrets { volatile::tag(&instance) } else { instance.generation.to_string() };
+    let may_read_secrets = call.caller.has_right(Need::Guest, &instance.project);
+    let etag = if may_read_secrets { volatile::compute_etag(&instance) } else { instance.generation.to_string() };
     if call.recursion() == 0 {
-        return reply::sync_etag(call.redacted(&instance.project, render::instance(&call.view, &instance)), &etag);
+        return reply::sync_with_etag(
+            call.redact_guest_secrets(&instance.project, render::instance(&call.view, &instance)),
+            &etag,
+        );
     }
     let telemetry = &call.ports.telemetry;
-    let elsewhere = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| *owner != call.me());
-    let mut all = if elsewhere.is_some() { telemetry.live().await } else { telemetry.here() };
-    let mut live = all.remove(&instance.id);
+    let remote_owner =
+        instance.placement.owner().map(|(owner, _)| owner).filter(|owner| *owner != call.local_member_id());
+    let mut samples =
+        if remote_owner.is_some() { telemetry.live_states().await } else { telemetry.local_live_states() };
+    let mut live = samples.remove(&instance.id);
     // A container that has just started has not been sampled yet.
     let is_unmeasured = live.as_ref().map_or(instance.runs(), |live| live.processes == 0);
     if is_unmeasured && instance.spec.kind == Kind::Container {
-        if elsewhere.is_none() {
+        if remote_owner.is_none() {
             live = telemetry.measure(instance.id).await.or(live);
-        } else if let Some(owner) = elsewhere.filter(|owner| call.view.online(*owner) && !call.who.from_member)
+        } else if let Some(owner) =
+            remote_owner.filter(|owner| call.view.is_online(*owner) && !call.caller.is_from_member)
             && let Ok(Ok(response)) = tokio::time::timeout(SAMPLE_TIMEOUT, call.forward(owner)).await
             && response.status().is_success()
         {
@@ -193,12 +200,12 @@ async fn get(call: HttpCall, name: String) -> Reply {
         }
     }
     let copies = telemetry.standby_copies().await;
-    let mut full = render::full(&call.view, &instance, live.as_ref(), standby_age(&copies, instance.id));
-    let standing = call.tasks.cluster.standing();
-    let mut assessor = Assessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
+    let mut full = render::full_instance(&call.view, &instance, live.as_ref(), standby_age(&copies, instance.id));
+    let standing = call.tasks.cluster.raft_status();
+    let mut assessor = ProtectionAssessor::new(&call.view, &standing, Some(&copies), basalt_port::clock::now());
     full.protection = Some(assessor.assess(&instance));
-    full.placement = service::placement::explained(&call, &instance);
-    reply::sync_etag(call.redacted(&instance.project, full), &etag)
+    full.placement = service::placement::explain(&call, &instance);
+    reply::sync_with_etag(call.redact_guest_secrets(&instance.project, full), &etag)
 }
 
 /// Whether a body removes all profiles: the stock clients send `null` for that. Without the field, an instance gets the
@@ -209,7 +216,7 @@ fn removes_profiles(body: &[u8]) -> bool {
 }
 
 async fn put(call: HttpCall, name: String) -> Outcome {
-    let bytes = call.request.body().await?;
+    let bytes = call.request.copy_body().await?;
     let mut body: Put = parse_json(&bytes)?;
     body.profiles = body.profiles.or_else(|| removes_profiles(&bytes).then(Vec::new));
     service::put(call.into(), name, body).await

@@ -1,7 +1,7 @@
 //! Instance moves in progress, whether a user or the cluster started them.
 
 use basalt_model::instance::{Instance, Move};
-use basalt_service::moves::{ROOT, delete, get, show};
+use basalt_service::moves::{COLLECTION_URL, delete, get, to_wire};
 use basalt_types::migration::Migration;
 use futures_util::future::join_all;
 
@@ -10,9 +10,9 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let own = vec![
+    let relative_routes = vec![
         Route::get("", Access::Projects, Need::View, list, "Instance moves in progress.")
-            .with(&[Parameter::AllProjects])
+            .with_parameters(&[Parameter::AllProjects])
             .lists::<Migration>(),
         Route::get("/{name}", Access::Projects, Need::View, get, "The move of an instance.").returns::<Migration>(),
         Route::delete(
@@ -24,16 +24,18 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .returns_nothing(),
     ];
-    own.into_iter().map(|route| route.under(ROOT).in_project()).collect()
+    relative_routes.into_iter().map(|route| route.with_prefix(COLLECTION_URL).in_project()).collect()
 }
 
 async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
-    let mine = call.view.instances.unsettled().filter(|instance| projects.contains(&instance.project));
-    let moves: Vec<(&Instance, &Move)> = mine.filter_map(|i| Some((i, i.placement.moving()?))).collect();
+    let visible_instances = call.view.instances.unsettled().filter(|instance| projects.contains(&instance.project));
+    let moves: Vec<(&Instance, &Move)> = visible_instances.filter_map(|i| Some((i, i.placement.moving()?))).collect();
     if call.recursion() == 0 {
-        let url = |(instance, _): &(&Instance, &Move)| format!("{ROOT}/{}{}", instance.name, instance.project.suffix());
+        let url = |(instance, _): &(&Instance, &Move)| {
+            format!("{COLLECTION_URL}/{}{}", instance.name, instance.project.query_suffix())
+        };
         return reply::sync(moves.iter().map(url).collect::<Vec<_>>());
     }
-    reply::sync(join_all(moves.into_iter().map(|(instance, moving)| show(&call, instance, moving))).await)
+    reply::sync(join_all(moves.into_iter().map(|(instance, moving)| to_wire(&call, instance, moving))).await)
 }

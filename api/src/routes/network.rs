@@ -15,20 +15,20 @@ mod zone;
 use basalt_service::network::{allocation, create, delete, get, list, patch, put, rename};
 use basalt_types::network as wire;
 
-use crate::route::{Access, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(Feature::Networks);
+    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
     vec![
         Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Network>(),
         Route::post("/1.0/networks", OWNER, Need::Edit, create, "Creates a network.")
-            .at_member()
+            .with_target()
             .takes::<wire::Post>()
             .creates(),
         Route::get("/1.0/networks/{name}", Access::Projects, Need::View, get, "A network.")
-            .at_member()
+            .with_target()
             .returns_editable::<wire::Network>(),
         Route::put("/1.0/networks/{name}", OWNER, Need::Edit, put, "Replaces a network's configuration.")
             .takes::<wire::Put>()
@@ -47,7 +47,7 @@ pub(crate) fn routes() -> Vec<Route> {
             allocation::list,
             "Addresses in use, with the objects that use them.",
         )
-        .with(&[Parameter::AllProjects])
+        .with_parameters(&[Parameter::AllProjects])
         .returns::<Vec<basalt_types::network::Allocation>>(),
     ]
     .into_iter()

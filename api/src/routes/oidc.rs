@@ -3,7 +3,7 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use basalt_auth::oidc::{self, CALLBACK, LOGIN_SECONDS};
+use basalt_auth::oidc::{self, CALLBACK_PATH, LOGIN_TIMEOUT_SECONDS};
 use basalt_model::ClusterState;
 use http::header::{COOKIE, HOST, LOCATION, REFERRER_POLICY, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -14,22 +14,22 @@ use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{Access, Need, Route};
 
-const LOGIN: &str = "/oidc/login";
-const PAGE: &str = "/ui/login";
-const NAME: &str = "__Host-basalt-oidc";
+const LOGIN_PATH: &str = "/oidc/login";
+const CONSOLE_LOGIN_PATH: &str = "/ui/login";
+const COOKIE_NAME: &str = "__Host-basalt-oidc";
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get(LOGIN, Access::Public, Need::Nothing, login, "Sends a browser to the OpenID Connect provider.")
+        Route::get(LOGIN_PATH, Access::Public, Need::Nothing, login, "Sends a browser to the OpenID Connect provider.")
             .redirects(),
-        Route::get(CALLBACK, Access::Public, Need::Nothing, callback, "Takes the provider's `code` and `state`.")
+        Route::get(CALLBACK_PATH, Access::Public, Need::Nothing, callback, "Takes the provider's `code` and `state`.")
             .redirects(),
     ]
 }
 
 /// Adds the headers that clients need to log in at the provider, if there is one.
-pub(crate) fn challenge(state: &ClusterState, headers: &mut HeaderMap) {
-    for (name, value) in oidc::challenge(state) {
+pub(crate) fn add_challenge_headers(state: &ClusterState, headers: &mut HeaderMap) {
+    for (name, value) in oidc::challenge_headers(state) {
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(name, value);
         }
@@ -39,51 +39,56 @@ pub(crate) fn challenge(state: &ClusterState, headers: &mut HeaderMap) {
 async fn login(call: HttpCall) -> Reply {
     let url = match oidc::web_url(&call.view) {
         Ok(url) => url,
-        Err(error) => return failed(&error),
+        Err(error) => return redirect_with_error(&error),
     };
     // The cookie must be set for the host of the callback. The flag prevents a loop behind a proxy that changes `Host`.
     let host = call.headers.get(HOST).and_then(|host| host.to_str().ok());
     if url.split_once("://").map(|(_, public)| public) != host && !call.flag("moved") {
-        return redirect(&format!("{url}{LOGIN}?moved=1"), None);
+        return redirect(&format!("{url}{LOGIN_PATH}?moved=1"), None);
     }
-    match call.api.oidc.begin(&call.service).await {
+    match call.api.oidc.begin_browser_login(&call.service).await {
         Ok((location, cookie)) => redirect(&location, Some(&cookie)),
-        Err(error) => failed(&error),
+        Err(error) => redirect_with_error(&error),
     }
 }
 
 async fn callback(call: HttpCall) -> Reply {
     let lines = call.headers.get_all(COOKIE).iter().filter_map(|line| line.to_str().ok());
-    let cookie =
-        lines.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(NAME)?.strip_prefix('='));
+    let cookie = lines
+        .flat_map(|line| line.split(';'))
+        .find_map(|pair| pair.trim().strip_prefix(COOKIE_NAME)?.strip_prefix('='));
     let code = call.query("code").ok_or_else(|| {
-        oidc::declined(call.query("error").unwrap_or("it sent no code"), call.query("error_description"))
+        oidc::login_declined_error(call.query("error").unwrap_or("it sent no code"), call.query("error_description"))
     });
     let state = call.query("state").unwrap_or_default();
-    match call.api.oidc.finish(&call.service, cookie.unwrap_or_default(), state, code).await {
-        Ok(secret) => redirect(&format!("{PAGE}?via=oidc#{secret}"), None),
+    match call.api.oidc.finish_browser_login(&call.service, cookie.unwrap_or_default(), state, code).await {
+        Ok(secret) => redirect(&format!("{CONSOLE_LOGIN_PATH}?via=oidc#{secret}"), None),
         // A success is recorded when the page redeems the link.
         Err(error) => {
-            let login = audit::Login { method: "oidc", failure: Some(error.to_string()), ..audit::Login::default() };
-            audit::login(failed(&error), login)
+            let login = audit::LoginOutcome {
+                method: "oidc",
+                failure: Some(error.to_string()),
+                ..audit::LoginOutcome::default()
+            };
+            audit::mark_as_login(redirect_with_error(&error), login)
         }
     }
 }
 
-fn failed(error: &Error) -> Reply {
+fn redirect_with_error(error: &Error) -> Reply {
     tracing::debug!(%error, "a login through the provider failed");
     let text: String = form_urlencoded::byte_serialize(error.to_string().as_bytes()).collect();
-    redirect(&format!("{PAGE}?error={}", text.replace('+', "%20")), None)
+    redirect(&format!("{CONSOLE_LOGIN_PATH}?error={}", text.replace('+', "%20")), None)
 }
 
 /// Returns a redirect that sets the cookie, or deletes it.
 fn redirect(location: &str, cookie: Option<&str>) -> Reply {
-    let (value, seconds) = cookie.map_or(("", 0), |value| (value, LOGIN_SECONDS));
+    let (value, seconds) = cookie.map_or(("", 0), |value| (value, LOGIN_TIMEOUT_SECONDS));
     Response::builder()
         .status(StatusCode::SEE_OTHER)
         .header(LOCATION, location)
         // Not `Strict`: the browser comes back from another site.
-        .header(SET_COOKIE, format!("{NAME}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax"))
+        .header(SET_COOKIE, format!("{COOKIE_NAME}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax"))
         .header(REFERRER_POLICY, "no-referrer")
         .body(Body::empty())
         .map_err(|error| Error::Internal(error.to_string()))

@@ -8,9 +8,9 @@ use axum::extract::ws::WebSocketUpgrade;
 use basalt_model::identity::Token;
 use basalt_model::{NodeId, TokenId};
 use basalt_port::clock;
-use basalt_service::load::shown_operation;
+use basalt_service::load::redact_operation;
 use basalt_service::members::metadata;
-use basalt_service::operation::{Handle, owner};
+use basalt_service::operation::{OperationHandle, member_of_id};
 use basalt_service::token_operation::{revoke, token_operation};
 use basalt_types::operation::Operation;
 use serde_json::{Value, json};
@@ -30,20 +30,20 @@ pub(crate) fn routes() -> Vec<Route> {
             list,
             "Operations by status: URLs, or objects with `recursion`.",
         )
-        .while_joining()
+        .served_while_joining()
         .in_project()
-        .with(&[Parameter::AllProjects, Parameter::Recursion])
+        .with_parameters(&[Parameter::AllProjects, Parameter::Recursion])
         .returns::<BTreeMap<String, Vec<Value>>>(),
         Route::get("/1.0/operations/{id}", Access::Projects, Need::View, get, "An operation.")
-            .while_joining()
+            .served_while_joining()
             .returns::<Operation>(),
         Route::delete("/1.0/operations/{id}", Access::Projects, Need::Power, delete, "Cancels an operation.")
-            .local()
-            .while_joining()
+            .without_quorum()
+            .served_while_joining()
             .returns_nothing(),
         Route::get("/1.0/operations/{id}/wait", Access::Public, Need::Nothing, wait, "Waits for an operation to end.")
-            .while_joining()
-            .with(&[Parameter::Timeout, Parameter::Secret])
+            .served_while_joining()
+            .with_parameters(&[Parameter::Timeout, Parameter::Secret])
             .returns::<Operation>(),
         Route::get(
             "/1.0/operations/{id}/websocket",
@@ -52,14 +52,14 @@ pub(crate) fn routes() -> Vec<Route> {
             websocket,
             "A stream of an operation.",
         )
-        .while_joining()
-        .with(&[Parameter::Secret])
+        .served_while_joining()
+        .with_parameters(&[Parameter::Secret])
         .upgrades("a websocket"),
     ]
 }
 
 /// Maximum size of a message on a stream, in bytes.
-const MAX_MESSAGE: usize = 16 << 20;
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Lists operations by status; `recursion=1` returns objects.
 async fn list(call: HttpCall) -> Reply {
@@ -71,22 +71,26 @@ async fn list(call: HttpCall) -> Reply {
         .into_iter()
         .filter(|(project, _)| match project {
             Some(project) => projects.contains(project),
-            None => call.who.has_full_access(),
+            None => call.caller.has_full_access(),
         })
         .map(|(_, operation)| operation)
         .collect();
-    if !call.who.from_member {
-        if call.who.has_full_access() {
+    if !call.caller.is_from_member {
+        if call.caller.has_full_access() {
             all.extend(
-                call.view.tokens.values().filter(|t| !t.expired(clock::now())).map(|t| token_operation(&call, t, None)),
+                call.view
+                    .tokens
+                    .values()
+                    .filter(|t| !t.has_expired(clock::now()))
+                    .map(|t| token_operation(&call, t, None)),
             );
         }
-        all.extend(of_others(&call).await?);
+        all.extend(list_on_other_members(&call).await?);
     }
     all.sort_by(|a, b| a.created_at.cmp(&b.created_at));
     let mut by_status: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for operation in all {
-        let operation = shown_operation(&call.who, operation);
+        let operation = redact_operation(&call.caller, operation);
         let value = match call.recursion() {
             0 => json!(format!("/1.0/operations/{}", operation.id)),
             _ => json!(operation),
@@ -97,69 +101,78 @@ async fn list(call: HttpCall) -> Reply {
 }
 
 /// Returns the operations of the other members that can be reached.
-async fn of_others(call: &HttpCall) -> Result<Vec<Operation>, Error> {
+async fn list_on_other_members(call: &HttpCall) -> Result<Vec<Operation>, Error> {
     let scope = match (call.flag("all-projects"), call.query("project")) {
         (true, _) => "&all-projects=true".to_owned(),
         (false, Some(_)) => format!("&project={}", call.project()?),
         (false, None) => String::new(),
     };
     let path = format!("/1.0/operations?recursion=1{scope}");
-    let answers = call.ask_other_members(|_| Some(path.clone()), metadata::<BTreeMap<String, Vec<Operation>>>).await;
-    Ok(answers.into_iter().flat_map(BTreeMap::into_values).flatten().collect())
+    let responses =
+        call.query_other_members(|_| Some(path.clone()), metadata::<BTreeMap<String, Vec<Operation>>>).await;
+    Ok(responses.into_iter().flat_map(BTreeMap::into_values).flatten().collect())
 }
 
 /// Location of an operation.
-enum Found {
-    Here(Handle),
+enum OperationLocation {
+    Local(OperationHandle),
     Token(Token),
-    At(NodeId),
+    OnMember(NodeId),
 }
 
-fn find(call: &HttpCall, id: &str) -> Result<Found, Error> {
-    let missing = || Error::NotFound("Operation".into());
-    let id = Uuid::parse_str(id).map_err(|_| missing())?;
+fn locate_operation(call: &HttpCall, id: &str) -> Result<OperationLocation, Error> {
+    let not_found_error = || Error::NotFound("Operation".into());
+    let id = Uuid::parse_str(id).map_err(|_| not_found_error())?;
     if let Some(handle) = call.tasks.operations.get(id) {
         // Any caller that knows the secret may use streams and waits; others must see the project.
-        let seen = match handle.project() {
-            Some(project) => call.who.trusted() && call.who.sees(project),
-            None => call.who.rights.on_server(Need::View) || started_by_caller(call, &handle),
+        let is_visible = match handle.project() {
+            Some(project) => call.caller.is_trusted() && call.caller.is_allowed_in(project),
+            None => call.caller.rights.has_on_server(Need::View) || is_started_by_caller(call, &handle),
         };
-        let secret = call.query("secret").is_some_and(|s| handle.knows(s));
-        let bears_secret = call.query("secret").is_some() && !call.who.trusted();
-        return if seen || secret || bears_secret { Ok(Found::Here(handle)) } else { Err(missing()) };
+        let knows_secret = call.query("secret").is_some_and(|s| handle.accepts_secret(s));
+        let is_untrusted_with_secret = call.query("secret").is_some() && !call.caller.is_trusted();
+        return if is_visible || knows_secret || is_untrusted_with_secret {
+            Ok(OperationLocation::Local(handle))
+        } else {
+            Err(not_found_error())
+        };
     }
-    if let Some(token) = call.view.tokens.get(&TokenId(id)).filter(|t| !t.expired(clock::now())) {
-        return if call.who.has_full_access() { Ok(Found::Token(token.clone())) } else { Err(missing()) };
+    if let Some(token) = call.view.tokens.get(&TokenId(id)).filter(|t| !t.has_expired(clock::now())) {
+        return if call.caller.has_full_access() {
+            Ok(OperationLocation::Token(token.clone()))
+        } else {
+            Err(not_found_error())
+        };
     }
-    match owner(id).filter(|node| *node != call.me() && call.view.members.contains_key(node)) {
-        Some(node) if !call.who.from_member => Ok(Found::At(node)),
-        Some(_) | None => Err(missing()),
+    match member_of_id(id).filter(|node| *node != call.local_member_id() && call.view.members.contains_key(node)) {
+        Some(node) if !call.caller.is_from_member => Ok(OperationLocation::OnMember(node)),
+        Some(_) | None => Err(not_found_error()),
     }
 }
 
-fn started_by_caller(call: &HttpCall, handle: &Handle) -> bool {
-    call.who.trusted() && handle.requestor().is_some_and(|requestor| call.who.is(requestor))
+fn is_started_by_caller(call: &HttpCall, handle: &OperationHandle) -> bool {
+    call.caller.is_trusted() && handle.requestor().is_some_and(|requestor| call.caller.is_requestor(requestor))
 }
 
 async fn get(call: HttpCall, id: String) -> Reply {
-    match find(&call, &id)? {
-        Found::Here(handle) => reply::sync(shown_operation(&call.who, handle.snapshot())),
-        Found::Token(token) => reply::sync(token_operation(&call, &token, None)),
-        Found::At(node) => call.forward_to_operation(node).await,
+    match locate_operation(&call, &id)? {
+        OperationLocation::Local(handle) => reply::sync(redact_operation(&call.caller, handle.current_state())),
+        OperationLocation::Token(token) => reply::sync(token_operation(&call, &token, None)),
+        OperationLocation::OnMember(node) => call.forward_to_operation(node).await,
     }
 }
 
 /// Returns the final operation, whether it succeeded or failed: scripts read the result from it.
 async fn wait(call: HttpCall, id: String) -> Reply {
-    if !call.who.trusted() && call.query("secret").is_none() {
+    if !call.caller.is_trusted() && call.query("secret").is_none() {
         return Err(Error::NotTrusted);
     }
-    let handle = match find(&call, &id)? {
-        Found::Here(handle) => handle,
-        Found::Token(token) => return reply::sync(token_operation(&call, &token, None)),
-        Found::At(node) => return call.forward_to_operation(node).await,
+    let handle = match locate_operation(&call, &id)? {
+        OperationLocation::Local(handle) => handle,
+        OperationLocation::Token(token) => return reply::sync(token_operation(&call, &token, None)),
+        OperationLocation::OnMember(node) => return call.forward_to_operation(node).await,
     };
-    if !call.who.trusted() && !call.query("secret").is_some_and(|s| handle.knows(s)) {
+    if !call.caller.is_trusted() && !call.query("secret").is_some_and(|s| handle.accepts_secret(s)) {
         return Err(Error::NotTrusted);
     }
     let seconds = match call.query("timeout").map(str::parse::<i64>) {
@@ -171,39 +184,40 @@ async fn wait(call: HttpCall, id: String) -> Reply {
         Err(_) => Some(handle.wait_until_done().await),
         Ok(seconds) => tokio::time::timeout(Duration::from_secs(seconds), handle.wait_until_done()).await.ok(),
     };
-    reply::sync(shown_operation(&call.who, ended.unwrap_or_else(|| handle.snapshot())))
+    reply::sync(redact_operation(&call.caller, ended.unwrap_or_else(|| handle.current_state())))
 }
 
 async fn delete(call: HttpCall, id: String) -> Reply {
-    match find(&call, &id)? {
-        Found::Here(handle) => {
-            let edits =
-                handle.project().map_or(call.who.has_full_access(), |project| call.who.may(Need::Edit, project));
-            if !edits && !started_by_caller(&call, &handle) {
-                return Err(call.who.lacks(Need::Edit, handle.project()));
+    match locate_operation(&call, &id)? {
+        OperationLocation::Local(handle) => {
+            let may_edit = handle
+                .project()
+                .map_or(call.caller.has_full_access(), |project| call.caller.has_right(Need::Edit, project));
+            if !may_edit && !is_started_by_caller(&call, &handle) {
+                return Err(call.caller.missing_right_error(Need::Edit, handle.project()));
             }
             handle.cancel()?;
             call.publish_event("operation-cancelled", format!("/1.0/operations/{id}"), handle.project());
             reply::empty()
         }
-        Found::Token(token) => reply::done(revoke(&call, &token).await?),
-        Found::At(node) => Err(Error::Elsewhere(node)),
+        OperationLocation::Token(token) => reply::from_done(revoke(&call, &token).await?),
+        OperationLocation::OnMember(node) => Err(Error::Elsewhere(node)),
     }
 }
 
 /// Attaches to the stream that the secret selects.
 async fn websocket(call: HttpCall, id: String) -> Reply {
     let secret = call.query("secret").ok_or_else(|| Error::invalid("secret", "is missing"))?;
-    let handle = match find(&call, &id)? {
-        Found::Here(handle) => handle,
-        Found::Token(_) => return Err(Error::Refused("a token has no stream".into())),
-        Found::At(node) => return Err(Error::Elsewhere(node)),
+    let handle = match locate_operation(&call, &id)? {
+        OperationLocation::Local(handle) => handle,
+        OperationLocation::Token(_) => return Err(Error::Refused("a token has no stream".into())),
+        OperationLocation::OnMember(node) => return Err(Error::Elsewhere(node)),
     };
-    if !handle.owner().is_none_or(|owner| call.who.is(owner)) {
+    if !handle.stream_owner().is_none_or(|owner| call.caller.is_requestor(owner)) {
         return Err(Error::NotTrusted);
     }
-    if !handle.knows(secret) {
-        return Err(if call.who.trusted() && handle.snapshot().is_final() {
+    if !handle.accepts_secret(secret) {
+        return Err(if call.caller.is_trusted() && handle.current_state().is_final() {
             Error::Refused("the operation has ended".into())
         } else {
             Error::NotTrusted
@@ -216,7 +230,10 @@ async fn websocket(call: HttpCall, id: String) -> Reply {
         // noVNC may request this subprotocol, and browsers close the socket unless the server selects it.
         .protocols(["binary"]);
     // Redeemed only now: a request that is not a WebSocket must not use up the secret.
-    let waiting = handle.attach(secret).ok_or(Error::NotTrusted)?;
+    let waiting = handle.redeem_socket_secret(secret).ok_or(Error::NotTrusted)?;
     // If the operation has ended meanwhile, the client learns it from the end of the socket.
-    Ok(upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE).on_upgrade(|socket| waiting.give(socket)))
+    Ok(upgrade
+        .max_message_size(MAX_MESSAGE_BYTES)
+        .max_frame_size(MAX_MESSAGE_BYTES)
+        .on_upgrade(|socket| waiting.send(socket)))
 }

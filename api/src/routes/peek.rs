@@ -14,21 +14,21 @@ use crate::error::Error;
 const PEEK_BYTES: usize = 1 << 20;
 
 /// Returns the index, or `None` if the body is not a backup file. The complete body stays in the request.
-pub(super) async fn index(call: &HttpCall) -> Result<Option<Index>, Error> {
+pub(super) async fn backup_index(call: &HttpCall) -> Result<Option<Index>, Error> {
     let (parts, body) = call.request.take()?.into_parts();
     let mut body = body.into_data_stream().fuse();
     let mut head = Vec::new();
-    let mut failed = None;
-    while head.len() < PEEK_BYTES && failed.is_none() {
+    let mut read_error = None;
+    while head.len() < PEEK_BYTES && read_error.is_none() {
         match body.next().await {
-            Some(Ok(piece)) => head.extend_from_slice(&piece),
-            Some(Err(error)) => failed = Some(Err(error)),
+            Some(Ok(chunk)) => head.extend_from_slice(&chunk),
+            Some(Err(error)) => read_error = Some(Err(error)),
             None => break,
         }
     }
     let head = bytes::Bytes::from(head);
     let file = call.ports.backups.open(Box::new(Cursor::new(head.clone()))).await;
-    let whole = stream::iter([Ok(head)].into_iter().chain(failed)).chain(body);
-    call.request.put(Request::from_parts(parts, Body::from_stream(whole)));
+    let complete_body = stream::iter([Ok(head)].into_iter().chain(read_error)).chain(body);
+    call.request.put_back(Request::from_parts(parts, Body::from_stream(complete_body)));
     Ok(file.ok().map(|file| file.index().clone()))
 }

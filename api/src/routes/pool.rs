@@ -11,14 +11,14 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/storage-pools", Access::Projects, Need::View, list, "Storage pools.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Pool>(),
         Route::post("/1.0/storage-pools", Access::Admin, Need::Cluster, create, "Creates a storage pool.")
-            .at_member()
+            .with_target()
             .takes::<wire::Post>()
             .creates(),
         Route::get("/1.0/storage-pools/{name}", Access::Projects, Need::View, get, "A storage pool.")
-            .at_member()
+            .with_target()
             .returns_editable::<wire::Pool>(),
         Route::put(
             "/1.0/storage-pools/{name}",
@@ -27,11 +27,11 @@ pub(crate) fn routes() -> Vec<Route> {
             edit::put,
             "Replaces a pool's configuration.",
         )
-        .at_member()
+        .with_target()
         .takes::<Put>()
         .edits(),
         Route::patch("/1.0/storage-pools/{name}", Access::Admin, Need::Cluster, edit::patch, "Changes a pool.")
-            .at_member()
+            .with_target()
             .takes::<Put>()
             .edits(),
         Route::delete("/1.0/storage-pools/{name}", Access::Admin, Need::Cluster, delete, "Removes a pool.")
@@ -43,7 +43,7 @@ pub(crate) fn routes() -> Vec<Route> {
             resources,
             "Space of a pool on a member.",
         )
-        .at_member()
+        .with_target()
         .returns::<wire::Resources>(),
     ]
     .into_iter()

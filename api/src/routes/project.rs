@@ -11,7 +11,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         // `incus remote add` fails without this list, also for a new user of a provider, who has no rights yet.
         Route::get("/1.0/projects", Access::Projects, Need::Nothing, list, "Projects that the caller may view.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Project>(),
         Route::post("/1.0/projects", Access::Admin, Need::Tenancy, create, "Creates a project.")
             .takes::<wire::Project>()
@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes::<Rename>()
             .starts_operation(),
         Route::delete("/1.0/projects/{name}", Access::Admin, Need::Tenancy, delete, "Removes a project.")
-            .with(&[Parameter::Force])
+            .with_parameters(&[Parameter::Force])
             .returns_nothing(),
         Route::get("/1.0/projects/{name}/state", Access::Projects, Need::View, state, "Limits and usage of a project.")
             .returns::<wire::State>(),
@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/projects/{name}/access",
             Access::Projects,
             Need::View,
-            access::project,
+            access::list_for_project,
             "Identities that may use a project.",
         )
         .returns::<Vec<basalt_types::access::Entry>>(),

@@ -14,7 +14,7 @@ use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_port::HostFacts;
 use basalt_service::cluster::member;
 use basalt_service::identity::{Identity, Protocol};
-use basalt_service::server::{address, complete, set_config, shown_config};
+use basalt_service::server::{address, finish_config_update, set_config, visible_config};
 use basalt_service::{etag, token};
 use basalt_types::Map;
 use basalt_types::cluster::MemberPut;
@@ -24,32 +24,32 @@ use http::header::HOST;
 use crate::call::HttpCall;
 use crate::dialect::EXTENSIONS;
 use crate::error::Error;
-use crate::merge::{self, MEMBERS};
+use crate::merge::{self, MEMBERS_LOCK};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
-use crate::rules::{Consistency, Rules, WithoutCluster};
+use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 use crate::{reference, uninitialized};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/", Access::Public, Need::Nothing, versions, "Versions of the API.")
-            .without_cluster()
+        Route::get("/", Access::Public, Need::Nothing, list_versions, "Versions of the API.")
+            .served_without_cluster()
             .returns::<Vec<String>>(),
         Route::get("/1.0", Access::Public, Need::Nothing, get, "The server, its configuration and its capabilities.")
-            .without_cluster()
+            .served_without_cluster()
             .in_project()
-            .at_member()
+            .with_target()
             .returns_editable::<Server>(),
         // Keys missing from the request are unset one by one, so this too starts from the current configuration.
         Route::put("/1.0", Access::Admin, Need::Cluster, put, "Replaces the configuration of the cluster.")
-            .merged()
-            .while_joining()
-            .at_member()
+            .merges_changes()
+            .served_while_joining()
+            .with_target()
             .takes::<Put>()
             .edits(),
         Route::patch("/1.0", Access::Admin, Need::Cluster, patch, "Changes keys of the cluster's configuration.")
-            .while_joining()
-            .at_member()
+            .served_while_joining()
+            .with_target()
             .takes::<Put>()
             .edits(),
         Route::get(
@@ -59,7 +59,7 @@ pub(crate) fn routes() -> Vec<Route> {
             reference::get,
             "Configuration keys of all objects.",
         )
-        .without_cluster()
+        .served_without_cluster()
         .returns::<basalt_types::metadata::Configuration>(),
     ]
     .into_iter()
@@ -71,34 +71,34 @@ pub(crate) fn routes() -> Vec<Route> {
     .collect()
 }
 
-async fn versions(_: HttpCall) -> Reply {
+async fn list_versions(_: HttpCall) -> Reply {
     reply::sync(["/1.0"])
 }
 
 async fn get(call: HttpCall) -> Reply {
-    if !call.who.trusted() {
-        return reply::sync(Server { auth: "untrusted".into(), ..public(&call) });
+    if !call.caller.is_trusted() {
+        return reply::sync(Server { auth: "untrusted".into(), ..public_server_info(&call) });
     }
-    call.on_target()?;
-    let config = call.redacted_server(shown_config(&call));
+    call.forward_to_target()?;
+    let config = call.redact_server_config(visible_config(&call));
     let etag = etag::of(&config);
     let server = Server {
         config,
         auth: "trusted".into(),
-        auth_user_name: if call.who.seen.protocol == Protocol::Tls {
-            call.who.seen.username.clone()
+        auth_user_name: if call.caller.principal.protocol == Protocol::Tls {
+            call.caller.principal.username.clone()
         } else {
-            call.who.name(&call.view)
+            call.caller.name(&call.view)
         },
-        auth_user_method: call.who.seen.protocol.as_str().into(),
+        auth_user_method: call.caller.principal.protocol.as_str().into(),
         environment: Some(environment(&call)),
-        ..public(&call)
+        ..public_server_info(&call)
     };
-    reply::sync_etag(server, &etag)
+    reply::sync_with_etag(server, &etag)
 }
 
-fn public(call: &HttpCall) -> Server {
-    let oidc = basalt_auth::oidc::configured(&call.view).then_some("oidc");
+fn public_server_info(call: &HttpCall) -> Server {
+    let oidc = basalt_auth::oidc::is_configured(&call.view).then_some("oidc");
     Server {
         api_extensions: EXTENSIONS.iter().map(|e| (*e).to_owned()).collect(),
         api_status: "stable".into(),
@@ -109,31 +109,32 @@ fn public(call: &HttpCall) -> Server {
 }
 
 fn environment(call: &HttpCall) -> Environment {
-    let host = call.ports.membership.host();
+    let host = call.ports.membership.host_facts();
     let certificate = basalt_model::pem::without_private_keys(&call.view.secrets.api_certificate);
-    let address = address::of(call);
+    let address = address::api_address_of(call);
     let pools = call.view.pools.values().map(|p| p.kind.as_str());
-    let mut used: Vec<&str> = pools.collect();
-    used.dedup();
-    let versions: Vec<&str> = used.iter().map(|d| host.storage_drivers.get(*d).map_or("1", String::as_str)).collect();
+    let mut pool_drivers: Vec<&str> = pools.collect();
+    pool_drivers.dedup();
+    let versions: Vec<&str> =
+        pool_drivers.iter().map(|d| host.storage_drivers.get(*d).map_or("1", String::as_str)).collect();
     Environment {
         addresses: if address.is_empty() { Vec::new() } else { vec![address] },
         architectures: vec![host.kernel_architecture.clone()],
         certificate_fingerprint: token::pem_fingerprint(&certificate).map(String::from).unwrap_or_default(),
         certificate,
-        driver: joined(host.drivers.keys()),
-        driver_version: joined(host.drivers.values()),
+        driver: join_with_bars(host.drivers.keys()),
+        driver_version: join_with_bars(host.drivers.values()),
         firewall: "nftables".into(),
-        kernel_features: flags(&host.features),
-        lxc_features: flags(&host.features),
+        kernel_features: flags_as_text(&host.features),
+        lxc_features: flags_as_text(&host.features),
         project: call.project().map(|p| p.to_string()).unwrap_or_else(|_| "default".into()),
-        server: call.dialect.server().into(),
+        server: call.dialect.server_name().into(),
         server_clustered: call.view.members.len() > 1,
         server_event_mode: "full-mesh".into(),
-        server_name: call.my_name(),
+        server_name: call.local_member_name(),
         server_pid: i64::from(std::process::id()),
-        server_version: call.dialect.version().into(),
-        storage: used.join(" | "),
+        server_version: call.dialect.server_version().into(),
+        storage: pool_drivers.join(" | "),
         storage_version: versions.join(" | "),
         storage_supported_drivers: storage_drivers(&host),
         basalt_version: call.ports.version.clone(),
@@ -146,11 +147,11 @@ fn environment(call: &HttpCall) -> Environment {
     }
 }
 
-fn joined<'a>(words: impl Iterator<Item = &'a String>) -> String {
+fn join_with_bars<'a>(words: impl Iterator<Item = &'a String>) -> String {
     words.cloned().collect::<Vec<_>>().join(" | ")
 }
 
-fn flags(features: &BTreeMap<String, bool>) -> BTreeMap<String, String> {
+fn flags_as_text(features: &BTreeMap<String, bool>) -> BTreeMap<String, String> {
     features.iter().map(|(name, on)| (name.clone(), on.to_string())).collect()
 }
 
@@ -159,7 +160,7 @@ fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
     let driver = |(name, version): (&String, &String)| StorageDriver {
         name: name.clone(),
         version: version.clone(),
-        remote: PoolKind::named(name).is_some_and(PoolKind::is_shared),
+        remote: PoolKind::from_name(name).is_some_and(PoolKind::is_shared),
     };
     host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(driver).collect()
 }
@@ -174,39 +175,39 @@ async fn patch(call: HttpCall) -> Reply {
 
 /// Changes keys of this member in the same way as any update of a member: the command replaces all editable fields, so
 /// the leader runs such changes one at a time.
-async fn set_own_keys(call: &HttpCall, own: Map) -> Reply {
-    let name = call.my_name();
-    let change = MemberPut { config: Some(own), ..MemberPut::default() };
+async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
+    let name = call.local_member_name();
+    let change = MemberPut { config: Some(member_keys), ..MemberPut::default() };
     let body = serde_json::to_vec(&change).map_err(|e| Error::Internal(e.to_string()))?;
     let request = Request::patch(format!("/1.0/cluster/members/{name}")).header(HOST, "basalt").body(Body::from(body));
     let mut request = request.map_err(|e| Error::Internal(e.to_string()))?;
     request.extensions_mut().insert(Rules {
         access: Access::Admin,
         need: Need::Cluster,
-        consistency: Consistency::Serialized(MEMBERS),
-        without_cluster: WithoutCluster::Refused,
+        consistency: Consistency::Serialized(MEMBERS_LOCK),
+        without_cluster: ServedWithoutCluster::Nobody,
     });
     // This member makes the request, even if another member forwarded the original one.
-    request.extensions_mut().insert(Identity { from_member: false, ..call.who.clone() });
-    let here = |request| async {
-        let call = HttpCall::of(&call.api, request).await?;
-        reply::done(member::patch(call.into(), name, change).await?)
+    request.extensions_mut().insert(Identity { is_from_member: false, ..call.caller.clone() });
+    let patch_locally = |request| async {
+        let call = HttpCall::from_request(&call.api, request).await?;
+        reply::from_done(member::patch(call.into(), name, change).await?)
     };
-    merge::serialized(&call.api, MEMBERS, request, here).await
+    merge::run_serialized_on_leader(&call.api, MEMBERS_LOCK, request, patch_locally).await
 }
 
 async fn update(mut call: HttpCall, replace: bool) -> Reply {
-    if !call.view.initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
+    if !call.view.is_initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
         return Err(Error::NotInitialised);
     }
-    call.on_target()?;
-    let body = call.json().await?;
-    let (own, moved) = set_config(&mut call, body, replace).await?;
-    if !own.is_empty() {
-        let answer = set_own_keys(&call, own).await?;
-        if !answer.status().is_success() {
-            return Ok(answer);
+    call.forward_to_target()?;
+    let body = call.read_json_body().await?;
+    let (member_keys, moved) = set_config(&mut call, body, replace).await?;
+    if !member_keys.is_empty() {
+        let response = set_member_keys(&call, member_keys).await?;
+        if !response.status().is_success() {
+            return Ok(response);
         }
     }
-    reply::done(complete(&call, moved).await?)
+    reply::from_done(finish_config_update(&call, moved).await?)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use basalt_service::instance::placement;
-use basalt_service::outcome::Shown;
+use basalt_service::outcome::ObjectResult;
 use basalt_types::instance::Post;
 use basalt_types::placement::Plan;
 use basalt_watch::table::Listener;
@@ -19,13 +19,13 @@ use crate::route::{Access, Need, Parameter, Route};
 /// Time limit for sending one message to a client.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest message from a client, in bytes. Clients send only control frames.
-const MAX_RECEIVED: usize = 1024;
+const MAX_RECEIVED_BYTES: usize = 1024;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/instance-watch", Access::Projects, Need::View, watch, "Instances and their changes.")
             .in_project()
-            .with(&[Parameter::AllProjects])
+            .with_parameters(&[Parameter::AllProjects])
             .upgrades("a websocket, on which each text frame is a `WatchMessage`"),
         Route::post(
             "/1.0/instance-plan",
@@ -34,16 +34,16 @@ pub(crate) fn routes() -> Vec<Route> {
             plan,
             "Previews where a new instance would go.",
         )
-        .local()
+        .without_quorum()
         .in_project()
-        .at_member()
+        .with_target()
         .takes::<Post>()
         .returns::<Plan>(),
     ]
 }
 
-async fn plan(call: HttpCall) -> Shown<Plan> {
-    placement::plan(&call, call.json().await?)
+async fn plan(call: HttpCall) -> ObjectResult<Plan> {
+    placement::plan(&call, call.read_json_body().await?)
 }
 
 async fn watch(call: HttpCall) -> Reply {
@@ -52,20 +52,22 @@ async fn watch(call: HttpCall) -> Reply {
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
-    let listener = call.api.instances.listen(&call)?;
-    let lease = call.lease();
+    let listener = call.api.instance_table.listen(&call)?;
+    let lease = call.rights_lease();
     let shutdown = call.tasks.spawner.shutdown().clone();
-    Ok(upgrade.max_message_size(MAX_RECEIVED).max_frame_size(MAX_RECEIVED).on_upgrade(move |socket| async move {
-        tokio::select! {
-            biased;
-            () = lease.ended() => {}
-            () = shutdown.cancelled() => {}
-            () = stream(socket, listener) => {}
-        }
-    }))
+    Ok(upgrade.max_message_size(MAX_RECEIVED_BYTES).max_frame_size(MAX_RECEIVED_BYTES).on_upgrade(
+        move |socket| async move {
+            tokio::select! {
+                biased;
+                () = lease.wait_until_ended() => {}
+                () = shutdown.cancelled() => {}
+                () = stream_changes(socket, listener) => {}
+            }
+        },
+    ))
 }
 
-async fn stream(mut socket: WebSocket, mut listener: Listener) {
+async fn stream_changes(mut socket: WebSocket, mut listener: Listener) {
     loop {
         // Both arms are cancel-safe.
         let message = tokio::select! {

@@ -5,7 +5,7 @@ use basalt_service::identity::{Identity, Trust};
 
 /// Kind of object that a project can own. Without the feature, a project shares the objects of the default project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Feature {
+pub(crate) enum ProjectFeature {
     Images,
     /// Networks, with access control lists and address sets.
     Networks,
@@ -28,7 +28,7 @@ pub(crate) enum Access {
     /// [`Access::Projects`], and untrusted callers with a secret, which the handler checks.
     ProjectsOrSecret,
     /// Unrestricted clients, and restricted ones if their project has the feature.
-    Owner(Feature),
+    Owner(ProjectFeature),
     /// Unrestricted clients; with [`Need::Tenancy`] also project managers, whom the handler confines.
     Admin,
     /// [`Access::Admin`], and untrusted callers with a token, which the handler checks.
@@ -38,14 +38,14 @@ pub(crate) enum Access {
 impl Access {
     /// Whether a caller reaches the handler. [`Access::Owner`] also depends on the request's project, which
     /// [`crate::call::HttpCall`] checks.
-    pub(crate) fn permits(self, who: &Identity, open_metrics: bool) -> bool {
-        match (&who.seen.access, self) {
+    pub(crate) fn permits(self, who: &Identity, are_metrics_public: bool) -> bool {
+        match (&who.principal.access, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
-            (Trust::Projects(_), Access::Metrics) if who.rights.metrics || open_metrics => true,
-            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if who.need != Need::Tenancy => false,
-            (Trust::Projects(_), _) => who.rights.anywhere(who.need),
+            (Trust::Projects(_), Access::Metrics) if who.rights.metrics || are_metrics_public => true,
+            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if who.required_right != Need::Tenancy => false,
+            (Trust::Projects(_), _) => who.rights.has_anywhere(who.required_right),
             (Trust::Metrics, Access::Metrics) => true,
-            (Trust::Untrusted, Access::Metrics) => open_metrics,
+            (Trust::Untrusted, Access::Metrics) => are_metrics_public,
             (Trust::Metrics | Trust::Untrusted, access) => {
                 matches!(access, Access::ProjectsOrSecret | Access::AdminOrToken)
             }
@@ -60,10 +60,10 @@ impl Access {
             Access::Metrics => "metrics",
             Access::Projects => "projects",
             Access::ProjectsOrSecret => "projects-or-secret",
-            Access::Owner(Feature::Images) => "owner-of-images",
-            Access::Owner(Feature::Networks) => "owner-of-networks",
-            Access::Owner(Feature::Profiles) => "owner-of-profiles",
-            Access::Owner(Feature::Volumes) => "owner-of-volumes",
+            Access::Owner(ProjectFeature::Images) => "owner-of-images",
+            Access::Owner(ProjectFeature::Networks) => "owner-of-networks",
+            Access::Owner(ProjectFeature::Profiles) => "owner-of-profiles",
+            Access::Owner(ProjectFeature::Volumes) => "owner-of-volumes",
             Access::Admin => "admin",
             Access::AdminOrToken => "admin-or-token",
         }
@@ -84,13 +84,13 @@ mod tests {
             (Access::Metrics, [false, true, true, true]),
             (Access::Projects, [false, false, true, true]),
             (Access::ProjectsOrSecret, [true, true, true, true]),
-            (Access::Owner(Feature::Images), [false, false, true, true]),
+            (Access::Owner(ProjectFeature::Images), [false, false, true, true]),
             (Access::Admin, [false, false, false, true]),
             (Access::AdminOrToken, [true, true, false, true]),
         ] {
-            let found = callers.each_ref().map(|trust| access.permits(&Identity::with(trust.clone()), false));
+            let found = callers.each_ref().map(|trust| access.permits(&Identity::with_trust(trust.clone()), false));
             assert_eq!(found, permitted, "{access:?}: untrusted, metrics, restricted, full");
         }
-        assert!(Access::Metrics.permits(&Identity::with(Trust::Untrusted), true));
+        assert!(Access::Metrics.permits(&Identity::with_trust(Trust::Untrusted), true));
     }
 }

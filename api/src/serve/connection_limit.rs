@@ -34,7 +34,7 @@ pub(super) struct ConnectionSlots {
 struct State {
     /// Idle connections, longest idle first.
     idle: BTreeMap<u64, CancellationToken>,
-    next: u64,
+    last_idle_number: u64,
 }
 
 /// Slot of a connection. It is free again when this value and all guards of running requests are dropped.
@@ -54,8 +54,8 @@ struct Inner {
 /// Position of a connection among the idle ones, and the number of requests running on it.
 #[derive(Debug)]
 struct Activity {
-    number: Option<u64>,
-    requests: usize,
+    idle_number: Option<u64>,
+    running_requests: usize,
 }
 
 impl ConnectionSlots {
@@ -69,25 +69,25 @@ impl ConnectionSlots {
     }
 
     /// Takes a slot for a new connection; `None` if running requests occupy all. Only the accept loop calls this.
-    pub(super) async fn enter(self: &Arc<Self>) -> Option<Slot> {
+    pub(super) async fn acquire(self: &Arc<Self>) -> Option<Slot> {
         let permit = match self.free.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
-                let (_, longest) = self.state.lock().idle.pop_first()?;
-                longest.cancel();
+                let (_, longest_idle) = self.state.lock().idle.pop_first()?;
+                longest_idle.cancel();
                 tokio::time::timeout(EVICTION_TIMEOUT, self.free.clone().acquire_owned()).await.ok()?.ok()?
             }
         };
         let evicted = CancellationToken::new();
-        let number = self.queue(&evicted);
-        let activity = Mutex::new(Activity { number: Some(number), requests: 0 });
+        let number = self.mark_idle(&evicted);
+        let activity = Mutex::new(Activity { idle_number: Some(number), running_requests: 0 });
         Some(Slot { inner: Arc::new(Inner { slots: self.clone(), evicted, activity, _permit: permit }) })
     }
 
-    fn queue(&self, token: &CancellationToken) -> u64 {
+    fn mark_idle(&self, token: &CancellationToken) -> u64 {
         let mut state = self.state.lock();
-        state.next += 1;
-        let number = state.next;
+        state.last_idle_number += 1;
+        let number = state.last_idle_number;
         state.idle.insert(number, token.clone());
         number
     }
@@ -95,24 +95,24 @@ impl ConnectionSlots {
 
 impl Slot {
     /// Waits until the connection is evicted.
-    pub(super) async fn evicted(&self) {
+    pub(super) async fn wait_for_eviction(&self) {
         self.inner.evicted.cancelled().await;
     }
 
     /// Marks the connection as busy until the guard is dropped.
-    pub(super) fn busy(&self) -> Busy {
+    pub(super) fn mark_busy(&self) -> BusyGuard {
         let mut activity = self.inner.activity.lock();
-        activity.requests += 1;
-        if let Some(number) = activity.number.take() {
+        activity.running_requests += 1;
+        if let Some(number) = activity.idle_number.take() {
             self.inner.slots.state.lock().idle.remove(&number);
         }
-        Busy { inner: self.inner.clone() }
+        BusyGuard { inner: self.inner.clone() }
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some(number) = self.activity.lock().number {
+        if let Some(number) = self.activity.lock().idle_number {
             self.slots.state.lock().idle.remove(&number);
         }
     }
@@ -120,33 +120,33 @@ impl Drop for Inner {
 
 /// Guard of a running request, held until the last byte of its response.
 #[derive(Debug)]
-pub(super) struct Busy {
+pub(super) struct BusyGuard {
     inner: Arc<Inner>,
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         let mut activity = self.inner.activity.lock();
-        activity.requests -= 1;
-        if activity.requests == 0 {
-            activity.number = Some(self.inner.slots.queue(&self.inner.evicted));
+        activity.running_requests -= 1;
+        if activity.running_requests == 0 {
+            activity.idle_number = Some(self.inner.slots.mark_idle(&self.inner.evicted));
         }
     }
 }
 
-impl Busy {
+impl BusyGuard {
     /// Keeps the guard for as long as the body exists.
-    pub(super) fn with(self, body: Body) -> Body {
-        Body::new(Guarded { body, _busy: self })
+    pub(super) fn attach_to(self, body: Body) -> Body {
+        Body::new(GuardedBody { body, _busy: self })
     }
 }
 
-struct Guarded {
+struct GuardedBody {
     body: Body,
-    _busy: Busy,
+    _busy: BusyGuard,
 }
 
-impl HttpBody for Guarded {
+impl HttpBody for GuardedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -170,32 +170,32 @@ mod tests {
     #[tokio::test]
     async fn the_longest_idle_makes_way() {
         let slots = ConnectionSlots::new(2);
-        let first = slots.enter().await.unwrap();
-        let second = slots.enter().await.unwrap();
+        let first = slots.acquire().await.unwrap();
+        let second = slots.acquire().await.unwrap();
         // The first was used after the second arrived, so the second has been idle longer.
-        drop(first.busy());
+        drop(first.mark_busy());
         let leaving = async {
-            tokio::time::timeout(Duration::from_secs(5), second.evicted()).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(5), second.wait_for_eviction()).await.unwrap();
             assert!(!first.inner.evicted.is_cancelled());
             drop(second);
         };
-        let (newcomer, ()) = tokio::join!(slots.enter(), leaving);
+        let (newcomer, ()) = tokio::join!(slots.acquire(), leaving);
         assert!(newcomer.is_some());
     }
 
     #[tokio::test]
     async fn the_busy_do_not() {
         let slots = ConnectionSlots::new(1);
-        let slot = slots.enter().await.unwrap();
-        let one = slot.busy();
-        let two = slot.busy();
+        let slot = slots.acquire().await.unwrap();
+        let one = slot.mark_busy();
+        let two = slot.mark_busy();
         drop(one);
-        assert!(slots.enter().await.is_none(), "one of its requests runs still");
-        let body = two.with(Body::from("x"));
+        assert!(slots.acquire().await.is_none(), "one of its requests runs still");
+        let body = two.attach_to(Body::from("x"));
         drop(slot);
-        assert!(slots.enter().await.is_none(), "its answer is being sent");
+        assert!(slots.acquire().await.is_none(), "its answer is being sent");
         drop(body);
-        assert!(slots.enter().await.is_some());
+        assert!(slots.acquire().await.is_some());
         assert!(slots.state.lock().idle.is_empty(), "what is gone is not idle");
     }
 }

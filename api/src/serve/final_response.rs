@@ -18,7 +18,7 @@ pub(super) struct SharedStream<S> {
 struct Inner<S> {
     stream: S,
     /// Whether data was read since the last write, that is, whether a request has begun.
-    begun: bool,
+    has_open_request: bool,
 }
 
 impl<S> Clone for SharedStream<S> {
@@ -29,12 +29,12 @@ impl<S> Clone for SharedStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
     pub(super) fn new(stream: S) -> Self {
-        SharedStream { inner: Arc::new(Mutex::new(Inner { stream, begun: false })) }
+        SharedStream { inner: Arc::new(Mutex::new(Inner { stream, has_open_request: false })) }
     }
 
     /// Whether a request has begun and was not answered.
-    pub(super) fn begun(&self) -> bool {
-        self.inner.lock().begun
+    pub(super) fn has_open_request(&self) -> bool {
+        self.inner.lock().has_open_request
     }
 
     /// Sends a final response and closes the stream. Errors no longer matter and are ignored.
@@ -44,7 +44,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
         }
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut Inner<S>) -> T) -> T {
+    fn with_inner<T>(&self, f: impl FnOnce(&mut Inner<S>) -> T) -> T {
         // Never contended: hyper has released the stream before the listener uses it.
         f(&mut self.inner.lock())
     }
@@ -52,10 +52,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SharedStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for SharedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             let before = buf.filled().len();
             let polled = Pin::new(&mut inner.stream).poll_read(cx, buf);
-            inner.begun |= buf.filled().len() > before;
+            inner.has_open_request |= buf.filled().len() > before;
             polled
         })
     }
@@ -63,18 +63,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for SharedStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for SharedStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
-        self.with(|inner| {
-            inner.begun = false;
+        self.with_inner(|inner| {
+            inner.has_open_request = false;
             Pin::new(&mut inner.stream).poll_write(cx, buf)
         })
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        self.with(|inner| Pin::new(&mut inner.stream).poll_flush(cx))
+        self.with_inner(|inner| Pin::new(&mut inner.stream).poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        self.with(|inner| Pin::new(&mut inner.stream).poll_shutdown(cx))
+        self.with_inner(|inner| Pin::new(&mut inner.stream).poll_shutdown(cx))
     }
 
     fn poll_write_vectored(
@@ -82,13 +82,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for SharedStream<S> {
         cx: &mut Context<'_>,
         bufs: &[std::io::IoSlice<'_>],
     ) -> Poll<std::io::Result<usize>> {
-        self.with(|inner| {
-            inner.begun = false;
+        self.with_inner(|inner| {
+            inner.has_open_request = false;
             Pin::new(&mut inner.stream).poll_write_vectored(cx, bufs)
         })
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.with(|inner| inner.stream.is_write_vectored())
+        self.with_inner(|inner| inner.stream.is_write_vectored())
     }
 }

@@ -7,50 +7,50 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 
-const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
+const BINARY_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Longest header of version 1, with its line break.
-const MAX_TEXT_HEADER: usize = 107;
+const MAX_TEXT_HEADER_BYTES: usize = 107;
 
 /// Reads the header, if the connection begins with one. Returns the client's address; `None` if the header has none, as
 /// for the load balancer's own health checks.
-pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+pub(super) async fn read_client_address(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     match first {
-        [b'P'] => text(stream).await,
-        [b'\r'] => binary(stream).await,
+        [b'P'] => read_text_header(stream).await,
+        [b'\r'] => read_binary_header(stream).await,
         // No header: this is already the client's TLS handshake.
         _ => Ok(None),
     }
 }
 
 /// Reads a header of version 1, such as `PROXY TCP4 192.0.2.7 192.0.2.1 4000 443`.
-async fn text(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+async fn read_text_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut line = Vec::new();
     // Read byte by byte, because the data after the line belongs to the TLS stream.
     while !line.ends_with(b"\r\n") {
-        if line.len() == MAX_TEXT_HEADER {
-            return Err(invalid_header());
+        if line.len() == MAX_TEXT_HEADER_BYTES {
+            return Err(invalid_header_error());
         }
         line.push(stream.read_u8().await?);
     }
-    let line = String::from_utf8(line).map_err(|_| invalid_header())?;
+    let line = String::from_utf8(line).map_err(|_| invalid_header_error())?;
     match *line.trim_end().split(' ').collect::<Vec<_>>() {
         ["PROXY", "TCP4" | "TCP6", client, _, port, _] => {
             let address = client.parse::<IpAddr>().ok().zip(port.parse::<u16>().ok());
-            Ok(Some(address.ok_or_else(invalid_header)?.into()))
+            Ok(Some(address.ok_or_else(invalid_header_error)?.into()))
         }
         ["PROXY", "UNKNOWN", ..] => Ok(None),
-        _ => Err(invalid_header()),
+        _ => Err(invalid_header_error()),
     }
 }
 
-async fn binary(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
+async fn read_binary_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<SocketAddr>> {
     let mut head = [0; 16];
     stream.read_exact(&mut head).await?;
     let [.., command, family, high, low] = head;
-    if !head.starts_with(&SIGNATURE) || command >> 4 != 2 {
-        return Err(invalid_header());
+    if !head.starts_with(&BINARY_SIGNATURE) || command >> 4 != 2 {
+        return Err(invalid_header_error());
     }
     let mut rest = vec![0; u16::from_be_bytes([high, low]).into()];
     stream.read_exact(&mut rest).await?;
@@ -63,15 +63,15 @@ async fn binary(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Sock
         (1, 0x21, rest) => {
             let address = rest.first_chunk::<16>().map(|bytes| Ipv6Addr::from(*bytes));
             let port = rest.get(32..34).map(|port| u16::from_be_bytes([port[0], port[1]]));
-            Ok(Some(address.zip(port).ok_or_else(invalid_header)?.into()))
+            Ok(Some(address.zip(port).ok_or_else(invalid_header_error)?.into()))
         }
         // Neither TCP over IPv4 nor TCP over IPv6.
         (1, _, _) => Ok(None),
-        _ => Err(invalid_header()),
+        _ => Err(invalid_header_error()),
     }
 }
 
-fn invalid_header() -> io::Error {
+fn invalid_header_error() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the PROXY header is damaged")
 }
 
@@ -88,20 +88,20 @@ mod tests {
         ] {
             let sent = format!("{header}more");
             let mut stream = sent.as_bytes();
-            let found = text(&mut stream).await.unwrap();
+            let found = read_text_header(&mut stream).await.unwrap();
             assert_eq!((found.map(|found| found.to_string()).as_deref(), stream), (client, &b"more"[..]));
         }
         for damaged in ["PROXY TCP4 host 192.0.2.1 4000 443\r\n", "PROXY\r\n", "POST / HTTP/1.1\r\n", "PROXY TCP4"] {
-            assert!(text(&mut damaged.as_bytes()).await.is_err(), "{damaged}");
+            assert!(read_text_header(&mut damaged.as_bytes()).await.is_err(), "{damaged}");
         }
-        assert!(text(&mut "PROXY ".repeat(20).as_bytes()).await.is_err());
+        assert!(read_text_header(&mut "PROXY ".repeat(20).as_bytes()).await.is_err());
     }
 
     #[tokio::test]
     async fn binary_headers() {
         let header = |command: u8, family: u8, rest: &[u8]| {
             let length = u16::try_from(rest.len()).unwrap().to_be_bytes();
-            [&SIGNATURE[..], &[command, family], &length, rest, b"more"].concat()
+            [&BINARY_SIGNATURE[..], &[command, family], &length, rest, b"more"].concat()
         };
         let v4 = [192, 0, 2, 7, 192, 0, 2, 1, 0x0F, 0xA0, 1, 0xBB, 4, 0, 1, 0];
         let v6 =
@@ -113,11 +113,11 @@ mod tests {
             (header(0x21, 0x31, &[0; 216]), None),
         ] {
             let mut stream = &*header;
-            let found = binary(&mut stream).await.unwrap();
+            let found = read_binary_header(&mut stream).await.unwrap();
             assert_eq!((found.map(|found| found.to_string()).as_deref(), stream), (client, &b"more"[..]));
         }
         for damaged in [header(0x11, 0x11, &v4), header(0x22, 0x11, &v4), header(0x21, 0x21, &v4)] {
-            assert!(binary(&mut &*damaged).await.is_err(), "{damaged:?}");
+            assert!(read_binary_header(&mut &*damaged).await.is_err(), "{damaged:?}");
         }
     }
 }

@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 
 /// Protocol with which an ACME authority asks for the answer to its challenge (RFC 8737).
-pub const ACME: &[u8] = b"acme-tls/1";
+pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Reason why a TLS configuration could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -27,11 +27,11 @@ pub enum Error {
 
 /// Accepts any client certificate, or none, and verifies that its holder signed the handshake.
 #[derive(Debug)]
-struct AnyClient {
+struct AnyClientVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for AnyClientVerifier {
     fn offer_client_auth(&self) -> bool {
         true
     }
@@ -81,10 +81,10 @@ impl ClientCertVerifier for AnyClient {
 ///
 /// # Errors
 /// The PEM texts cannot be parsed, or the key does not belong to the certificate.
-pub fn public(certificate_pem: &str, key_pem: &str) -> Result<Arc<ServerConfig>, Error> {
-    let (chain, key) = parse(certificate_pem, key_pem)?;
+pub fn public_config(certificate_pem: &str, key_pem: &str) -> Result<Arc<ServerConfig>, Error> {
+    let (chain, key) = parse_pem(certificate_pem, key_pem)?;
     let provider = basalt_tls::server_provider();
-    let verifier = Arc::new(AnyClient { algorithms: provider.signature_verification_algorithms });
+    let verifier = Arc::new(AnyClientVerifier { algorithms: provider.signature_verification_algorithms });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(Error::Config)?
@@ -104,22 +104,26 @@ struct WebCertificates {
 
 impl ResolvesServerCert for WebCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let validates = hello.alpn().is_some_and(|protocols| protocols.eq([ACME]));
+        let validates = hello.alpn().is_some_and(|protocols| protocols.eq([ACME_PROTOCOL]));
         if validates { self.challenge.clone() } else { Some(self.served.clone()) }
     }
 }
 
 /// Returns the configuration of the listener for browsers, which asks for no client certificate. `challenge` is the
-/// certificate and the key for connections with the protocol [`ACME`].
+/// certificate and the key for connections with the protocol [`ACME_PROTOCOL`].
 ///
 /// # Errors
 /// The PEM texts cannot be parsed, or the key does not belong to the certificate.
-pub fn web(certificate_pem: &str, key_pem: &str, challenge: Option<(&str, &str)>) -> Result<Arc<ServerConfig>, Error> {
+pub fn web_config(
+    certificate_pem: &str,
+    key_pem: &str,
+    challenge: Option<(&str, &str)>,
+) -> Result<Arc<ServerConfig>, Error> {
     let provider = basalt_tls::server_provider();
-    let (chain, key) = parse(certificate_pem, key_pem)?;
+    let (chain, key) = parse_pem(certificate_pem, key_pem)?;
     let served = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(Error::Config)?);
     let challenge = challenge.map(|(certificate, key)| {
-        let (chain, key) = parse(certificate, key)?;
+        let (chain, key) = parse_pem(certificate, key)?;
         // Not `from_der`: its check that the key matches the certificate rejects ACME's critical extension.
         Ok(Arc::new(CertifiedKey::new(chain, provider.key_provider.load_private_key(key).map_err(Error::Config)?)))
     });
@@ -129,11 +133,11 @@ pub fn web(certificate_pem: &str, key_pem: &str, challenge: Option<(&str, &str)>
         .map_err(Error::Config)?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(WebCertificates { served, challenge }));
-    config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME.to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_PROTOCOL.to_vec()];
     Ok(Arc::new(config))
 }
 
-fn parse(certificate: &str, key: &str) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
+fn parse_pem(certificate: &str, key: &str) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>().map_err(Error::Pem)?;
     Ok((chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(Error::Pem)?))
 }

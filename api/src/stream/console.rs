@@ -29,7 +29,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Parses the console type of a request. An empty name means the text console.
-    pub(crate) fn named(name: &str) -> Result<Self, Error> {
+    pub(crate) fn parse(name: &str) -> Result<Self, Error> {
         match name {
             "" | "console" => Ok(Kind::Text),
             "vga" => Ok(Kind::Screen(ScreenProtocol::Spice)),
@@ -48,15 +48,15 @@ impl Consoles {
     ///
     /// # Errors
     /// Another session has the console and `force` was not given.
-    pub(crate) fn take(&self, id: InstanceId, kind: Kind, force: bool) -> Result<CancellationToken, Error> {
+    pub(crate) fn claim(&self, id: InstanceId, kind: Kind, force: bool) -> Result<CancellationToken, Error> {
         let mut sessions = self.0.lock();
-        if let Some(held) = sessions.get(&(id, kind)).filter(|s| !s.is_cancelled()) {
+        if let Some(current_session) = sessions.get(&(id, kind)).filter(|s| !s.is_cancelled()) {
             if !force {
                 return Err(Error::Refused(
                     "This console is already connected. Force is required to take it over.".into(),
                 ));
             }
-            held.cancel();
+            current_session.cancel();
         }
         let session = CancellationToken::new();
         sessions.insert((id, kind), session.clone());
@@ -67,43 +67,43 @@ impl Consoles {
 /// Parameters of a session with the text console.
 pub(crate) struct Session {
     pub(crate) id: InstanceId,
-    pub(crate) size: (u16, u16),
-    pub(crate) data: oneshot::Receiver<WebSocket>,
-    pub(crate) control: oneshot::Receiver<WebSocket>,
+    pub(crate) terminal_size: (u16, u16),
+    pub(crate) data_socket: oneshot::Receiver<WebSocket>,
+    pub(crate) control_socket: oneshot::Receiver<WebSocket>,
     /// Cancelled when another session takes the console, or the client may no longer use it.
-    pub(crate) taken: CancellationToken,
+    pub(crate) ended: CancellationToken,
 }
 
 /// Runs one console session until the client disconnects, the guest's console ends, or another session takes over.
 pub(crate) async fn run(guests: &dyn Guests, session: Session) -> Result<Map<String, Value>, Error> {
-    let taken = session.taken.clone();
-    let ended = attached(guests, session).await;
-    taken.cancel();
+    let session_ended = session.ended.clone();
+    let ended = attach_and_copy(guests, session).await;
+    session_ended.cancel();
     ended.map(|()| Map::new())
 }
 
-async fn attached(guests: &dyn Guests, session: Session) -> Result<(), Error> {
-    let attached = tokio::time::timeout(ATTACH_DEADLINE, session.data);
-    let socket = session.taken.run_until_cancelled(attached).await;
-    let socket = socket.and_then(Result::ok).and_then(Result::ok).ok_or_else(exec::not_attached)?;
+async fn attach_and_copy(guests: &dyn Guests, session: Session) -> Result<(), Error> {
+    let attached = tokio::time::timeout(ATTACH_DEADLINE, session.data_socket);
+    let socket = session.ended.run_until_cancelled(attached).await;
+    let socket = socket.and_then(Result::ok).and_then(Result::ok).ok_or_else(exec::not_attached_error)?;
     let (io, mut process) = guests.console(session.id).await?;
     let GuestIo::Terminal(terminal) = io else {
         return Err(Error::Internal("the console is not a terminal".into()));
     };
-    let _ = process.resize(session.size.0, session.size.1);
+    let _ = process.resize(session.terminal_size.0, session.terminal_size.1);
     let terminal = Arc::new(Fd::new(terminal).map_err(|e| Error::Internal(e.to_string()))?);
     let (sink, stream) = socket::split(socket);
-    let gone = CancellationToken::new();
+    let client_gone = CancellationToken::new();
     // Stock clients detach by closing the control socket, and leave the other one to the server.
-    let control = exec::control(session.control, gone.clone());
+    let control = exec::spawn_control_reader(session.control_socket, client_gone.clone());
     let output_complete = CancellationToken::new();
-    let output = socket::pump_out(terminal.clone(), sink, CancellationToken::new(), &output_complete, None);
-    let input = socket::pump_in(stream, terminal);
+    let output = socket::copy_output(terminal.clone(), sink, CancellationToken::new(), &output_complete, None);
+    let input = socket::copy_input(stream, terminal);
     tokio::pin!(output, input);
     let mut control = ControlCommands::new(control);
     loop {
         tokio::select! {
-            () = session.taken.cancelled() => break,
+            () = session.ended.cancelled() => break,
             _ = &mut output => break,
             _ = &mut input => break,
             _ = process.wait() => {
@@ -111,7 +111,7 @@ async fn attached(guests: &dyn Guests, session: Session) -> Result<(), Error> {
                 let _ = tokio::time::timeout(Duration::from_millis(500), &mut output).await;
                 break;
             }
-            () = gone.cancelled() => break,
+            () = client_gone.cancelled() => break,
             command = control.next() => exec::apply_command(process.as_ref(), command),
         }
     }

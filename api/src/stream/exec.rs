@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket};
 use basalt_model::InstanceId;
-use basalt_service::{Spawner, detached};
+use basalt_service::{Spawner, spawn_detached};
 use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt, TryFutureExt};
 use serde_json::{Map, Value, json};
@@ -25,7 +25,7 @@ use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests};
 use basalt_types::instance::Control;
 
 use super::fd::Fd;
-use super::socket::{self, Ended};
+use super::socket::{self, CopyOutcome};
 use crate::body::parse_json;
 use crate::error::Error;
 
@@ -44,7 +44,7 @@ pub(crate) struct Sockets {
     pub(crate) data: Vec<oneshot::Receiver<WebSocket>>,
     pub(crate) control: oneshot::Receiver<WebSocket>,
     /// Cancelled when the client may no longer use them: kills the program and closes the sockets at once.
-    pub(crate) withdrawn: CancellationToken,
+    pub(crate) access_revoked: CancellationToken,
 }
 
 /// Command from a control socket.
@@ -82,7 +82,7 @@ pub(crate) fn apply_command(process: &dyn GuestProcess, command: ControlCommand)
 }
 
 /// The error of an operation whose websockets did not attach in time.
-pub(crate) fn not_attached() -> Error {
+pub(crate) fn not_attached_error() -> Error {
     Error::Refused("Timed out waiting for websockets to connect".into())
 }
 
@@ -101,19 +101,19 @@ pub(crate) async fn run(
         }
         Some(sockets_in)
     };
-    let withdrawn = sockets.withdrawn;
+    let withdrawn = sockets.access_revoked;
     let data = withdrawn
         .run_until_cancelled(tokio::time::timeout(ATTACH_DEADLINE, attached))
         .await
         .and_then(Result::ok)
         .flatten()
-        .ok_or_else(not_attached)?;
+        .ok_or_else(not_attached_error)?;
     let (io, process) = match guests.exec(id, request).await {
         Ok(started) => started,
         Err(error) => {
             for socket in data {
                 let (mut sink, _) = socket::split(socket);
-                let _ = socket::finish(&mut sink).await;
+                let _ = socket::send_barrier_and_close(&mut sink).await;
             }
             return Err(error.into());
         }
@@ -121,16 +121,23 @@ pub(crate) async fn run(
     let gone = withdrawn.child_token();
     let has_control = CancellationToken::new();
     let attached = has_control.clone();
-    let commands = control(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
+    let commands = spawn_control_reader(sockets.control.inspect_ok(move |_| attached.cancel()), gone.clone());
     let exited = CancellationToken::new();
     let outputs = Vec::new();
     let closes = Vec::new();
-    let mut streams = Streams { spawner, withdrawn, gone: gone.clone(), exited: exited.clone(), outputs, closes };
+    let mut streams = Streams {
+        spawner,
+        access_revoked: withdrawn,
+        client_gone: gone.clone(),
+        exited: exited.clone(),
+        stream_ends: outputs,
+        socket_closes: closes,
+    };
     streams.start(io, data)?;
     let code = supervise(process, commands, &gone).await;
     exited.cancel();
     // Clients wait for the output, then for the barriers (empty text frames) and closes, then for the operation to end.
-    streams.finished(&has_control).await;
+    streams.wait_until_delivered(&has_control).await;
     code
 }
 
@@ -138,7 +145,7 @@ pub(crate) async fn run(
 async fn supervise(
     mut process: Box<dyn GuestProcess>,
     commands: mpsc::Receiver<ControlCommand>,
-    gone: &CancellationToken,
+    client_gone: &CancellationToken,
 ) -> Result<i32, Error> {
     let mut commands = ControlCommands::new(commands);
     loop {
@@ -146,7 +153,7 @@ async fn supervise(
         tokio::select! {
             code = process.wait() => return Ok(code?),
             command = commands.next() => apply_command(process.as_ref(), command),
-            () = gone.cancelled() => break,
+            () = client_gone.cancelled() => break,
         }
     }
     let _ = process.signal(nix::libc::SIGKILL);
@@ -158,14 +165,14 @@ async fn supervise(
 struct Streams {
     spawner: Spawner,
     /// Ends all tasks, and with them the sockets.
-    withdrawn: CancellationToken,
+    access_revoked: CancellationToken,
     /// Cancelled when the client has disconnected.
-    gone: CancellationToken,
+    client_gone: CancellationToken,
     /// Cancelled when the program has exited.
     exited: CancellationToken,
-    outputs: Vec<oneshot::Receiver<()>>,
+    stream_ends: Vec<oneshot::Receiver<()>>,
     /// Each completes when the client has closed an output socket.
-    closes: Vec<oneshot::Receiver<()>>,
+    socket_closes: Vec<oneshot::Receiver<()>>,
 }
 
 impl Streams {
@@ -176,146 +183,151 @@ impl Streams {
         match io {
             GuestIo::Terminal(terminal) => {
                 let terminal = fd(terminal)?;
-                self.terminal(terminal, next()?);
+                self.connect_terminal(terminal, next()?);
             }
             GuestIo::Pipes { stdin, stdout, stderr } => {
                 let stdin = fd(stdin)?;
                 let stdout = fd(stdout)?;
                 let stderr = fd(stderr)?;
-                self.stdin(stdin, next()?);
-                self.output(stdout, next()?);
-                self.output(stderr, next()?);
+                self.connect_stdin(stdin, next()?);
+                self.connect_output(stdout, next()?);
+                self.connect_output(stderr, next()?);
             }
         }
         Ok(())
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let withdrawn = self.withdrawn.clone();
+        let withdrawn = self.access_revoked.clone();
         self.spawner.spawn(name, async move {
             let _ = withdrawn.run_until_cancelled(task).await;
         });
     }
 
     /// Connects a terminal to one socket for both directions. Losing the socket kills the program.
-    fn terminal(&mut self, terminal: Arc<Fd>, socket: WebSocket) {
+    fn connect_terminal(&mut self, terminal: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
-        let gone_in = self.gone.clone();
-        let gone_out = self.gone.clone();
+        let gone_in = self.client_gone.clone();
+        let gone_out = self.client_gone.clone();
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
-        let known = output_complete.clone();
+        let output_is_complete = output_complete.clone();
         let input = terminal.clone();
         self.spawn("exec terminal in", async move {
             let mut from = stream;
             // In a terminal, the end of input has no meaning; only the end of the socket has.
-            if forward_terminal(&mut from, &input).await == Ended::Lost && !known.is_cancelled() {
+            if forward_terminal(&mut from, &input).await == CopyOutcome::Disconnected
+                && !output_is_complete.is_cancelled()
+            {
                 gone_in.cancel();
             }
-            socket::linger(from).await;
+            socket::wait_for_client_close(from).await;
         });
         self.spawn("exec terminal out", async move {
-            if socket::pump_out(terminal, sink, exited, &output_complete, None).await == Ended::Lost {
+            if socket::copy_output(terminal, sink, exited, &output_complete, None).await == CopyOutcome::Disconnected {
                 gone_out.cancel();
             }
             let _ = done.send(());
         });
-        self.outputs.push(finished);
+        self.stream_ends.push(finished);
     }
 
     /// Connects stdin. The end of input closes the guest's stdin; losing the socket does not kill the program.
-    fn stdin(&mut self, stdin: Arc<Fd>, socket: WebSocket) {
+    fn connect_stdin(&mut self, stdin: Arc<Fd>, socket: WebSocket) {
         let (mut sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
         let exited = self.exited.clone();
         self.spawn("exec stdin", async move {
-            let pump = socket::pump_in(stream, stdin);
+            let pump = socket::copy_input(stream, stdin);
             tokio::pin!(pump);
-            let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + socket::PING, socket::PING);
-            let mut input = true;
+            let mut ping =
+                tokio::time::interval_at(tokio::time::Instant::now() + socket::PING_INTERVAL, socket::PING_INTERVAL);
+            let mut is_input_open = true;
             loop {
                 tokio::select! {
                     () = exited.cancelled() => break,
-                    _ = &mut pump, if input => input = false,
+                    _ = &mut pump, if is_input_open => is_input_open = false,
                     _ = ping.tick() => if sink.send(Message::Ping(bytes::Bytes::new())).await.is_err() { break },
                 }
             }
-            let _ = socket::finish(&mut sink).await;
+            let _ = socket::send_barrier_and_close(&mut sink).await;
             let _ = done.send(());
             // Read and discard what the client still sends, so that the close reaches it.
-            if input {
+            if is_input_open {
                 let _ = tokio::time::timeout(Duration::from_secs(3), pump).await;
             }
         });
-        self.outputs.push(finished);
+        self.stream_ends.push(finished);
     }
 
     /// Connects an output stream. Losing the socket kills the program.
-    fn output(&mut self, from: Arc<Fd>, socket: WebSocket) {
+    fn connect_output(&mut self, from: Arc<Fd>, socket: WebSocket) {
         let (sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
-        let gone = self.gone.clone();
+        let gone = self.client_gone.clone();
         let exited = self.exited.clone();
         let output_complete = CancellationToken::new();
         let lost = gone.clone();
-        let known = output_complete.clone();
+        let output_is_complete = output_complete.clone();
         // pylxd discards the output that it has not read when the operation ends.
         let ack = CancellationToken::new();
         let reader = socket::read_ack(stream, ack.clone());
         let (closed, close) = oneshot::channel();
-        self.closes.push(close);
+        self.socket_closes.push(close);
         self.spawn("exec output socket", async move {
             reader.await;
             let _ = closed.send(());
-            if !known.is_cancelled() {
+            if !output_is_complete.is_cancelled() {
                 lost.cancel();
             }
         });
         self.spawn("exec output", async move {
-            if socket::pump_out(from, sink, exited, &output_complete, Some(&ack)).await == Ended::Lost {
+            if socket::copy_output(from, sink, exited, &output_complete, Some(&ack)).await == CopyOutcome::Disconnected
+            {
                 gone.cancel();
             }
             let _ = done.send(());
         });
-        self.outputs.push(finished);
+        self.stream_ends.push(finished);
     }
 
     /// Waits until the client has received all output.
-    async fn finished(self, has_control: &CancellationToken) {
-        join_all(self.outputs).await;
+    async fn wait_until_delivered(self, has_control: &CancellationToken) {
+        join_all(self.stream_ends).await;
         // When the operation ends, pylxd closes the sockets that its reading thread still has. If that thread is writing its
         // pong, this corrupts the TLS session. Clients with a control socket, unlike pylxd, may close only after the end.
-        has_control.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.closes))).await;
+        has_control.run_until_cancelled(tokio::time::timeout(CLOSE_TIMEOUT, join_all(self.socket_closes))).await;
     }
 }
 
 /// Forwards input to a terminal until the socket ends.
-async fn forward_terminal(from: &mut socket::Stream, to: &Fd) -> Ended {
+async fn forward_terminal(from: &mut socket::Stream, to: &Fd) -> CopyOutcome {
     while let Some(Ok(message)) = from.next().await {
         let bytes: &[u8] = match &message {
             Message::Binary(bytes) => bytes,
             Message::Text(text) => text.as_bytes(),
             Message::Ping(_) | Message::Pong(_) => continue,
-            Message::Close(_) => return Ended::Lost,
+            Message::Close(_) => return CopyOutcome::Disconnected,
         };
         if to.write_all(bytes).await.is_err() {
-            return Ended::Done;
+            return CopyOutcome::Done;
         }
     }
-    Ended::Lost
+    CopyOutcome::Disconnected
 }
 
-/// Reads a control socket once it attaches. Cancels `gone` when the socket closes.
-pub(crate) fn control(
+/// Reads a control socket once it attaches. Cancels `client_gone` when the socket closes.
+pub(crate) fn spawn_control_reader(
     socket: impl Future<Output = Result<WebSocket, oneshot::error::RecvError>> + Send + 'static,
-    gone: CancellationToken,
+    client_gone: CancellationToken,
 ) -> mpsc::Receiver<ControlCommand> {
     let (commands, receiver) = mpsc::channel(16);
     let reading = async move {
         let Ok(socket) = socket.await else { return };
         let (mut sink, mut stream) = socket::split(socket);
-        let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + socket::PING, socket::PING);
+        let mut ping =
+            tokio::time::interval_at(tokio::time::Instant::now() + socket::PING_INTERVAL, socket::PING_INTERVAL);
         loop {
             tokio::select! {
                 () = commands.closed() => break,
@@ -338,7 +350,7 @@ pub(crate) fn control(
                     Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                     Some(Ok(Message::Close(_)) | Err(_)) | None => {
                         if !commands.is_closed() {
-                            gone.cancel();
+                            client_gone.cancel();
                         }
                         break;
                     }
@@ -347,7 +359,7 @@ pub(crate) fn control(
         }
         let _ = sink.close().await;
     };
-    detached("exec control", reading);
+    spawn_detached("exec control", reading);
     receiver
 }
 
@@ -365,7 +377,7 @@ fn parse_command(text: &str) -> Option<ControlCommand> {
 }
 
 /// Returns the operation's metadata for a program that has exited.
-pub(crate) fn returned(code: i32) -> Map<String, Value> {
+pub(crate) fn exit_code_metadata(code: i32) -> Map<String, Value> {
     [("return".to_owned(), json!(code))].into_iter().collect()
 }
 

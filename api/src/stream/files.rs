@@ -21,7 +21,7 @@ use basalt_port::files::{
     FileAttributes, FileError, FileKind, Files, MAX_LINKS, OpenFile, OpenOptions, SetAttributes, Tree, link_destination,
 };
 use basalt_service::Spawner;
-use basalt_service::identity::lease::Lease;
+use basalt_service::identity::lease::RightsLease;
 use basalt_types::file_name;
 use http::header::{CONNECTION, CONTENT_LENGTH, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
@@ -29,34 +29,34 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
 pub(crate) use listing::Entry;
-use listing::{entries, names};
+use listing::{list_entries, list_names};
 
-use crate::dialect::header;
+use crate::dialect::prefixed_header;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 
 /// Bytes of a file read at once.
-const CHUNK: usize = 128 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 /// Longest target of a link, in bytes: no path is longer.
-const MAX_TARGET: usize = 4096;
+const MAX_LINK_TARGET_BYTES: usize = 4096;
 /// Memory limit for the names of a directory in one response, in bytes.
-const MAX_NAMES: usize = 64 << 20;
-const FILE_MODE: u32 = 0o644;
-const DIR_MODE: u32 = 0o750;
+const MAX_LISTING_BYTES: usize = 64 << 20;
+const DEFAULT_FILE_MODE: u32 = 0o644;
+const DEFAULT_DIR_MODE: u32 = 0o750;
 
 /// What a request reads if its path ends in a symbolic link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Links {
+pub(crate) enum LinkMode {
     /// The link itself, as in LXD and Incus.
     Keep,
     /// What the link leads to inside the guest.
     Follow,
 }
 
-impl Links {
+impl LinkMode {
     /// Converts the query parameter `follow`.
     pub(crate) fn from_flag(follow: bool) -> Self {
-        if follow { Links::Follow } else { Links::Keep }
+        if follow { LinkMode::Follow } else { LinkMode::Keep }
     }
 }
 
@@ -64,34 +64,36 @@ impl Links {
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
-pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: Links, method: &Method) -> Reply {
-    let path = checked(path)?;
-    let refused = |error| refusal(&path, error);
-    let mut found = files.stat(tree, &path, false).await.map_err(refused)?;
-    if found.kind == FileKind::Symlink && links == Links::Follow {
-        found = files.stat(tree, &path, true).await.map_err(|error| link_refusal(&path, error))?;
+pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: LinkMode, method: &Method) -> Reply {
+    let path = decode_path(path)?;
+    let to_api_error = |error| file_error(&path, error);
+    let mut file_attributes = files.stat(tree, &path, false).await.map_err(to_api_error)?;
+    if file_attributes.kind == FileKind::Symlink && links == LinkMode::Follow {
+        file_attributes = files.stat(tree, &path, true).await.map_err(|error| link_target_error(&path, error))?;
     }
-    let body = *method != Method::HEAD;
-    let mut response = match found.kind {
-        FileKind::Dir if body => reply::sync(names(files.as_ref(), tree, &path, MAX_NAMES).await.map_err(refused)?)?,
+    let wants_body = *method != Method::HEAD;
+    let mut response = match file_attributes.kind {
+        FileKind::Dir if wants_body => {
+            reply::sync(list_names(files.as_ref(), tree, &path, MAX_LISTING_BYTES).await.map_err(to_api_error)?)?
+        }
         FileKind::Dir => reply::raw("application/json", Body::empty()),
-        FileKind::Symlink if body => {
-            let target = files.readlink(tree, &path).await.map_err(refused)?;
+        FileKind::Symlink if wants_body => {
+            let target = files.readlink(tree, &path).await.map_err(to_api_error)?;
             reply::raw("application/octet-stream", target.as_os_str().as_bytes().to_vec())
         }
-        FileKind::File if body => {
-            let how = OpenOptions { read: true, ..OpenOptions::default() };
-            let file = files.open(tree, &path, how).await.map_err(refused)?;
-            let size = file.attributes().await.map_err(refused)?.size;
-            sized(content(file, size), size)
+        FileKind::File if wants_body => {
+            let open_options = OpenOptions { read: true, ..OpenOptions::default() };
+            let file = files.open(tree, &path, open_options).await.map_err(to_api_error)?;
+            let size = file.attributes().await.map_err(to_api_error)?.size;
+            response_with_length(content_body(file, size), size)
         }
-        FileKind::File => sized(Body::empty(), found.size),
+        FileKind::File => response_with_length(Body::empty(), file_attributes.size),
         FileKind::Symlink => reply::raw("application/octet-stream", Body::empty()),
         FileKind::Fifo | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
             return Err(Error::Refused(format!("{}: is a device, pipe or socket", path.display())));
         }
     };
-    describe(response.headers_mut(), &found)?;
+    add_attribute_headers(response.headers_mut(), &file_attributes)?;
     Ok(response)
 }
 
@@ -100,42 +102,45 @@ pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: Li
 /// # Errors
 /// The path is not a directory, or cannot be read.
 pub(crate) async fn list(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply {
-    let path = checked(path)?;
-    reply::sync(entries(files.as_ref(), tree, &path, MAX_NAMES).await.map_err(|error| refusal(&path, error))?)
+    let path = decode_path(path)?;
+    reply::sync(
+        list_entries(files.as_ref(), tree, &path, MAX_LISTING_BYTES).await.map_err(|error| file_error(&path, error))?,
+    )
 }
 
 /// Like [`get`], for a file in a backup.
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
-pub(crate) async fn get_stored(
+pub(crate) async fn get_from_backup(
     targets: &dyn BackupTargets,
     target: &BackupTargetName,
     id: &str,
     path: &str,
-    links: Links,
+    links: LinkMode,
 ) -> Reply {
-    let path = checked(path)?;
-    let mut found = targets.file(target, id, &path).await.map_err(|error| refusal(&path, error))?;
+    let path = decode_path(path)?;
+    let mut stored_file = targets.open_file(target, id, &path).await.map_err(|error| file_error(&path, error))?;
     let mut resolved = path.clone();
     let mut followed = 0;
-    while links == Links::Follow
-        && let StoredContent::Target(link) = &found.content
+    while links == LinkMode::Follow
+        && let StoredContent::LinkTarget(link) = &stored_file.content
     {
         if followed == MAX_LINKS {
-            return Err(refusal(&path, FileError::Loop));
+            return Err(file_error(&path, FileError::Loop));
         }
         followed += 1;
         resolved = link_destination(&resolved, Path::new(std::ffi::OsStr::from_bytes(link)));
-        found = targets.file(target, id, &resolved).await.map_err(|error| link_refusal(&path, error))?;
+        stored_file =
+            targets.open_file(target, id, &resolved).await.map_err(|error| link_target_error(&path, error))?;
     }
-    let StoredFile { attributes, content } = found;
+    let StoredFile { attributes, content } = stored_file;
     let mut response = match content {
-        StoredContent::Names(names) => reply::sync(names)?,
-        StoredContent::Target(target) => reply::raw("application/octet-stream", target),
-        StoredContent::Data(data) => sized(Body::from_stream(data), attributes.size),
+        StoredContent::DirectoryEntries(names) => reply::sync(names)?,
+        StoredContent::LinkTarget(target) => reply::raw("application/octet-stream", target),
+        StoredContent::Data(data) => response_with_length(Body::from_stream(data), attributes.size),
     };
-    describe(response.headers_mut(), &attributes)?;
+    add_attribute_headers(response.headers_mut(), &attributes)?;
     Ok(response)
 }
 
@@ -151,34 +156,37 @@ pub(crate) async fn post(
     headers: &HeaderMap,
     body: Body,
 ) -> Reply {
-    let path = checked(path)?;
-    let set = SetAttributes {
-        uid: number(headers, "uid")?,
-        gid: number(headers, "gid")?,
-        mode: mode(headers)?,
+    let path = decode_path(path)?;
+    let new_attributes = SetAttributes {
+        uid: id_header(headers, "uid")?,
+        gid: id_header(headers, "gid")?,
+        mode: mode_header(headers)?,
         ..SetAttributes::default()
     };
-    match header(headers, "type").unwrap_or("file") {
+    match prefixed_header(headers, "type").unwrap_or("file") {
         "file" => {
-            let append = match header(headers, "write").unwrap_or("overwrite") {
+            let append = match prefixed_header(headers, "write").unwrap_or("overwrite") {
                 "overwrite" => false,
                 "append" => true,
                 other => return Err(Error::invalid("X-Incus-write", format!("{other:?} is not overwrite or append"))),
             };
-            let how = OpenOptions {
+            let open_options = OpenOptions {
                 write: true,
                 append,
-                create: Some(set.mode.unwrap_or(FILE_MODE)),
+                create: Some(new_attributes.mode.unwrap_or(DEFAULT_FILE_MODE)),
                 ..OpenOptions::default()
             };
-            let begun = Upload::begin(files, tree, &path, how).await.map_err(|error| refusal(&path, error))?;
-            upload::receive(spawner, begun, &path, set, body).await?;
+            let started_upload =
+                Upload::begin(files, tree, &path, open_options).await.map_err(|error| file_error(&path, error))?;
+            upload::receive(spawner, started_upload, &path, new_attributes, body).await?;
         }
-        "directory" => make_dir(files.as_ref(), tree, &path, set).await.map_err(|e| refusal(&path, e))?,
+        "directory" => make_dir(files.as_ref(), tree, &path, new_attributes).await.map_err(|e| file_error(&path, e))?,
         "symlink" => {
-            let target = axum::body::to_bytes(body, MAX_TARGET).await.map_err(|_| Error::TooLarge(MAX_TARGET))?;
+            let target = axum::body::to_bytes(body, MAX_LINK_TARGET_BYTES)
+                .await
+                .map_err(|_| Error::TooLarge(MAX_LINK_TARGET_BYTES))?;
             let target = Path::new(std::ffi::OsStr::from_bytes(&target));
-            make_link(files.as_ref(), tree, target, &path).await.map_err(|e| refusal(&path, e))?;
+            make_link(files.as_ref(), tree, target, &path).await.map_err(|e| file_error(&path, e))?;
         }
         other => return Err(Error::invalid("X-Incus-type", format!("{other:?} is not file, symlink or directory"))),
     }
@@ -190,16 +198,16 @@ pub(crate) async fn post(
 /// # Errors
 /// The path does not exist, or the directory is not empty.
 pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply {
-    let path = checked(path)?;
-    let refused = |error| refusal(&path, error);
-    match files.stat(tree, &path, false).await.map_err(refused)?.kind {
-        FileKind::Dir => files.remove_dir(tree, &path).await.map_err(refused)?,
+    let path = decode_path(path)?;
+    let to_api_error = |error| file_error(&path, error);
+    match files.stat(tree, &path, false).await.map_err(to_api_error)?.kind {
+        FileKind::Dir => files.remove_dir(tree, &path).await.map_err(to_api_error)?,
         FileKind::File
         | FileKind::Symlink
         | FileKind::Fifo
         | FileKind::Socket
         | FileKind::CharDevice
-        | FileKind::BlockDevice => files.remove_file(tree, &path).await.map_err(refused)?,
+        | FileKind::BlockDevice => files.remove_file(tree, &path).await.map_err(to_api_error)?,
     }
     reply::empty()
 }
@@ -209,24 +217,24 @@ pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Rep
 /// # Errors
 /// The request does not ask for this upgrade, or the guest's files are not available now.
 pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, mut request: Request) -> Reply {
-    let asked = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"sftp"));
-    let upgrade = if asked { request.extensions_mut().remove::<OnUpgrade>() } else { None };
+    let wants_sftp = request.headers().get(UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"sftp"));
+    let upgrade = if wants_sftp { request.extensions_mut().remove::<OnUpgrade>() } else { None };
     let Some(upgrade) = upgrade else {
         return Err(Error::Refused("Missing or invalid upgrade header".into()));
     };
     // Report errors over HTTP now, rather than on every request of the session.
     let root = Path::new("/");
-    files.stat(tree, root, true).await.map_err(|e| refusal(root, e))?;
-    let lease = request.extensions_mut().remove::<Lease>();
+    files.stat(tree, root, true).await.map_err(|e| file_error(root, e))?;
+    let lease = request.extensions_mut().remove::<RightsLease>();
     spawner.spawn("api sftp", async move {
-        let withdrawn = async {
+        let lease_ended = async {
             match lease {
-                Some(lease) => lease.ended().await,
+                Some(lease) => lease.wait_until_ended().await,
                 None => std::future::pending().await,
             }
         };
         let served = match upgrade.await {
-            Ok(stream) => basalt_sftp::serve(TokioIo::new(stream), files, tree, withdrawn).await,
+            Ok(stream) => basalt_sftp::serve(TokioIo::new(stream), files, tree, lease_ended).await,
             Err(error) => Err(io::Error::other(error)),
         };
         if let Err(error) = served {
@@ -240,21 +248,21 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     Ok(response)
 }
 
-fn checked(path: &str) -> Result<PathBuf, Error> {
+fn decode_path(path: &str) -> Result<PathBuf, Error> {
     let path = file_name::decode(path).filter(|path| !path.is_empty());
     let path = path.ok_or_else(|| Error::invalid("path", "is missing or malformed"))?;
     Ok(std::ffi::OsStr::from_bytes(&path).into())
 }
 
-fn number(headers: &HeaderMap, name: &str) -> Result<Option<u32>, Error> {
-    let Some(text) = header(headers, name).filter(|text| !text.is_empty()) else { return Ok(None) };
+fn id_header(headers: &HeaderMap, name: &str) -> Result<Option<u32>, Error> {
+    let Some(text) = prefixed_header(headers, name).filter(|text| !text.is_empty()) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| Error::invalid(format!("X-Incus-{name}"), format!("{text:?} is not an id")))
 }
 
 /// Parses an octal mode, with or without a leading `0` or `0o`. The file type in it (pylxd sends the whole mode from
 /// `stat`) is ignored: another header has the type.
-fn mode(headers: &HeaderMap) -> Result<Option<u32>, Error> {
-    let Some(text) = header(headers, "mode").filter(|text| !text.is_empty()) else { return Ok(None) };
+fn mode_header(headers: &HeaderMap) -> Result<Option<u32>, Error> {
+    let Some(text) = prefixed_header(headers, "mode").filter(|text| !text.is_empty()) else { return Ok(None) };
     match u32::from_str_radix(text.trim_start_matches("0o"), 8) {
         Ok(mode) if mode <= 0o177_777 => Ok(Some(mode & 0o7777)),
         Ok(_) | Err(_) => Err(Error::invalid("X-Incus-mode", format!("{text:?} is not an octal mode"))),
@@ -262,13 +270,17 @@ fn mode(headers: &HeaderMap) -> Result<Option<u32>, Error> {
 }
 
 /// Creates a directory; succeeds if it already exists.
-async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-    match files.mkdir(tree, path, set.mode.unwrap_or(DIR_MODE)).await {
+async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, new_attributes: SetAttributes) -> Result<(), FileError> {
+    match files.mkdir(tree, path, new_attributes.mode.unwrap_or(DEFAULT_DIR_MODE)).await {
         Ok(()) => {}
         Err(FileError::Exists) if files.stat(tree, path, true).await?.kind == FileKind::Dir => {}
         Err(error) => return Err(error),
     }
-    if set == SetAttributes::default() { Ok(()) } else { files.set_attributes(tree, path, set).await }
+    if new_attributes == SetAttributes::default() {
+        Ok(())
+    } else {
+        files.set_attributes(tree, path, new_attributes).await
+    }
 }
 
 /// Creates a symbolic link. Replaces an existing link, but no other kind of file.
@@ -285,13 +297,13 @@ async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) ->
 }
 
 /// Streams exactly `size` bytes. If the file shrinks meanwhile, the response breaks off rather than look complete.
-fn content(file: Arc<dyn OpenFile>, size: u64) -> Body {
+fn content_body(file: Arc<dyn OpenFile>, size: u64) -> Body {
     let pieces = futures_util::stream::try_unfold((file, 0), move |(file, offset)| async move {
         let left = usize::try_from(size - offset).unwrap_or(usize::MAX);
         if left == 0 {
             return Ok(None);
         }
-        let piece = file.read_at(offset, left.min(CHUNK)).await.map_err(io::Error::other)?;
+        let piece = file.read_at(offset, left.min(CHUNK_BYTES)).await.map_err(io::Error::other)?;
         if piece.is_empty() {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file shrank while it was read"));
         }
@@ -301,23 +313,23 @@ fn content(file: Arc<dyn OpenFile>, size: u64) -> Body {
     Body::from_stream(pieces)
 }
 
-fn sized(body: Body, size: u64) -> Response {
+fn response_with_length(body: Body, size: u64) -> Response {
     let mut response = reply::raw("application/octet-stream", body);
     response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(size));
     response
 }
 
-fn describe(headers: &mut HeaderMap, found: &FileAttributes) -> Result<(), Error> {
-    let kind = match found.kind {
+fn add_attribute_headers(headers: &mut HeaderMap, attributes: &FileAttributes) -> Result<(), Error> {
+    let kind = match attributes.kind {
         FileKind::Dir => "directory",
         FileKind::Symlink => "symlink",
         FileKind::File | FileKind::Fifo | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => "file",
     };
     let values = [
-        ("uid", found.uid.to_string()),
-        ("gid", found.gid.to_string()),
-        ("mode", format!("{:04o}", found.mode)),
-        ("modified", time_text(found.modified)),
+        ("uid", attributes.uid.to_string()),
+        ("gid", attributes.gid.to_string()),
+        ("mode", format!("{:04o}", attributes.mode)),
+        ("modified", time_text(attributes.modified)),
         ("type", kind.to_owned()),
     ];
     for (name, value) in values {
@@ -339,15 +351,15 @@ fn time_text(at: i64) -> String {
     format!("{:04}-{month:02}-{:02} {hour:02}:{minute:02}:{second:02} +0000 UTC", date.year(), date.day())
 }
 
-/// Like [`refusal`], for an error about the target of the symbolic link at `path`.
-fn link_refusal(path: &Path, error: FileError) -> Error {
+/// Like [`file_error`], for an error about the target of the symbolic link at `path`.
+fn link_target_error(path: &Path, error: FileError) -> Error {
     match error {
         FileError::NotFound => Error::NotFound(format!("Target of the symbolic link {:?}", path.display().to_string())),
-        other => refusal(path, other),
+        other => file_error(path, other),
     }
 }
 
-fn refusal(path: &Path, error: FileError) -> Error {
+fn file_error(path: &Path, error: FileError) -> Error {
     let path = path.display();
     let text = format!("{path}: {error}");
     match error {

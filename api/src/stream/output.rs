@@ -16,25 +16,25 @@ const MAX_BYTES_AFTER_EXIT: usize = 1 << 20;
 
 /// Stream that a program writes to.
 pub(crate) struct Output {
-    from: Arc<Fd>,
+    source: Arc<Fd>,
     /// Cancelled when the program has exited.
     exited: CancellationToken,
-    end: Option<Instant>,
-    left: usize,
+    grace_deadline: Option<Instant>,
+    remaining_bytes: usize,
 }
 
 impl Output {
     pub(crate) fn new(from: Arc<Fd>, exited: CancellationToken) -> Self {
-        Output { from, exited, end: None, left: MAX_BYTES_AFTER_EXIT }
+        Output { source: from, exited, grace_deadline: None, remaining_bytes: MAX_BYTES_AFTER_EXIT }
     }
 
     /// Reads available output; returns 0 at the end. Cancel-safe.
     pub(crate) async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Output { from, exited, end, left } = self;
+        let Output { source: from, exited, grace_deadline: end, remaining_bytes: left } = self;
         if *left == 0 {
             return Ok(0);
         }
-        let over = async {
+        let grace_elapsed = async {
             exited.cancelled().await;
             sleep_until(*end.get_or_insert_with(|| Instant::now() + EXIT_GRACE_PERIOD)).await;
         };
@@ -42,7 +42,7 @@ impl Output {
         let count = tokio::select! {
             biased;
             read = from.read(buffer) => read?,
-            () = over => from.read_now(buffer)?,
+            () = grace_elapsed => from.read_now(buffer)?,
         };
         if exited.is_cancelled() {
             *left = left.saturating_sub(count);

@@ -17,14 +17,14 @@ pub(crate) type Sink = SplitSink<WebSocket, Message>;
 pub(crate) type Stream = SplitStream<WebSocket>;
 
 /// Interval between pings from the server.
-pub(crate) const PING: Duration = Duration::from_secs(10);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes read at once.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Time that a closed socket waits for the client to close its side. Closing at once with unread data would reset the
 /// connection, and the client could lose the end of the output.
-const LINGER: Duration = Duration::from_secs(3);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Payload of the ping that follows the last output. Its pong shows that the client has read all of it.
-const LAST_PING: Bytes = Bytes::from_static(b"end");
+const LAST_PING_PAYLOAD: Bytes = Bytes::from_static(b"end");
 /// Interval between the frames that follow that ping. Over TLS, pylxd processes the rest of a record only when another
 /// one arrives.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,11 +37,11 @@ pub(crate) fn split(socket: WebSocket) -> (Sink, Stream) {
 
 /// Result of copying one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum CopyOutcome {
     /// The stream is complete.
     Done,
     /// The client has disconnected.
-    Lost,
+    Disconnected,
 }
 
 /// Copies a guest's output to a socket until it ends, or soon after `exited` is cancelled. Then ends the direction.
@@ -50,24 +50,24 @@ pub(crate) enum Ended {
 /// program exits. This does not count as disconnecting.
 ///
 /// With `ack`, which [`read_ack`] cancels, the direction ends only after the client has read the output.
-pub(crate) async fn pump_out(
+pub(crate) async fn copy_output(
     from: Arc<Fd>,
     mut to: impl futures_util::Sink<Message> + Unpin,
     exited: CancellationToken,
     output_complete: &CancellationToken,
     ack: Option<&CancellationToken>,
-) -> Ended {
-    let mut sent = false;
+) -> CopyOutcome {
+    let mut has_sent = false;
     let mut output = Output::new(from, exited);
-    let mut buffer = vec![0u8; CHUNK];
-    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING, PING);
+    let mut buffer = vec![0u8; CHUNK_BYTES];
+    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         // Cancel-safe: an interrupted read loses no data.
         let read = tokio::select! {
             read = output.read(&mut buffer) => read,
             _ = ping.tick() => {
                 if to.send(Message::Ping(Bytes::new())).await.is_err() {
-                    return Ended::Lost;
+                    return CopyOutcome::Disconnected;
                 }
                 continue;
             }
@@ -76,16 +76,16 @@ pub(crate) async fn pump_out(
             Ok(0) | Err(_) => break,
             Ok(count) => {
                 if to.send(Message::Binary(Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
-                    return Ended::Lost;
+                    return CopyOutcome::Disconnected;
                 }
-                sent = true;
+                has_sent = true;
             }
         }
     }
     output_complete.cancel();
-    if sent && let Some(ack) = ack {
+    if has_sent && let Some(ack) = ack {
         let frames = async {
-            let mut frame = Message::Ping(LAST_PING);
+            let mut frame = Message::Ping(LAST_PING_PAYLOAD);
             while to.send(frame).await.is_ok() {
                 // A pong gets no response. pylxd would respond to more pings in one thread while another closes the
                 // socket, which corrupts its TLS session.
@@ -95,14 +95,14 @@ pub(crate) async fn pump_out(
         };
         ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, frames)).await;
     }
-    finish(&mut to).await
+    send_barrier_and_close(&mut to).await
 }
 
 /// Reads an output socket until the client has disconnected. Cancels `ack` when it has read all output, or is gone.
 pub(crate) async fn read_ack(mut from: Stream, ack: CancellationToken) {
     while let Some(Ok(message)) = from.next().await {
         match message {
-            Message::Pong(payload) if payload == LAST_PING => ack.cancel(),
+            Message::Pong(payload) if payload == LAST_PING_PAYLOAD => ack.cancel(),
             Message::Close(_) => break,
             _ => {}
         }
@@ -111,16 +111,16 @@ pub(crate) async fn read_ack(mut from: Stream, ack: CancellationToken) {
 }
 
 /// Ends a direction: sends the barrier, then closes.
-pub(crate) async fn finish(to: &mut (impl futures_util::Sink<Message> + Unpin)) -> Ended {
+pub(crate) async fn send_barrier_and_close(to: &mut (impl futures_util::Sink<Message> + Unpin)) -> CopyOutcome {
     if to.send(Message::Text("".into())).await.is_err() {
-        return Ended::Lost;
+        return CopyOutcome::Disconnected;
     }
     let _ = to.close().await;
-    Ended::Done
+    CopyOutcome::Done
 }
 
-/// Copies a client's input to a guest until the barrier (`Done`) or until the client has disconnected (`Lost`).
-pub(crate) async fn pump_in(mut from: Stream, to: Arc<Fd>) -> Ended {
+/// Copies a client's input to a guest until the barrier (`Done`) or until the client has disconnected (`Disconnected`).
+pub(crate) async fn copy_input(mut from: Stream, to: Arc<Fd>) -> CopyOutcome {
     while let Some(Ok(message)) = from.next().await {
         match message {
             Message::Binary(bytes) => {
@@ -129,14 +129,14 @@ pub(crate) async fn pump_in(mut from: Stream, to: Arc<Fd>) -> Ended {
                     break;
                 }
             }
-            Message::Text(text) if text.is_empty() => return Ended::Done,
+            Message::Text(text) if text.is_empty() => return CopyOutcome::Done,
             Message::Text(text) => {
                 if to.write_all(text.as_bytes()).await.is_err() {
                     break;
                 }
             }
             Message::Ping(_) | Message::Pong(_) => {}
-            Message::Close(_) => return Ended::Lost,
+            Message::Close(_) => return CopyOutcome::Disconnected,
         }
     }
     drop(to);
@@ -144,21 +144,21 @@ pub(crate) async fn pump_in(mut from: Stream, to: Arc<Fd>) -> Ended {
 }
 
 /// Reads and discards messages until the client has disconnected.
-async fn drain(from: &mut Stream) -> Ended {
+async fn drain(from: &mut Stream) -> CopyOutcome {
     while let Some(Ok(message)) = from.next().await {
         if matches!(message, Message::Close(_)) {
             break;
         }
     }
-    Ended::Lost
+    CopyOutcome::Disconnected
 }
 
 /// Waits until the client has closed a socket that transfers no data. Pings detect when the client is gone.
-pub(crate) async fn closed(socket: WebSocket) {
+pub(crate) async fn wait_until_closed(socket: WebSocket) {
     let (mut sink, mut stream) = split(socket);
     let closed = drain(&mut stream);
     tokio::pin!(closed);
-    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING, PING);
+    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
     loop {
         tokio::select! {
             _ = &mut closed => return,
@@ -168,8 +168,8 @@ pub(crate) async fn closed(socket: WebSocket) {
 }
 
 /// Gives the client time to close its side.
-pub(crate) async fn linger(mut from: Stream) {
-    let _ = tokio::time::timeout(LINGER, drain(&mut from)).await;
+pub(crate) async fn wait_for_client_close(mut from: Stream) {
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, drain(&mut from)).await;
 }
 
 #[cfg(test)]
@@ -189,7 +189,7 @@ mod tests {
             std::future::ready(Ok::<_, std::io::Error>(heard))
         });
         let from = Arc::new(Fd::new(output.into()).unwrap());
-        let ended = pump_out(from, Box::pin(client), CancellationToken::new(), &output_complete, None).await;
-        assert_eq!((ended, output_complete.is_cancelled()), (Ended::Done, true));
+        let ended = copy_output(from, Box::pin(client), CancellationToken::new(), &output_complete, None).await;
+        assert_eq!((ended, output_complete.is_cancelled()), (CopyOutcome::Done, true));
     }
 }

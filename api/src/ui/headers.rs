@@ -6,17 +6,17 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue};
 
-use crate::route::BYTES;
+use crate::route::OCTET_STREAM;
 
 /// Content security policy of the console. Inline styles are allowed because the terminal needs them for colours.
-const PAGE: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
+const CONSOLE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; \
     img-src 'self' data: blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
 
 /// Adds the headers of the console's own files.
-pub(super) fn of_page(mut response: Response) -> Response {
+pub(super) fn add_to_page(mut response: Response) -> Response {
     let headers = response.headers_mut();
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(PAGE));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONSOLE_POLICY));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
@@ -25,12 +25,13 @@ pub(super) fn of_page(mut response: Response) -> Response {
 
 /// Adds the headers of the API's responses. These share their origin with the console, and may hold whatever a guest has
 /// written: a browser must neither run nor store them.
-pub(crate) fn of_api(headers: &mut HeaderMap) {
+pub(crate) fn add_to_api_response(headers: &mut HeaderMap) {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // A split image is exported as `multipart/form-data`.
-    if headers.get(CONTENT_TYPE).is_some_and(|kind| kind == BYTES || kind.as_bytes().starts_with(b"multipart/")) {
+    if headers.get(CONTENT_TYPE).is_some_and(|kind| kind == OCTET_STREAM || kind.as_bytes().starts_with(b"multipart/"))
+    {
         headers.entry(CONTENT_DISPOSITION).or_insert(HeaderValue::from_static("attachment"));
     }
 }

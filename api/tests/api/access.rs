@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::body::Body;
-use basalt_api::serve::{Reception, tls};
+use basalt_api::serve::{AcceptSettings, tls};
 use basalt_api::{Limits, Origin, serve_tls};
 use basalt_model::NodeId;
 use basalt_port::peers::Peers;
@@ -156,7 +156,7 @@ impl Remote {
 /// Serves a member's API over TLS.
 pub(crate) async fn listen(world: &World, node: usize) -> SocketAddr {
     let secrets = &world.state().secrets;
-    let config = tls::public(&secrets.api_certificate, &secrets.api_key).unwrap();
+    let config = tls::public_config(&secrets.api_certificate, &secrets.api_key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let slot = Arc::new(ArcSwapOption::from(Some(config)));
@@ -228,7 +228,7 @@ async fn strangers() {
 async fn a_trusted_proxy_reports_whose_connection_it_is() {
     let world = World::of(1).await;
     let secrets = &world.state().secrets;
-    let config = tls::public(&secrets.api_certificate, &secrets.api_key).unwrap();
+    let config = tls::public_config(&secrets.api_certificate, &secrets.api_key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let remote = Remote::new(listener.local_addr().unwrap(), false);
     let router = Router::new().fallback(|request: Request<Body>| async move {
@@ -238,8 +238,11 @@ async fn a_trusted_proxy_reports_whose_connection_it_is() {
         }
     });
     let proxies = Arc::new(ArcSwap::from_pointee(vec!["127.0.0.1".parse().unwrap()]));
-    let reception =
-        Reception { tls: Arc::new(ArcSwapOption::from(Some(config))), proxies: proxies.clone(), other: None };
+    let reception = AcceptSettings {
+        tls: Arc::new(ArcSwapOption::from(Some(config))),
+        trusted_proxies: proxies.clone(),
+        other_protocol: None,
+    };
     tokio::spawn(serve_tls(listener, reception, router, Limits::default(), CancellationToken::new()));
     // Returns the address that the server sees.
     let seen = async |header: &str| {

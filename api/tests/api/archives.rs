@@ -12,7 +12,7 @@ use basalt_model::instance::{Phase, Report};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Command, InstanceId, SnapshotId, StateView, VolumeId, volume};
 use basalt_port::PortError;
-use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
+use basalt_port::backups::{BackupFile, Backups, ChunkStream, Export, GrowthAllowance};
 use basalt_port::volumes::IncomingVolume;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
@@ -69,7 +69,7 @@ impl FakeBackups {
 
 #[async_trait]
 impl Backups for FakeBackups {
-    async fn export(&self, export: Export) -> Result<Pieces, PortError> {
+    async fn export(&self, export: Export) -> Result<ChunkStream, PortError> {
         let index = serde_json::to_string(&export.index).unwrap();
         let states = export.index.snapshots.iter().map(String::as_str).chain([""]);
         let lines: Vec<String> = [index.as_str()].into_iter().chain(states).map(|line| format!("{line}\n")).collect();
@@ -102,7 +102,7 @@ impl BackupFile for File {
         &self.index
     }
 
-    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+    fn enclosed_files(&self) -> Vec<Box<dyn BackupFile>> {
         let file = |index: &Index| -> Box<dyn BackupFile> {
             let states = index.snapshots.iter().fold(String::new(), |text, name| text + name + "\n") + "\n";
             let rest: Rest = BufReader::new(Box::new(std::io::Cursor::new(states.into_bytes())));
@@ -111,7 +111,12 @@ impl BackupFile for File {
         self.index.enclosed.iter().map(file).collect()
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, _: Growth) -> Box<dyn IncomingVolume> {
+    fn restore(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        _: GrowthAllowance,
+    ) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.index.snapshots.len(), "each needs an id");
         Box::new(Content { id, file: *self })
     }

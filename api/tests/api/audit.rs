@@ -143,7 +143,7 @@ async fn a_tenant_sees_its_own_project_and_nothing_about_others() {
     rival.post("/1.0/profiles?project=shop", json!({"name": "intruder"})).await.error(404);
     own.post("/1.0/instances?project=shop", json!({"name": "c1", "source": {"type": "none"}})).await.error(400);
     own.send(Method::PATCH, "/1.0/projects/shop", json!({"config": {"limits.instances": "9"}})).await.error(403);
-    world.nodes[0].api.tasks.events.lifecycle(LifecycleEvent {
+    world.nodes[0].api.tasks.events.publish_lifecycle(LifecycleEvent {
         action: "instance-migrated".into(),
         source: "/1.0/instances/web".into(),
         name: "web".into(),
@@ -190,7 +190,7 @@ async fn refusals_of_strangers_are_summed_and_a_shutdown_loses_nothing() {
     }
     let api = &world.nodes[0].api;
     api.tasks.spawner.shutdown().cancel();
-    api.drained().await;
+    api.wait_until_drained().await;
     let records: Vec<Record> = stored(&world, 1).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let counts: Vec<_> = records.iter().map(|r| (r.address.as_str(), r.status, r.count)).collect();
     assert_eq!(counts, [1, 1, 1, 7].map(|count| ("127.0.0.1", 403, count)));
@@ -276,7 +276,7 @@ async fn inspections_of_a_link_are_summed() {
     }
     let api = &world.nodes[0].api;
     api.tasks.spawner.shutdown().cancel();
-    api.drained().await;
+    api.wait_until_drained().await;
     let records: Vec<Record> = stored(&world, 1).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let counts: Vec<_> = records.iter().filter(|r| r.route.ends_with("/inspect")).map(|r| r.count).collect();
     assert_eq!(counts, [1, 1, 1, 7]);

@@ -95,7 +95,7 @@ async fn read_all(stream: &mut UnixStream) -> String {
 #[tokio::test]
 async fn the_idle_make_way_and_the_slow_are_reported() {
     let world = World::of(1).await;
-    let limits = Limits { connections: 3, header: Duration::from_millis(600), ..Limits::default() };
+    let limits = Limits { max_connections: 3, header_timeout: Duration::from_millis(600), ..Limits::default() };
     let (socket, _shutdown) = listen(&world, limits).await;
     let mut idle = Vec::new();
     for _ in 0..3 {
@@ -117,7 +117,7 @@ async fn the_idle_make_way_and_the_slow_are_reported() {
 #[tokio::test]
 async fn when_all_are_busy_newcomers_are_refused() {
     let world = World::of(1).await;
-    let (socket, shutdown) = listen(&world, Limits { connections: 2, ..Limits::default() }).await;
+    let (socket, shutdown) = listen(&world, Limits { max_connections: 2, ..Limits::default() }).await;
     let mut busy = Vec::new();
     for _ in 0..2 {
         // The rest of the body does not arrive, so the request keeps running.

@@ -33,11 +33,11 @@ impl Doctor for FakeDoctor {
         Checkup { findings, ..Checkup::default() }
     }
 
-    async fn link(&self, _cluster_address: &str, _api_address: &str) -> Link {
+    async fn probe_link(&self, _cluster_address: &str, _api_address: &str) -> Link {
         Link { mtu: 1500, ..Link::default() }
     }
 
-    fn log(&self) -> String {
+    fn recent_log(&self) -> String {
         "dnsmasq refuses hunter2\n".into()
     }
 }
@@ -89,7 +89,7 @@ async fn a_host_is_checked_before_it_has_a_cluster() {
     let world = World::fresh().await;
     assert_eq!(found(&world.client().get("/1.0/doctor").await.ok()), ["warning limits fresh"]);
     assert!(world.client().get("/1.0/support-bundle").await.ok()["files"]["members/fresh/host.json"].is_string());
-    assert!(!world.state().initialised());
+    assert!(!world.state().is_initialised());
 }
 
 #[tokio::test]

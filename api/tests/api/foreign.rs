@@ -11,9 +11,10 @@ use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
 use basalt_port::migration::{
-    Incoming, Migrations, Offered, OmissionSink, Payload, PayloadKind, Peer, ProgressSink, Transport,
+    IncomingCopy, Migrations, OfferedSnapshot, OmissionSink, Payload, PayloadKind, ProgressSink, RemoteOperation,
+    Transport,
 };
-use basalt_port::remote::Notify;
+use basalt_port::remote::ProgressCallback;
 use basalt_port::volumes::IncomingVolume;
 use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Config;
@@ -72,12 +73,13 @@ async fn connect(way: Transport) -> Result<(Link, Link), PortError> {
             Ok((Link::Served(Box::new(control)), Link::Served(Box::new(files))))
         }
         Transport::Dialled(peer) => {
-            let (socket, operation) = peer
-                .operation
-                .split_once(',')
-                .ok_or_else(|| PortError::Invalid("is allowed, but is no socket".into()))?;
+            let (socket, operation) =
+                peer.url.split_once(',').ok_or_else(|| PortError::Invalid("is allowed, but is no socket".into()))?;
             let client = Client::new(socket.as_ref());
-            Ok((dial(&client, operation, &peer.control).await?, dial(&client, operation, &peer.files).await?))
+            Ok((
+                dial(&client, operation, &peer.control_secret).await?,
+                dial(&client, operation, &peer.files_secret).await?,
+            ))
         }
     }
 }
@@ -100,8 +102,8 @@ fn snapshots(config: &Config) -> Vec<(String, u64)> {
 
 #[async_trait]
 impl Migrations for FakeMigrations {
-    fn check(&self, peer: &Peer) -> Result<(), PortError> {
-        if peer.operation.starts_with("http:") {
+    fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError> {
+        if peer.url.starts_with("http:") {
             Err(PortError::Invalid("only https is allowed".into()))
         } else if peer.policy.public_only {
             Err(PortError::Invalid("has a private address".into()))
@@ -114,7 +116,7 @@ impl Migrations for FakeMigrations {
         &self,
         way: Transport,
         payload: Payload,
-        notify: Notify<'_>,
+        notify: ProgressCallback<'_>,
         omits: OmissionSink<'_>,
     ) -> Result<(), PortError> {
         let (mut control, mut files) = connect(way).await?;
@@ -141,14 +143,15 @@ impl Migrations for FakeMigrations {
         }
     }
 
-    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
+    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn IncomingCopy>, PortError> {
         let (mut control, files) = connect(way).await?;
         let offer = control.receive().await?;
         if offer["cargo"] != format!("{payload_kind:?}") {
             return Err(PortError::Invalid("the other server sends something else".into()));
         }
         let snapshots: Vec<(String, u64)> = serde_json::from_value(offer["snapshots"].clone()).unwrap();
-        let offered = snapshots.into_iter().map(|(name, at)| Offered { name, created_at: Timestamp(at) }).collect();
+        let offered =
+            snapshots.into_iter().map(|(name, at)| OfferedSnapshot { name, created_at: Timestamp(at) }).collect();
         let files = Arc::new(Mutex::new(files));
         Ok(Box::new(Transfer { control, files, offered, names: Vec::new(), cluster: self.0.clone() }))
     }
@@ -158,14 +161,14 @@ impl Migrations for FakeMigrations {
 struct Transfer {
     control: Link,
     files: Arc<Mutex<Link>>,
-    offered: Vec<Offered>,
+    offered: Vec<OfferedSnapshot>,
     names: Vec<String>,
     cluster: LocalCluster,
 }
 
 #[async_trait]
-impl Incoming for Transfer {
-    fn snapshots(&self) -> &[Offered] {
+impl IncomingCopy for Transfer {
+    fn snapshots(&self) -> &[OfferedSnapshot] {
         &self.offered
     }
 
@@ -176,19 +179,24 @@ impl Incoming for Transfer {
 
     fn mark_as_move(&mut self) {}
 
-    async fn choose(&mut self, names: &[String], _: bool) -> Result<Config, PortError> {
+    async fn request_snapshots(&mut self, names: &[String], _: bool) -> Result<Config, PortError> {
         self.names = names.to_vec();
         self.control.send(json!({"names": names})).await?;
         serde_json::from_value(self.files.lock().await.receive().await?).map_err(gone)
     }
 
-    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume> {
+    fn receive_as(
+        &self,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.names.len(), "each needs an id");
         notify("rootfs: none of it".into());
         Box::new(Content(id, self.files.clone(), self.names.clone(), self.cluster.clone()))
     }
 
-    async fn end(mut self: Box<Self>, why: Option<String>) {
+    async fn report_result(mut self: Box<Self>, why: Option<String>) {
         let _ = self.control.send(json!({"why": why})).await;
     }
 }

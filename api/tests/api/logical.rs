@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use basalt_model::command::MemberCommand;
 use basalt_model::decision::address;
 use basalt_model::{Command, NodeId};
-use basalt_port::diagnostics::{Bound, Checked, Seen};
+use basalt_port::diagnostics::{HealthCheck, PortBinding, TrafficPath};
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -31,10 +31,10 @@ pub(crate) async fn world() -> World {
 
 /// Assigns addresses as the leader's network controller does.
 pub(crate) async fn give_addresses(world: &World) {
-    for command in address::wanted(&world.state()) {
+    for command in address::allocation_commands(&world.state()) {
         world.propose(Command::Network(command)).await;
     }
-    assert_eq!(address::wanted(&world.state()), [], "nobody lacks anything now");
+    assert_eq!(address::allocation_commands(&world.state()), [], "nobody lacks anything now");
 }
 
 fn of_kind(leases: &Value, kind: &str) -> Vec<String> {
@@ -166,7 +166,7 @@ async fn the_way_through_a_network() {
     let body = json!({"name": "c1", "source": {"type": "none"}, "devices": nic});
     client.done(client.post("/1.0/instances", body).await).await;
     give_addresses(&world).await;
-    let port = basalt_model::network::port::all(&world.state())[0].name();
+    let port = basalt_model::network::port::all_logical_ports(&world.state())[0].name();
     // No member has a southbound database; the response still contains what is known.
     let state = client.get("/1.0/networks/net0/state").await.ok();
     assert_eq!((&state["ovn"]["chassis"], &state["ovn"]["uplink_ipv4"]), (&json!(""), &json!("192.0.2.10")));
@@ -180,12 +180,12 @@ async fn the_way_through_a_network() {
     }
     let diagnostics = &world.nodes[1].diagnostics;
     diagnostics.looks.store(true, Ordering::SeqCst);
-    *diagnostics.seen.lock() = Seen {
+    *diagnostics.seen.lock() = TrafficPath {
         gateways: vec!["ch2".into(), "ch1".into(), "stray".into()],
-        active: Some("ch2".into()),
-        ports: [(port, Bound { chassis: Some("ch1".into()), up: true })].into(),
+        active_gateway: Some("ch2".into()),
+        ports: [(port, PortBinding { chassis: Some("ch1".into()), up: true })].into(),
         hosts: [("stray".to_owned(), "host7".to_owned())].into(),
-        lacking: None,
+        southbound_error: None,
     };
     let state = client.get("/1.0/networks/net0/state").await.ok();
     assert_eq!(state["ovn"]["chassis"], "node2", "chassis are shown as members");
@@ -457,7 +457,7 @@ async fn what_is_thought_of_backends_is_reported() {
         "backends": [{"name": "a", "target_address": "10.3.0.5", "target_port": "8080"}, {"name": "b", "target_address": "10.3.0.6"}],
         "ports": [{"protocol": "tcp", "listen_port": "80", "target_backend": ["a", "b"]}]});
     assert_eq!(client.post(balancers, balancer).await.code, 201);
-    let checked = |port, status: Option<&str>| Checked {
+    let checked = |port, status: Option<&str>| HealthCheck {
         address: "10.3.0.5".parse().unwrap(),
         protocol: "tcp".into(),
         port,

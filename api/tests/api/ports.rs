@@ -22,14 +22,14 @@ use basalt_model::{
     Cluster, Command, Fingerprint, InstanceId, Mac, NetworkKey, NetworkName, NodeId, StateView, Timestamp, Version,
     VolumeId,
 };
-use basalt_port::diagnostics::{Checked, HostDiagnostics, Question, Seen};
+use basalt_port::diagnostics::{HealthCheck, HostDiagnostics, TraceRequest, TrafficPath};
 use basalt_port::files::{
     FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
 };
-use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
+use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, PublishRequest};
 use basalt_port::parts::ImageParts;
 use basalt_port::peers::Peers;
-use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes};
+use basalt_port::remote::{Offer, ProgressCallback, PushTarget, RemoteImage, Remotes};
 use basalt_port::transfer::{Rounds, Transfer, Transfers};
 use basalt_port::{Bootstrap, HostFacts, HostPart, JoinTicket, LiveState, Membership, PortError, Telemetry, secret};
 use basalt_service::identity::PeerCertificate;
@@ -96,30 +96,38 @@ impl Peers for RouterPeers {
 #[derive(Debug, Default)]
 pub(crate) struct FakeDiagnostics {
     pub(crate) looks: AtomicBool,
-    pub(crate) seen: Mutex<Seen>,
-    pub(crate) checked: Mutex<Vec<Checked>>,
+    pub(crate) seen: Mutex<TrafficPath>,
+    pub(crate) checked: Mutex<Vec<HealthCheck>>,
 }
 
 #[async_trait]
 impl HostDiagnostics for FakeDiagnostics {
-    async fn looks(&self) -> bool {
+    async fn has_southbound_database(&self) -> bool {
         self.looks.load(Ordering::SeqCst)
     }
 
-    async fn path(&self, _view: &StateView, _network: &Network) -> Seen {
-        if self.looks().await {
+    async fn traffic_path(&self, _view: &StateView, _network: &Network) -> TrafficPath {
+        if self.has_southbound_database().await {
             self.seen.lock().clone()
         } else {
-            Seen { lacking: Some("this member knows no southbound database".into()), ..Seen::default() }
+            TrafficPath {
+                southbound_error: Some("this member knows no southbound database".into()),
+                ..TrafficPath::default()
+            }
         }
     }
 
-    async fn checked(&self, _view: &StateView, _net: &Network, at: &[IpAddr]) -> Result<Vec<Checked>, PortError> {
+    async fn health_checks(
+        &self,
+        _view: &StateView,
+        _net: &Network,
+        at: &[IpAddr],
+    ) -> Result<Vec<HealthCheck>, PortError> {
         let all = self.checked.lock();
         Ok(all.iter().filter(|checked| at.contains(&checked.address)).cloned().collect())
     }
 
-    async fn host(&self) -> Host {
+    async fn switch_state(&self) -> Host {
         Host { chassis: "ch".into(), ..Host::default() }
     }
 
@@ -134,12 +142,13 @@ impl HostDiagnostics for FakeDiagnostics {
         hosts.iter().map(finding).collect()
     }
 
-    async fn traces(&self) -> bool {
-        self.looks().await
+    async fn can_trace(&self) -> bool {
+        self.has_southbound_database().await
     }
 
-    async fn trace(&self, question: Question) -> Result<Trace, PortError> {
-        let end = format!("{:?} to {} from {}", question.payload, question.to, question.names[&question.port]);
+    async fn trace(&self, question: TraceRequest) -> Result<Trace, PortError> {
+        let end =
+            format!("{:?} to {} from {}", question.payload, question.destination, question.port_names[&question.port]);
         Ok(Trace { outcome: "left".into(), end, raw: "raw".into(), ..Trace::default() })
     }
 }
@@ -166,12 +175,12 @@ impl FakeTelemetry {
 
 #[async_trait]
 impl Telemetry for FakeTelemetry {
-    async fn live(&self) -> BTreeMap<InstanceId, LiveState> {
+    async fn live_states(&self) -> BTreeMap<InstanceId, LiveState> {
         self.1.fetch_add(1, Ordering::SeqCst);
-        self.here()
+        self.local_live_states()
     }
 
-    fn here(&self) -> BTreeMap<InstanceId, LiveState> {
+    fn local_live_states(&self) -> BTreeMap<InstanceId, LiveState> {
         self.0.lock().clone()
     }
 
@@ -295,13 +304,13 @@ struct Upload {
 
 #[async_trait]
 impl ImageUpload for Upload {
-    async fn metadata(&mut self, bytes: Bytes) -> Result<(), PortError> {
+    async fn write_metadata(&mut self, bytes: Bytes) -> Result<(), PortError> {
         self.size += bytes.len() as u64;
         self.hashed.extend_from_slice(&bytes);
         self.metadata.write_all(&bytes).map_err(|e| PortError::Internal(e.to_string()))
     }
 
-    async fn rootfs(&mut self, bytes: Bytes) -> Result<(), PortError> {
+    async fn write_rootfs(&mut self, bytes: Bytes) -> Result<(), PortError> {
         self.size += bytes.len() as u64;
         self.hashed.extend_from_slice(&bytes);
         let path = self.directory.join(format!("{}.rootfs", self.name));
@@ -335,24 +344,28 @@ impl ImageUpload for Upload {
 #[async_trait]
 impl Images for DiskImages {
     /// Publishes an image whose content describes the request.
-    async fn publish(&self, wanted: Publish, say: &(dyn Fn(u64) + Send + Sync)) -> Result<ImageFacts, PortError> {
+    async fn publish(
+        &self,
+        wanted: PublishRequest,
+        say: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<ImageFacts, PortError> {
         let text = format!("{} {:?} {:?}", wanted.instance, wanted.snapshot, wanted.compression);
-        let mut upload = self.begin().await?;
-        upload.metadata(text.into()).await?;
+        let mut upload = self.begin_upload().await?;
+        upload.write_metadata(text.into()).await?;
         say(1_500_000);
         let facts = upload.finish().await?;
         let properties = wanted.properties.unwrap_or_else(|| facts.properties.clone());
         Ok(ImageFacts { properties, created_at: wanted.created_at, expires_at: wanted.expires_at, ..facts })
     }
 
-    async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError> {
+    async fn begin_upload(&self) -> Result<Box<dyn ImageUpload>, PortError> {
         let name = secret::random_secret();
         let metadata = File::create(self.0.join(&name)).map_err(|e| PortError::Internal(e.to_string()))?;
         let hashed = Vec::new();
         Ok(Box::new(Upload { directory: self.0.clone(), name, metadata, rootfs: None, size: 0, hashed }))
     }
 
-    async fn keep(&self, _: &Image) -> Result<(), PortError> {
+    async fn fetch_and_protect(&self, _: &Image) -> Result<(), PortError> {
         Ok(())
     }
 
@@ -399,7 +412,7 @@ impl Drop for Over {
 
 #[async_trait]
 impl Remotes for FakeRemotes {
-    fn check(&self, url: &str) -> Result<(), PortError> {
+    fn check_url(&self, url: &str) -> Result<(), PortError> {
         if url.starts_with("https://") {
             Ok(())
         } else {
@@ -407,7 +420,7 @@ impl Remotes for FakeRemotes {
         }
     }
 
-    async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
+    async fn look_up(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
         self.policy.lock().clone_from(&wanted.policy);
         let images = self.images.lock();
         let found =
@@ -421,23 +434,28 @@ impl Remotes for FakeRemotes {
         server: &str,
         _: &basalt_port::remote::ServerPolicy,
     ) -> Result<Vec<basalt_port::remote::ListedImage>, PortError> {
-        self.check(server).map(|()| Vec::new())
+        self.check_url(server).map(|()| Vec::new())
     }
 
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
+    async fn pull(
+        &self,
+        wanted: &RemoteImage,
+        offer: &Offer,
+        notify: ProgressCallback<'_>,
+    ) -> Result<ImageFacts, PortError> {
         let _over = Over(self.over.clone());
         self.pulls.lock().push(wanted.name.clone());
         notify("rootfs: 50% (1.00MB/s)".into());
         let _go = self.hold.read().await;
         let content = self.images.lock()[&place(wanted)];
-        let mut upload = DiskImages(self.directory.clone()).begin().await?;
-        upload.metadata(Bytes::from_static(content)).await?;
+        let mut upload = DiskImages(self.directory.clone()).begin_upload().await?;
+        upload.write_metadata(Bytes::from_static(content)).await?;
         let facts = upload.finish().await?;
         assert_eq!(Some(&facts.fingerprint), offer.fingerprint.as_ref());
         Ok(facts)
     }
 
-    async fn push(&self, image: &Image, target: &PushTarget, _: Notify<'_>) -> Result<(), PortError> {
+    async fn push(&self, image: &Image, target: &PushTarget, _: ProgressCallback<'_>) -> Result<(), PortError> {
         self.policy.lock().clone_from(&target.policy);
         let project = if target.project.is_empty() { String::new() } else { format!(" in {}", target.project) };
         let to = format!("{} to {} with {}{project}", image.fingerprint, target.server, target.secret);
@@ -474,7 +492,7 @@ impl Membership for Facts {
         Err(PortError::Conflict("these members have no CA".into()))
     }
 
-    fn host(&self) -> HostFacts {
+    fn host_facts(&self) -> HostFacts {
         HostFacts {
             kernel: "Linux".into(),
             kernel_version: "6.1.0".into(),
@@ -497,12 +515,12 @@ pub(crate) struct HalfWay;
 
 #[async_trait]
 impl Transfers for HalfWay {
-    async fn to(&self, _: NodeId, _: VolumeId) -> Option<Transfer> {
-        Some(Transfer { done: 1000, total: 2000, took: Duration::from_secs(1) })
+    async fn progress(&self, _: NodeId, _: VolumeId) -> Option<Transfer> {
+        Some(Transfer { done: 1000, total: 2000, elapsed: Duration::from_secs(1) })
     }
 
     async fn rounds(&self, _: NodeId, _: VolumeId) -> Option<Rounds> {
-        Some(Rounds { count: 3, last: Duration::from_millis(400) })
+        Some(Rounds { count: 3, last_duration: Duration::from_millis(400) })
     }
 }
 

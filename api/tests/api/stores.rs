@@ -19,10 +19,10 @@ use crate::world::LocalCluster;
 /// Returns the volume owners' next reports. Volumes and snapshots named `full…` fail, and so does any work on such a
 /// volume.
 pub(crate) fn reports(view: &StateView) -> Vec<Command> {
-    let volumes = view.volumes.values().filter(|volume| view.online(volume.owner));
+    let volumes = view.volumes.values().filter(|volume| view.is_online(volume.owner));
     let volumes = volumes.filter_map(|volume| Some((volume, of_volume(volume)?)));
     let snapshots = view.volume_snapshots.values().filter_map(|snapshot| {
-        let volume = view.volumes.get(&snapshot.volume).filter(|volume| view.online(volume.owner))?;
+        let volume = view.volumes.get(&snapshot.volume).filter(|volume| view.is_online(volume.owner))?;
         Some((volume, of_snapshot(snapshot)?))
     });
     let report = |(volume, report): (&CustomVolume, Report)| {
@@ -90,7 +90,7 @@ impl Volumes for FakeVolumes {
         std::future::pending().await
     }
 
-    async fn least_size(&self, _: VolumeId) -> Option<u64> {
+    async fn minimum_size(&self, _: VolumeId) -> Option<u64> {
         Some(50 << 20)
     }
 
@@ -98,11 +98,11 @@ impl Volumes for FakeVolumes {
         0
     }
 
-    async fn unreleased(&self, _: VolumeId) -> Option<String> {
+    async fn in_use_reason(&self, _: VolumeId) -> Option<String> {
         None
     }
 
-    fn limits_files(&self, pool: &PoolName) -> bool {
+    fn can_limit_files(&self, pool: &PoolName) -> bool {
         !pool.as_str().starts_with("plain")
     }
 
@@ -112,7 +112,7 @@ impl Volumes for FakeVolumes {
         Ok(Box::new(Upload { letter, content: Vec::new() }))
     }
 
-    async fn images(&self, _: &PoolName) -> Vec<Fingerprint> {
+    async fn unpacked_images(&self, _: &PoolName) -> Vec<Fingerprint> {
         self.images.lock().clone()
     }
 

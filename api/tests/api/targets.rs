@@ -11,7 +11,7 @@ use basalt_model::backup_target::BackupTarget;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, SnapshotId, StateView, VolumeId};
 use basalt_port::PortError;
-use basalt_port::backup_targets::{BackupTargets, Stored, StoredFile, StoredSeries};
+use basalt_port::backup_targets::{BackupTargets, StoredBackup, StoredFile, StoredSeries};
 use basalt_port::backups::{BackupFile, Backups};
 use basalt_port::files::FileError;
 use basalt_types::backup_file::Index;
@@ -58,13 +58,13 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
 }
 
 fn store(held: &mut Held, key: (VolumeId, BackupTargetName), index: Index, id: String) {
-    let new = Stored { id, created_at: basalt_port::clock::now(), size: 1, ..Stored::default() };
+    let new = StoredBackup { id, created_at: basalt_port::clock::now(), size: 1, ..StoredBackup::default() };
     match held.iter_mut().find(|(known, _)| *known == key) {
         None => held.push((key.clone(), StoredSeries { id: key.0, index, backups: vec![new] })),
         Some((_, series)) if series.backups.iter().any(|backup| backup.id == new.id) => {}
         Some((_, series)) => {
             series.index = index;
-            series.backups.push(Stored { incremental: true, ..new });
+            series.backups.push(StoredBackup { incremental: true, ..new });
         }
     }
 }
@@ -77,7 +77,7 @@ impl FakeBackupTargets {
 
 #[async_trait]
 impl BackupTargets for FakeBackupTargets {
-    async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError> {
+    async fn check_and_initialize(&self, backup_target: &BackupTarget) -> Result<(), PortError> {
         match backup_target.name.as_str().starts_with("locked") {
             true => Err(PortError::Invalid("the key is another one".into())),
             false => Ok(()),
@@ -108,7 +108,7 @@ impl BackupTargets for FakeBackupTargets {
         self.files.open(Box::new(std::io::Cursor::new(file.into_bytes()))).await
     }
 
-    async fn file(&self, _: &BackupTargetName, _: &str, _: &Path) -> Result<StoredFile, FileError> {
+    async fn open_file(&self, _: &BackupTargetName, _: &str, _: &Path) -> Result<StoredFile, FileError> {
         Err(FileError::NotFound)
     }
 

@@ -183,7 +183,7 @@ async fn the_policy_of_a_tenant_also_holds_for_later_updates_of_its_image() {
     let client = world.client();
     let policy = || {
         let policy = std::mem::take(&mut *world.remotes.policy.lock());
-        (policy.listed == Some(["far".to_owned()].into()), policy.public_only)
+        (policy.allowed_servers == Some(["far".to_owned()].into()), policy.public_only)
     };
     world.remotes.images.lock().insert("tiny".into(), b"first");
     let body = json!({"source": {"type": "image", "server": "https://far", "alias": "tiny"}, "auto_update": true});

@@ -92,7 +92,7 @@ async fn reading_creates_no_cluster() {
     assert_eq!(client.get("/1.0/storage-pools").await.ok(), json!([]));
     assert_eq!(client.get("/1.0/profiles?project=default").await.ok(), json!(["/1.0/profiles/default"]));
     assert_eq!(client.get("/1.0/cluster").await.ok()["enabled"], false);
-    assert!(!world.state().initialised());
+    assert!(!world.state().is_initialised());
 }
 
 #[tokio::test]
@@ -114,7 +114,7 @@ async fn only_its_setup_creates_a_cluster() {
     }
     let elsewhere = json!({"config": {"core.https_address": "127.0.0.1:9"}});
     assert!(admin.put("/1.0", elsewhere).await.error(400).contains("port 8443"));
-    assert!(!world.state().initialised());
+    assert!(!world.state().is_initialised());
     admin.put("/1.0", config()).await.ok();
     assert_eq!(incus.get("/1.0").await.ok()["config"]["user.a"], "b");
     let other = World::fresh().await;

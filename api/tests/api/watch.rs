@@ -203,7 +203,7 @@ async fn history_follows_an_instance_and_is_deleted_with_it() {
     world.create_on("web", true, "?target=node2").await;
     for (time, cpu) in [(0, 1.0), (20, 3.0), (300, 0.5)] {
         sample(&world, "web", cpu);
-        second.pass(begun + time).await;
+        second.run_pass(begun + time).await;
     }
     let hour = read("/1.0/instances/web/history").await;
     let at = ((begun - hour.start) / hour.step) as usize;
@@ -216,19 +216,19 @@ async fn history_follows_an_instance_and_is_deleted_with_it() {
 
     client.done(client.post("/1.0/instances/web?target=node1", json!({"migration": true})).await).await;
     world.telemetry.0.lock().clear();
-    first.pass(begun + 310).await;
+    first.run_pass(begun + 310).await;
     let day = read("/1.0/instances/web/history?range=day").await;
     assert_eq!((known(&day.cpu), known(&day.cpu_peak)), (vec![2.0, 0.5], vec![3.0, 0.5]));
     assert_eq!(known(&read("/1.0/instances/web/history").await.cpu), [1.0, 3.0, 0.5]);
 
     let name = format!("history/instance-{}", id(&world, "web"));
     let files = || ["state1", "state2"].map(|state| world.directory.path().join(state).join(&name).exists());
-    second.pass(begun + 320).await;
+    second.run_pass(begun + 320).await;
     assert_eq!(files(), [true, true]);
-    second.pass(begun + 4000).await;
+    second.run_pass(begun + 4000).await;
     assert_eq!(files(), [true, false]);
     client.done(client.put("/1.0/instances/web/state", json!({"action": "stop"})).await).await;
     client.done(client.delete("/1.0/instances/web").await).await;
-    first.pass(begun + 330).await;
+    first.run_pass(begun + 330).await;
     assert_eq!(files(), [false, false]);
 }

@@ -16,7 +16,7 @@ use basalt_model::instance::{Instance, Intent, LiveStage, Move, Origin, Phase, P
 use basalt_model::member::{Announcement, Health, Member};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::secrets::Secrets;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
@@ -111,11 +111,11 @@ impl Cluster for LocalCluster {
         view.wait_for(|v| v.version > version).await.unwrap().clone()
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let view = self.view();
         let stale = self.shared.stale.load(Ordering::SeqCst);
-        Standing {
-            me: if view.initialised() { self.me } else { NodeId(0) },
+        RaftStatus {
+            me: if view.is_initialised() { self.me } else { NodeId(0) },
             leader: (!stale).then(|| NodeId(self.shared.leader.load(Ordering::SeqCst))),
             term: 1,
             voters: view.members.keys().copied().collect(),
@@ -237,7 +237,7 @@ impl World {
         let held = Arc::<Mutex<Held>>::default();
         // A node without a cluster would look for the address of the default route.
         let listen =
-            if shared.view.borrow().initialised() { "0.0.0.0:8443" } else { "127.0.0.1:8443" }.parse().unwrap();
+            if shared.view.borrow().is_initialised() { "0.0.0.0:8443" } else { "127.0.0.1:8443" }.parse().unwrap();
         for number in 1..=members {
             let view =
                 if number == members && !late.is_zero() { trail(&shared.view, late) } else { shared.view.clone() };
@@ -254,7 +254,7 @@ impl World {
             let ports = Ports {
                 guests: Arc::new(ProcessGuests::default()),
                 files: Arc::new(NoFiles),
-                parts: Arc::new(FakeParts::default()),
+                image_parts: Arc::new(FakeParts::default()),
                 volumes: volumes.clone(),
                 backups: backups.clone(),
                 migrations: Arc::new(FakeMigrations(cluster.clone())),
@@ -364,7 +364,7 @@ async fn owners(cluster: LocalCluster, held: Arc<Mutex<Held>>, shutdown: Cancell
 /// Opens new pools on the members that are online. Those called `broken…` cannot be opened on the last member, unless it
 /// has a configuration of its own.
 fn opened(view: &StateView) -> Vec<Command> {
-    let members: Vec<NodeId> = view.members.keys().copied().filter(|node| view.online(*node)).collect();
+    let members: Vec<NodeId> = view.members.keys().copied().filter(|node| view.is_online(*node)).collect();
     let is_broken = |pool: &Pool, node: NodeId| {
         let is_own = pool.member_config.contains_key(&node);
         pool.name.as_str().starts_with("broken") && members.last() == Some(&node) && !is_own
@@ -405,14 +405,14 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         Placement::Moving(on_its_way) => return on_the_way(view, id, on_its_way),
     };
     if instance.run.intent == Intent::Deleted {
-        let is_up = instance.placement.owner().is_some_and(|(owner, _)| view.online(owner));
+        let is_up = instance.placement.owner().is_some_and(|(owner, _)| view.is_online(owner));
         return is_up.then_some(Command::Instance(InstanceCommand::Forget { id, epoch }));
     }
-    let is_offline = instance.placement.owner().is_some_and(|(owner, _)| !view.online(owner));
+    let is_offline = instance.placement.owner().is_some_and(|(owner, _)| !view.is_online(owner));
     if is_offline && instance.name.as_str().starts_with("heavy") {
         return None;
     }
-    if instance.settled() {
+    if instance.is_settled() {
         return followed(instance);
     }
     let receives = instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none());
@@ -492,7 +492,7 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
             InstanceCommand::AbortMove { id, target_epoch: landing, reason: "no space".into() }
         }
         Some(_) if on_its_way.plan.name.as_str().starts_with("heavy") => return None,
-        Some(_) => match on_its_way.stage().filter(|stage| !stage.is_last()) {
+        Some(_) => match on_its_way.stage().filter(|stage| !stage.can_commit()) {
             Some(now) => {
                 let stage = if now == LiveStage::Copying { LiveStage::Stopping } else { LiveStage::Stopped };
                 InstanceCommand::AdvanceMove { id, target_epoch: landing, stage }
@@ -545,9 +545,9 @@ pub(crate) fn offline(number: u64) -> Command {
 pub(crate) fn unrecorded(view: &StateView) -> Vec<WarningCommand> {
     let voters: Vec<NodeId> = view.members.keys().copied().collect();
     let at = basalt_port::clock::now();
-    let found = warning::causes(view, &voters, at);
+    let found = warning::find_problems(view, &voters, at);
     let fresh = || basalt_model::WarningId(uuid::Uuid::new_v4());
-    warning::updates(view, &found, |cause| !cause.reported_by_member(), at, fresh)
+    warning::update_commands(view, &found, |cause| !cause.has_own_reporter(), at, fresh)
 }
 
 /// Repeats a check until it succeeds; fails after ten seconds.

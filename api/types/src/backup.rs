@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Description of the failed operation that says why the download of a backup broke off.
-pub const EXPORTING: &str = "Exporting backup";
+pub const EXPORT_DESCRIPTION: &str = "Exporting backup";
 
 /// A backup of an instance or a storage volume.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

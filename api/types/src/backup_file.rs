@@ -10,7 +10,7 @@ use super::{Map, instance, pool, volume};
 /// Maximum number of snapshots in a file. A cluster could not store the records of more.
 const MAX_SNAPSHOTS: usize = 4096;
 /// Maximum total size of the configurations that are duplicated for snapshots which the index only names.
-const MAX_REPEATED: usize = 16 << 20;
+const MAX_DUPLICATED_BYTES: usize = 16 << 20;
 /// Estimated size of a configuration entry in bytes, in addition to its text.
 const ENTRY_OVERHEAD: usize = 64;
 
@@ -81,7 +81,7 @@ impl Index {
 
     /// Checks that an untrusted index does not expand into too much state: each snapshot that it only names gets a copy
     /// of the whole configuration. The error text continues a sentence about the index.
-    pub fn bounded(&self) -> Result<(), &'static str> {
+    pub fn check_size_limits(&self) -> Result<(), &'static str> {
         if self.snapshots.len() > MAX_SNAPSHOTS {
             return Err("names more than 4096 snapshots");
         }
@@ -94,15 +94,16 @@ impl Index {
             Some(container) => {
                 let devices = container.devices.values().chain(container.expanded_devices.values());
                 let profiles: usize = container.profiles.iter().map(|name| name.len() + ENTRY_OVERHEAD).sum();
-                let config_size = size(&container.config) + devices.map(size).sum::<usize>() + profiles;
+                let config_size =
+                    estimated_size(&container.config) + devices.map(estimated_size).sum::<usize>() + profiles;
                 (snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
             None => {
-                let config_size = volume.as_ref().map_or(0, |volume| size(&volume.config));
+                let config_size = volume.as_ref().map_or(0, |volume| estimated_size(&volume.config));
                 (volume_snapshots.iter().map(|snapshot| &snapshot.name).collect(), config_size)
             }
         };
-        if names.difference(&described).count().saturating_mul(config_size) > MAX_REPEATED {
+        if names.difference(&described).count().saturating_mul(config_size) > MAX_DUPLICATED_BYTES {
             Err("has too many undescribed snapshots for its size")
         } else {
             Ok(())
@@ -110,7 +111,7 @@ impl Index {
     }
 }
 
-fn size(config: &Map) -> usize {
+fn estimated_size(config: &Map) -> usize {
     config.iter().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD).sum()
 }
 
@@ -158,7 +159,7 @@ mod tests {
         ] {
             let count = snapshots.len();
             let index = Index { snapshots, config: config.clone(), ..Index::default() };
-            assert_eq!(index.bounded().is_ok(), is_good, "{count} snapshots");
+            assert_eq!(index.check_size_limits().is_ok(), is_good, "{count} snapshots");
         }
     }
 }

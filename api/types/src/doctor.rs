@@ -11,7 +11,7 @@ pub const WARNING: &str = "warning";
 pub const NOTE: &str = "note";
 
 /// Width of a report, in characters.
-const COLUMNS: usize = 100;
+const REPORT_WIDTH: usize = 100;
 
 /// `GET /1.0/doctor`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ impl Finding {
     }
 
     /// Returns the same finding about a member.
-    pub fn at(self, member: &str) -> Self {
+    pub fn with_location(self, member: &str) -> Self {
         Finding { location: member.to_owned(), ..self }
     }
 
@@ -81,7 +81,7 @@ impl Finding {
     pub fn text(&self, columns: usize) -> String {
         let at = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
         let head = format!("{} [{}]{at}: {}", self.severity, self.station, self.what);
-        wrapped(&head, "", "  ", columns) + &wrapped(&self.remedy, "    ", "    ", columns)
+        wrap_text(&head, "", "  ", columns) + &wrap_text(&self.remedy, "    ", "    ", columns)
     }
 }
 
@@ -103,13 +103,13 @@ impl Checkup {
 
     /// Formats the report as text.
     pub fn text(&self) -> String {
-        let mut text: String = self.findings.iter().map(|finding| finding.text(COLUMNS)).collect();
+        let mut text: String = self.findings.iter().map(|finding| finding.text(REPORT_WIDTH)).collect();
         if !text.is_empty() {
             text.push('\n');
         }
         if !self.passed.is_empty() {
             let passed: Vec<&str> = self.passed.iter().map(String::as_str).collect();
-            text.push_str(&wrapped(&format!("Passed: {}", passed.join(", ")), "", "  ", COLUMNS));
+            text.push_str(&wrap_text(&format!("Passed: {}", passed.join(", ")), "", "  ", REPORT_WIDTH));
         }
         let count = |severity: &str| self.findings.iter().filter(|finding| finding.severity == severity).count();
         let hosts = self.hosts.len();
@@ -121,12 +121,12 @@ impl Checkup {
 }
 
 /// Breaks a text at spaces. The first line has the first indent. A command in backticks stays on one line if it fits.
-fn wrapped(text: &str, first: &str, rest: &str, columns: usize) -> String {
+fn wrap_text(text: &str, first_indent: &str, indent: &str, columns: usize) -> String {
     let width = |text: &str| text.chars().count();
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match words.last_mut() {
-            Some(open) if open.matches('`').count() == 1 && rest.len() + width(open) + width(word) < columns => {
+            Some(open) if open.matches('`').count() == 1 && indent.len() + width(open) + width(word) < columns => {
                 *open += &format!(" {word}");
             }
             _ => words.push(word.to_owned()),
@@ -136,8 +136,8 @@ fn wrapped(text: &str, first: &str, rest: &str, columns: usize) -> String {
     for word in words {
         match lines.last_mut() {
             Some(line) if width(line) + width(&word) < columns => *line += &format!(" {word}"),
-            Some(_) => lines.push(format!("{rest}{word}")),
-            None => lines.push(format!("{first}{word}")),
+            Some(_) => lines.push(format!("{indent}{word}")),
+            None => lines.push(format!("{first_indent}{word}")),
         }
     }
     lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
@@ -151,7 +151,7 @@ mod tests {
     fn a_report_has_errors_first_and_sums_up_what_passed() {
         let mut checkup = Checkup::default();
         checkup.add("limits", [Finding::new(WARNING, "limits", "low", "")]);
-        checkup.add("pools", [Finding::new(ERROR, "pools", "full", "free space").at("node1")]);
+        checkup.add("pools", [Finding::new(ERROR, "pools", "full", "free space").with_location("node1")]);
         checkup.add("limits", []);
         checkup.add("clocks", []);
         checkup.conclude();

@@ -68,13 +68,13 @@ pub fn zero_time() -> String {
 }
 
 /// Percent-encodes a URL path segment or a query value: all but the unreserved characters of RFC 3986.
-pub fn escaped(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Percent-decodes a URL path segment.
-pub fn unescaped(segment: &str) -> String {
+pub fn percent_decode(segment: &str) -> String {
     percent_decode_str(segment).decode_utf8_lossy().into_owned()
 }
 

@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use memchr::memmem::find;
 
 /// A longer preamble or part header is refused.
-const HEAD_LIMIT: usize = 8 << 10;
+const MAX_HEADER_BYTES: usize = 8 << 10;
 
 /// The head of one part.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,18 +31,18 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
     /// `malformed` creates the error for a malformed body.
     pub fn new(chunks: S, content_type: &str, malformed: F) -> Result<Self, E> {
         let boundary =
-            parameter(content_type, "boundary").ok_or_else(|| malformed("multipart body without a boundary"))?;
+            header_parameter(content_type, "boundary").ok_or_else(|| malformed("multipart body without a boundary"))?;
         // The first boundary has no line break before it. Prepending one lets it match like all others.
         let buffer = BytesMut::from(&b"\r\n"[..]);
         Ok(Self { chunks, delimiter: format!("\r\n--{boundary}").into_bytes(), buffer, malformed })
     }
 
     /// The next part, `None` after the last. The current part must have been read to its end.
-    pub async fn part(&mut self) -> Result<Option<Part>, E> {
+    pub async fn next_part(&mut self) -> Result<Option<Part>, E> {
         let mut skipped = 0;
-        while let Some(preamble) = self.chunk().await? {
+        while let Some(preamble) = self.next_chunk().await? {
             skipped += preamble.len();
-            if skipped > HEAD_LIMIT {
+            if skipped > MAX_HEADER_BYTES {
                 return Err((self.malformed)("multipart preamble too long"));
             }
         }
@@ -58,7 +58,7 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
                     .map(Some)
                     .ok_or_else(|| (self.malformed)("part without name"));
             }
-            if self.buffer.len() > HEAD_LIMIT {
+            if self.buffer.len() > MAX_HEADER_BYTES {
                 return Err((self.malformed)("part header too long"));
             }
             self.read_chunk().await?;
@@ -66,7 +66,7 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
     }
 
     /// The next bytes of the current part, `None` at its end.
-    pub async fn chunk(&mut self) -> Result<Option<Bytes>, E> {
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, E> {
         loop {
             if let Some(at) = find(&self.buffer, &self.delimiter) {
                 return Ok((at > 0).then(|| self.buffer.split_to(at).freeze()));
@@ -99,11 +99,11 @@ impl<E, S: Stream<Item = Result<Bytes, E>> + Unpin, F: Fn(&str) -> E> Reader<S, 
 
 fn parse(head: &str) -> Option<Part> {
     let line = head.lines().find(|line| line.to_ascii_lowercase().starts_with("content-disposition:"))?;
-    Some(Part { name: parameter(line, "name")?, filename: parameter(line, "filename") })
+    Some(Part { name: header_parameter(line, "name")?, filename: header_parameter(line, "filename") })
 }
 
 /// The value of `key=value` or `key="value"` in a header.
-pub fn parameter(line: &str, key: &str) -> Option<String> {
+pub fn header_parameter(line: &str, key: &str) -> Option<String> {
     line.split(';').skip(1).find_map(|pair| {
         let (name, value) = pair.trim().split_once('=')?;
         name.eq_ignore_ascii_case(key).then(|| value.trim_matches('"').to_owned())
@@ -122,16 +122,16 @@ mod tests {
         for size in 1..body.len() {
             let chunks: Vec<_> = body.chunks(size).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
             let mut reader = Reader::new(futures_util::stream::iter(chunks), "x; boundary=xx", str::to_owned).unwrap();
-            let part = reader.part().await.unwrap().unwrap();
+            let part = reader.next_part().await.unwrap().unwrap();
             assert_eq!((part.name.as_str(), part.filename.as_deref()), ("metadata", Some("m.tar")));
             let mut content = Vec::new();
-            while let Some(bytes) = reader.chunk().await.unwrap() {
+            while let Some(bytes) = reader.next_chunk().await.unwrap() {
                 content.extend_from_slice(&bytes);
             }
             assert_eq!(content, b"AB\r\n-C");
-            assert_eq!(reader.part().await.unwrap().unwrap().name, "rootfs");
-            assert_eq!(reader.chunk().await.unwrap(), None);
-            assert_eq!(reader.part().await.unwrap(), None);
+            assert_eq!(reader.next_part().await.unwrap().unwrap().name, "rootfs");
+            assert_eq!(reader.next_chunk().await.unwrap(), None);
+            assert_eq!(reader.next_part().await.unwrap(), None);
         }
     }
 
@@ -139,10 +139,10 @@ mod tests {
     async fn a_body_that_ends_early_is_an_error() {
         let chunks: Vec<_> = vec![Ok(Bytes::from_static(b"--xx\r\nContent-Disposition: x; name=a\r\n\r\nAB"))];
         let mut reader = Reader::new(futures_util::stream::iter(chunks), "x; boundary=xx", str::to_owned).unwrap();
-        reader.part().await.unwrap();
-        let mut result = reader.chunk().await;
+        reader.next_part().await.unwrap();
+        let mut result = reader.next_chunk().await;
         while matches!(result, Ok(Some(_))) {
-            result = reader.chunk().await;
+            result = reader.next_chunk().await;
         }
         assert!(result.is_err());
     }

@@ -46,34 +46,34 @@ impl FromStr for Range {
 }
 
 pub async fn of_instance(call: &mut Call, store: &Arc<Store>, name: &str, range: Range) -> Result<History, Error> {
-    let instance = call.local_instance(name).await?;
+    let instance = call.find_instance_or_forward(name).await?;
     read(store, Object::Instance(instance.id), range).await
 }
 
 pub async fn of_member(call: &Call, store: &Arc<Store>, name: &str, range: Range) -> Result<History, Error> {
     let member = MemberName::new(name).ok().and_then(|name| call.view.member_named(&name));
-    call.on(member.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?.id)?;
+    call.forward_unless_local(member.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?.id)?;
     read(store, Object::Member, range).await
 }
 
 /// Returns the history of a pool on the member that the request names, or else on this one.
 pub async fn of_pool(call: &Call, store: &Arc<Store>, name: &str, range: Range) -> Result<History, Error> {
-    let pool = call.pool(name)?;
-    call.on_target()?;
+    let pool = call.find_pool(name)?;
+    call.forward_to_target()?;
     read(store, Object::Pool(pool.name), range).await
 }
 
 async fn read(store: &Arc<Store>, object: Object, range: Range) -> Result<History, Error> {
-    let history = blocking(store, move |store| store.read(&object, range, seconds())).await;
+    let history = run_blocking(store, move |store| store.read(&object, range, now_secs())).await;
     history.map_err(|error| Error::Internal(error.to_string()))
 }
 
-fn seconds() -> u64 {
+fn now_secs() -> u64 {
     clock::now().0 / 1_000_000
 }
 
 /// Uses the store on a thread that may wait for the disk.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     store: &Arc<Store>,
     work: impl FnOnce(&Store) -> T + Send + 'static,
 ) -> std::io::Result<T> {

@@ -32,8 +32,8 @@ impl InstanceTable {
     /// # Errors
     /// The caller may not see the project.
     pub fn listen(&self, call: &Call) -> Result<Listener, Error> {
-        let named = call.projects()?;
-        let project = if call.parameters.all_projects { None } else { named.into_iter().next() };
+        let projects = call.projects()?;
+        let project = if call.parameters.all_projects { None } else { projects.into_iter().next() };
         let mut running = self.0.lock();
         let frames = running.upgrade().filter(|frames| frames.has_changed().is_ok()).unwrap_or_else(|| {
             let (sender, frames) = watch::channel(None);

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation, Streaming};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, StreamingCommand};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -29,7 +29,7 @@ use crate::protocol::files;
 /// First argument of the program that makes it run rsync.
 pub const COMMAND: &str = files::PROGRAM;
 /// Where rsync finds the volume.
-pub(super) const VOLUME: &str = "/volume/";
+pub(super) const VOLUME_PATH: &str = "/volume/";
 /// Top-level directories with the host's programs and libraries.
 const SYSTEM_DIRECTORIES: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
 /// Time limit of one rsync process. A lost connection ends the process much earlier.
@@ -43,7 +43,7 @@ pub struct Rsync {
     /// `basaltd`.
     program: PathBuf,
     /// An empty directory for the confined root. The mounts there are visible only to the rsync processes.
-    scratch: PathBuf,
+    root_directory: PathBuf,
 }
 
 /// Mounts and arguments of one rsync process.
@@ -58,7 +58,7 @@ pub(super) struct Job {
 impl Rsync {
     /// Uses the program that runs now, even if an upgrade has replaced its file.
     pub fn new(runner: Arc<dyn CommandRunner>, scratch: PathBuf) -> Self {
-        Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), scratch }
+        Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), root_directory: scratch }
     }
 
     /// Uses another `basaltd` binary. For tests, whose own executable is not `basaltd`.
@@ -68,12 +68,12 @@ impl Rsync {
     }
 
     /// Starts rsync. Its stdin and stdout carry the connection to the remote rsync.
-    pub(super) async fn start(&self, job: &Job) -> Result<Streaming, ExecError> {
+    pub(super) async fn start(&self, job: &Job) -> Result<StreamingCommand, ExecError> {
         let failed = |source| ExecError::Spawn { program: COMMAND.into(), source };
-        tokio::fs::create_dir_all(&self.scratch).await.map_err(failed)?;
+        tokio::fs::create_dir_all(&self.root_directory).await.map_err(failed)?;
         let job = serde_json::to_string(job).map_err(|error| failed(error.into()))?;
         let invocation = Invocation::new(self.program.to_string_lossy())
-            .args([COMMAND.to_owned(), self.scratch.to_string_lossy().into_owned(), job])
+            .args([COMMAND.to_owned(), self.root_directory.to_string_lossy().into_owned(), job])
             .directory("/")
             .deadline(DEADLINE);
         self.runner.stream(invocation).await
@@ -87,8 +87,8 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
     };
     let job: Job = serde_json::from_str(job)?;
-    // rsync must not inherit these descriptors, and they may occupy the numbers that `files::CONNECT` needs.
-    basalt_runtime::inherited::close()?;
+    // rsync must not inherit these descriptors, and they may occupy the numbers that `files::REMOTE_SHELL` needs.
+    basalt_runtime::inherited::close_files()?;
     if job.sends {
         duplicate_connection()?;
     }
@@ -102,7 +102,7 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
     })
 }
 
-/// Moves the connection to the descriptors that [`files::CONNECT`] uses, so that rsync's own output cannot corrupt it.
+/// Moves the connection to the descriptors that [`files::REMOTE_SHELL`] uses, so that rsync's own output cannot corrupt it.
 fn duplicate_connection() -> io::Result<()> {
     // The duplicates become descriptors 3 and 4, as no others are open.
     fcntl(io::stdin(), FcntlArg::F_DUPFD(3))?;
@@ -114,7 +114,7 @@ fn duplicate_connection() -> io::Result<()> {
 
 /// Changes to a root that has nothing but the volume and programs.
 fn confine(root: &Path, job: &Job) -> io::Result<()> {
-    let closed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let restricted_flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=4m"))?;
@@ -123,35 +123,35 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
         let to = root.join(name);
         match from.symlink_metadata() {
             Ok(found) if found.is_symlink() => symlink(std::fs::read_link(&from)?, &to)?,
-            Ok(found) if found.is_dir() => bind(&from, &to, closed | MsFlags::MS_RDONLY)?,
+            Ok(found) if found.is_dir() => bind(&from, &to, restricted_flags | MsFlags::MS_RDONLY)?,
             Ok(_) | Err(_) => {}
         }
     }
     std::fs::create_dir(root.join("dev"))?;
     bind(Path::new("/dev/null"), &root.join("dev/null"), MsFlags::MS_NOSUID)?;
-    let volume = root.join(VOLUME.trim_matches('/'));
+    let volume = root.join(VOLUME_PATH.trim_matches('/'));
     std::fs::create_dir(&volume)?;
     let access = if job.sends { MsFlags::MS_RDONLY } else { MsFlags::empty() };
     for (name, from) in &job.parts {
-        bind(from, &volume.join(name), closed | MsFlags::MS_NOEXEC | access)?;
+        bind(from, &volume.join(name), restricted_flags | MsFlags::MS_NOEXEC | access)?;
     }
     chdir(root)?;
     // `pivot_root` stacks the old root on top of the new one, from where it is then unmounted.
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     chdir("/")?;
-    Ok(mount(NONE, "/", NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | closed, NONE)?)
+    Ok(mount(NONE, "/", NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | restricted_flags, NONE)?)
 }
 
 /// Bind-mounts a directory or file, and creates the mount point if it is missing.
 fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
-    let at = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
+    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let make = || if from.metadata()?.is_dir() { std::fs::create_dir(to) } else { File::create_new(to).map(drop) };
     match make() {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(with_path(error)),
         Ok(()) | Err(_) => {}
     }
     let bound = mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE)
         .and_then(|()| mount(NONE, to, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, NONE));
-    bound.map_err(|error| at(error.into()))
+    bound.map_err(|error| with_path(error.into()))
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_transfer::volume::VolumeSender;
-use basalt_transfer::{Library, Refusal, Request, VolumeExport};
+use basalt_transfer::{Refusal, Request, VolumeExport, VolumeProvider};
 
 /// Exports only what was offered: the requester is not a member.
 #[derive(Debug)]
-pub(super) struct Offered {
+pub(super) struct OfferedVolume {
     pub(super) sender: Arc<VolumeSender>,
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
@@ -17,7 +17,7 @@ pub(super) struct Offered {
     pub(super) snapshots: Vec<SnapshotId>,
 }
 
-impl Offered {
+impl OfferedVolume {
     fn permits(&self, request: &Request) -> bool {
         (request.source, request.epoch, request.point) == (self.volume, self.epoch, self.point)
             && request.target_epoch.is_none()
@@ -26,7 +26,7 @@ impl Offered {
 }
 
 #[async_trait]
-impl Library for Offered {
+impl VolumeProvider for OfferedVolume {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         if self.permits(request) {
             self.sender.export_volume(request).await
@@ -35,7 +35,7 @@ impl Library for Offered {
         }
     }
 
-    async fn recalled(&self, request: &Request) {
+    async fn until_recalled(&self, request: &Request) {
         self.sender.until_inconsistent(request).await;
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// Each key's name in a backup file and in the index on the wire.
-const NAMES: [(&str, &str); 5] = [
+const KEY_NAMES: [(&str, &str); 5] = [
     ("container", "Container"),
     ("snapshots", "Snapshots"),
     ("pool", "Pool"),
@@ -39,7 +39,7 @@ impl Receipt {
 
     /// Checks that the other server's receipt accepts the index.
     pub(super) fn check(text: &[u8]) -> Result<(), PortError> {
-        let receipt: Receipt = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
+        let receipt: Receipt = serde_json::from_slice(text).map_err(|error| parse_error(&error))?;
         match receipt.status_code {
             200 => Ok(()),
             _ => Err(PortError::Invalid(format!("the other server refuses it: {}", receipt.error))),
@@ -56,20 +56,20 @@ pub(super) fn write(config: &Config) -> Result<Vec<u8>, PortError> {
         let value = if value.is_null() && ours.ends_with("snapshots") { json!([]) } else { value };
         (theirs.to_owned(), value)
     };
-    let renamed: Map<String, Value> = NAMES.into_iter().map(take).collect();
+    let renamed: Map<String, Value> = KEY_NAMES.into_iter().map(take).collect();
     serde_json::to_vec(&json!({"config": renamed})).map_err(failed)
 }
 
 /// Parses the index of another server. The caller must validate its content.
 pub(super) fn read(text: &[u8]) -> Result<Config, PortError> {
-    let mut found: Value = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
-    let mut config = found.get_mut("config").map(Value::take).unwrap_or_default();
+    let mut json: Value = serde_json::from_slice(text).map_err(|error| parse_error(&error))?;
+    let mut config = json.get_mut("config").map(Value::take).unwrap_or_default();
     let take = |(ours, theirs): (&str, &str)| Some((ours.to_owned(), without_nulls(config.get_mut(theirs)?.take())?));
-    let renamed: Map<String, Value> = NAMES.into_iter().filter_map(take).collect();
-    serde_json::from_value(Value::Object(renamed)).map_err(|error| unreadable(&error))
+    let renamed: Map<String, Value> = KEY_NAMES.into_iter().filter_map(take).collect();
+    serde_json::from_value(Value::Object(renamed)).map_err(|error| parse_error(&error))
 }
 
-fn unreadable(error: &serde_json::Error) -> PortError {
+fn parse_error(error: &serde_json::Error) -> PortError {
     PortError::Invalid(format!("the other server's description of it cannot be parsed: {error}"))
 }
 

@@ -24,8 +24,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Migrations, OmissionSink, Payload, PayloadKind, Peer, Transport};
-use basalt_port::remote::Notify;
+use basalt_port::migration::{
+    IncomingCopy, Migrations, OmissionSink, Payload, PayloadKind, RemoteOperation, Transport,
+};
+use basalt_port::remote::ProgressCallback;
 use basalt_remote::NodeRemotes;
 use basalt_remote::meter::Meter;
 use basalt_runtime::{ExecError, chain};
@@ -48,28 +50,28 @@ pub struct NodeMigrations {
 
 #[async_trait]
 impl Migrations for NodeMigrations {
-    fn check(&self, peer: &Peer) -> Result<(), PortError> {
+    fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError> {
         self.remotes.check_address(&link::url(peer, "")?)
     }
 
     async fn send(
         &self,
-        way: Transport,
+        transport: Transport,
         payload: Payload,
-        notify: Notify<'_>,
+        notify: ProgressCallback<'_>,
         omits: OmissionSink<'_>,
     ) -> Result<(), PortError> {
-        let sockets = self.connect(way).await?;
+        let sockets = self.connect(transport).await?;
         send::send(self, sockets, &payload, notify, omits).await
     }
 
-    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
-        let sockets = self.connect(way).await?;
+    async fn open(&self, transport: Transport, payload_kind: PayloadKind) -> Result<Box<dyn IncomingCopy>, PortError> {
+        let sockets = self.connect(transport).await?;
         receive::open(self, sockets, payload_kind).await
     }
 }
 
-fn form(payload_kind: PayloadKind) -> Form {
+fn transfer_form(payload_kind: PayloadKind) -> Form {
     match payload_kind {
         PayloadKind::Container | PayloadKind::Files => Form::Files,
         PayloadKind::Vm | PayloadKind::Disk => Form::Disk,
@@ -77,18 +79,18 @@ fn form(payload_kind: PayloadKind) -> Form {
 }
 
 /// Adds transferred bytes to the progress meter.
-fn add(meter: &Mutex<Meter<'_>>, bytes: u64) {
+fn add_to_meter(meter: &Mutex<Meter<'_>>, bytes: u64) {
     let mut meter = meter.lock();
     meter.add(usize::try_from(bytes).unwrap_or(usize::MAX));
 }
 
 /// Builds an error message from the stderr of a failed rsync.
-fn rsync_failed(error: &ExecError) -> String {
-    let said: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
-    if said.is_empty() { chain(error) } else { format!("rsync failed: {}", said.join("; ")) }
+fn rsync_error_text(error: &ExecError) -> String {
+    let stderr_lines: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
+    if stderr_lines.is_empty() { chain(error) } else { format!("rsync failed: {}", stderr_lines.join("; ")) }
 }
 
 /// The error for a lost connection or a protocol violation by the other server.
-fn lost(error: std::io::Error) -> PortError {
+fn connection_error(error: std::io::Error) -> PortError {
     PortError::Unavailable(format!("the copy to or from the other server failed: {error}"))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::ws;
 use basalt_port::PortError;
-use basalt_port::migration::{Peer, Transport};
+use basalt_port::migration::{RemoteOperation, Transport};
 use basalt_remote::error::Error;
 use basalt_remote::server::query;
 use basalt_remote::url::Url;
@@ -33,15 +33,15 @@ pub(super) struct Sockets {
 }
 
 /// The URL of a websocket of an operation.
-pub(super) fn url(peer: &Peer, secret: &str) -> Result<Url, Error> {
-    let operation = peer.operation.split('?').next().unwrap_or_default();
+pub(super) fn url(peer: &RemoteOperation, secret: &str) -> Result<Url, Error> {
+    let operation = peer.url.split('?').next().unwrap_or_default();
     Url::parse(&format!("{operation}/websocket{}", query(&[("secret", secret)])))
 }
 
 impl NodeMigrations {
     /// Connects to the other server, or waits until it has connected.
-    pub(super) async fn connect(&self, way: Transport) -> Result<Sockets, PortError> {
-        match way {
+    pub(super) async fn connect(&self, transport: Transport) -> Result<Sockets, PortError> {
+        match transport {
             Transport::Awaited { control, files } => {
                 let both = async { Some((control.await.ok()?, files.await.ok()?)) };
                 let (control, files) = tokio::time::timeout(CONNECT_TIMEOUT, both)
@@ -59,8 +59,8 @@ impl NodeMigrations {
                     async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }
                 };
                 // The order matters: some servers wait only briefly for the control socket.
-                let control = open(peer.control.clone()).await?;
-                let files = open(peer.files.clone()).await?;
+                let control = open(peer.control_secret.clone()).await?;
+                let files = open(peer.files_secret.clone()).await?;
                 Ok(Sockets { control: from_dialled(control).await, files: from_dialled(files).await })
             }
         }

@@ -25,16 +25,16 @@ fn search(root: &Path, sends_xattrs: bool, omission: &mut Option<String>) -> io:
         if visit == Visit::Leave {
             return Ok(());
         }
-        let found = node.attributes();
-        let is_directory = found.kind == NodeKind::Dir;
+        let attributes = node.attributes();
+        let is_directory = attributes.kind == NodeKind::Dir;
         let xattrs = node.xattrs()?;
-        let property = if !is_directory && found.links > 1 && !linked.insert(found.identity) {
+        let property = if !is_directory && attributes.links > 1 && !linked.insert(attributes.identity) {
             "hard links"
-        } else if is_directory && found.identity.0 != device {
+        } else if is_directory && attributes.identity.0 != device {
             "Btrfs subvolumes"
         } else if node.flags()?.intersects(PROTECTION) {
             "immutable and append-only flags"
-        } else if xattrs.iter().any(|name| acl::NAMES.iter().any(|acl| name == acl)) {
+        } else if xattrs.iter().any(|name| acl::XATTR_NAMES.iter().any(|acl| name == acl)) {
             "ACLs"
         } else if !sends_xattrs && !xattrs.is_empty() {
             "extended attributes"
@@ -68,7 +68,7 @@ mod tests {
 
         // The owner, the user 5, the group, the mask and others, each as tag, permissions and ID.
         let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 5, 0, 0, 0]);
-        file.set_xattr(acl::NAMES[0], &[[2, 0, 0, 0].as_slice(), entries.as_flattened()].concat()).unwrap();
+        file.set_xattr(acl::XATTR_NAMES[0], &[[2, 0, 0, 0].as_slice(), entries.as_flattened()].concat()).unwrap();
         assert_eq!(find(&root, true).unwrap(), "ACLs, as of \"/a\"");
         assert!(find(&root.join("missing"), true).unwrap().contains("could not be checked"));
     }

@@ -15,16 +15,16 @@ use basalt_backup::archive::owners;
 use basalt_model::keys::volume;
 use basalt_model::{Epoch, SnapshotId, Timestamp, VolumeId};
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Offered, PayloadKind, ProgressSink};
+use basalt_port::migration::{IncomingCopy, OfferedSnapshot, PayloadKind, ProgressSink};
 use basalt_port::volumes::IncomingVolume;
 use basalt_remote::meter::Meter;
 use basalt_step::StepError;
-use basalt_step::port_error::refused;
-use basalt_step::user_error::answer;
-use basalt_storage::shift::Ids;
+use basalt_step::port_error::from_step_error;
+use basalt_step::user_error::redact_for_response;
+use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_transfer::{Connection, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
+use basalt_transfer::{Connection, FetchOptions, Link, StreamFormat, Target, TemporarySnapshots, fetch};
 use basalt_types::backup_file::{Config, Index};
 use parking_lot::Mutex;
 use tokio::fs::File;
@@ -32,19 +32,19 @@ use tokio::io::DuplexStream;
 
 use crate::link::Sockets;
 use crate::protocol::begin::{StartedBuild, begin};
-use crate::protocol::header::{self, Form, Header, Offer, Verdict};
-use crate::protocol::socket::{pass_in, pass_out};
+use crate::protocol::header::{self, Form, Header, SessionOffer, Verdict};
+use crate::protocol::socket::{receive_stream, send_stream};
 use crate::protocol::{Socket, block};
-use crate::{NodeMigrations, Rsync, add, form, index, lost};
+use crate::{NodeMigrations, Rsync, add_to_meter, connection_error, index, transfer_form};
 
 /// How long the other side may take for its offer, and for the index.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the other side may take to close the connection after the end.
-const LINGER: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the buffer between the socket and a session, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
 /// How error messages name the destination of a volume.
-const PLACE: &str = "the storage pool";
+const DESTINATION_NAME: &str = "the storage pool";
 /// Disk sizes are rounded up to a multiple of this.
 const DISK_ALIGNMENT: u64 = 8192;
 
@@ -53,14 +53,14 @@ pub(super) async fn open(
     node: &NodeMigrations,
     mut sockets: Sockets,
     payload_kind: PayloadKind,
-) -> Result<Box<dyn Incoming>, PortError> {
+) -> Result<Box<dyn IncomingCopy>, PortError> {
     let offer = tokio::time::timeout(TIMEOUT, header::receive(&mut sockets.control)).await;
-    let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
-    let snapshots = offered(&offer, payload_kind);
+    let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
+    let snapshots = offered_snapshots(&offer, payload_kind);
     Ok(Box::new(Transfer {
         sockets: Arc::new(sockets.into()),
         payload_kind,
-        answer: offer.answer(form(payload_kind), &[], false),
+        answer: offer.answer(transfer_form(payload_kind), &[], false),
         offer,
         snapshots,
         config: Config::default(),
@@ -72,7 +72,7 @@ pub(super) async fn open(
 }
 
 /// Returns the snapshots of an offer, with their creation times where the offer includes them.
-fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
+fn offered_snapshots(offer: &Header, payload_kind: PayloadKind) -> Vec<OfferedSnapshot> {
     let micros = |created: i64| match payload_kind {
         PayloadKind::Container | PayloadKind::Vm => created.saturating_mul(1_000_000),
         PayloadKind::Files | PayloadKind::Disk => created / 1000,
@@ -87,7 +87,7 @@ fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
     };
     let all = offer.names.iter().enumerate().map(|(number, name)| {
         let created_at = at(number).and_then(|at| u64::try_from(at).ok()).map_or(Timestamp::NEVER, Timestamp);
-        Offered { name: name.clone(), created_at }
+        OfferedSnapshot { name: name.clone(), created_at }
     });
     all.collect()
 }
@@ -100,17 +100,17 @@ struct Transfer {
     payload_kind: PayloadKind,
     offer: Header,
     answer: Header,
-    snapshots: Vec<Offered>,
+    snapshots: Vec<OfferedSnapshot>,
     config: Config,
     progress: Progress,
     incoming_volumes: Arc<IncomingVolumes>,
     rsync: Rsync,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
 }
 
 #[async_trait]
-impl Incoming for Transfer {
-    fn snapshots(&self) -> &[Offered] {
+impl IncomingCopy for Transfer {
+    fn snapshots(&self) -> &[OfferedSnapshot] {
         &self.snapshots
     }
 
@@ -122,123 +122,145 @@ impl Incoming for Transfer {
         self.progress.mark_as_move();
     }
 
-    async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
-        self.answer = self.offer.answer(form(self.payload_kind), names, refresh);
+    async fn request_snapshots(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
+        self.answer = self.offer.answer(transfer_form(self.payload_kind), names, refresh);
         self.answer.session = self.offer.session().cloned();
         let Sockets { control, files } = &mut *self.sockets.lock().await;
-        header::send(control, &self.answer).await.map_err(lost)?;
+        header::send(control, &self.answer).await.map_err(connection_error)?;
         if self.answer.has_index() {
             let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MAX_SIZE)).await;
-            let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+            let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
             self.config = index::read(&text)?;
-            files.send_text(index::Receipt::write(refresh)).await.map_err(lost)?;
+            files.send_text(index::Receipt::write(refresh)).await.map_err(connection_error)?;
         }
         Ok(self.config.clone())
     }
 
-    fn bring(&self, id: VolumeId, snapshots: Vec<SnapshotId>, notify: Box<ProgressSink>) -> Box<dyn IncomingVolume> {
-        Box::new(Content { transfer: self.clone(), id, snapshots, notify })
+    fn receive_as(
+        &self,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume> {
+        Box::new(IncomingContent { transfer: self.clone(), id, snapshots, notify })
     }
 
-    async fn end(self: Box<Self>, failure: Option<String>) {
-        self.report(&failure.map_or(Verdict { success: true, why: None }, Verdict::failed)).await;
+    async fn report_result(self: Box<Self>, failure: Option<String>) {
+        self.send_verdict(&failure.map_or(Verdict { success: true, why: None }, Verdict::failed)).await;
     }
 }
 
 impl Transfer {
     /// Reports the result to the other side, and gives it time to close the connection.
-    async fn report(&self, verdict: &Verdict) {
+    async fn send_verdict(&self, verdict: &Verdict) {
         let control = &mut self.sockets.lock().await.control;
         if header::send(control, verdict).await.is_ok() {
-            let _ = tokio::time::timeout(LINGER, header::verdict(control)).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, header::receive_verdict(control)).await;
         }
         control.close().await;
     }
 
     /// How the owners in the volume and in each snapshot are shifted.
-    fn owners(&self) -> Result<(Ids, Vec<Ids>), PortError> {
-        owners::of(&Index { snapshots: self.answer.names.clone(), config: self.config.clone(), ..Index::default() })
+    fn id_mappings(&self) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
+        owners::id_maps(&Index {
+            snapshots: self.answer.names.clone(),
+            config: self.config.clone(),
+            ..Index::default()
+        })
     }
 
     /// Returns the size of the incoming disk. LXD states it only in the configuration of the volume.
-    fn disk(&self, to: &NewVolume) -> u64 {
-        let said = self.offer.size.and_then(|size| u64::try_from(size).ok()).filter(|size| *size > 0);
+    fn disk_size(&self, to: &NewVolume) -> u64 {
+        let offered_size = self.offer.size.and_then(|size| u64::try_from(size).ok()).filter(|size| *size > 0);
         let configured = || volume::SIZE.of(&self.config.volume.as_ref()?.config);
-        said.or_else(configured).or(to.size).unwrap_or(basalt_model::volume::DISK_SIZE)
+        offered_size.or_else(configured).or(to.size).unwrap_or(basalt_model::volume::DEFAULT_DISK_SIZE)
     }
 }
 
 /// The content of an incoming volume whose record exists in this cluster.
-struct Content {
+struct IncomingContent {
     transfer: Transfer,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
     notify: Box<ProgressSink>,
 }
 
-impl std::fmt::Debug for Content {
+impl std::fmt::Debug for IncomingContent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Content").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl IncomingVolume for Content {
+impl IncomingVolume for IncomingContent {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.transfer.incoming_volumes);
-        incoming_volumes.offer(id, self).await.map_err(refused)
+        incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }
 
 #[async_trait]
-impl Fill for Content {
+impl Fill for IncomingContent {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let filled = self.receive(store, to).await;
         if let Err(error) = &filled {
             // Report the failure immediately, or the source may fail first, with a less specific error.
-            self.transfer.report(&Verdict::failed(answer(error.to_string()))).await;
+            self.transfer.send_verdict(&Verdict::failed(redact_for_response(error.to_string()))).await;
         }
         filled
     }
 }
 
-impl Content {
+impl IncomingContent {
     async fn receive(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
         let scratch = self.transfer.scratch.clone();
-        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: StreamFormat::Any };
+        let target = Target {
+            store,
+            error_context: DESTINATION_NAME,
+            to,
+            refresh,
+            scratch: &scratch,
+            format: StreamFormat::Any,
+        };
         if let Some(session) = self.transfer.answer.session.clone() {
-            return self.session(target, &session).await;
+            return self.receive_in_session(target, &session).await;
         }
-        let Some(StartedBuild { mut build, temporary }) = begin(target).await? else { return Ok(()) };
-        let made = async {
-            self.states(&mut *build, to, refresh).await?;
+        let Some(StartedBuild { mut build, temporary_snapshot: temporary }) = begin(target).await? else {
+            return Ok(());
+        };
+        let result = async {
+            self.receive_states(&mut *build, to, refresh).await?;
             build.finish().await?;
             Ok::<(), StepError>(())
         };
-        let made = made.await;
+        let result = result.await;
         if let Some(temporary) = temporary {
-            scratch.end(store, to.id, temporary).await;
+            scratch.remove_snapshot(store, to.id, temporary).await;
         }
-        made
+        result
     }
 
     /// Fetches the volume of another cluster in a session.
-    async fn session(&self, target: Target<'_>, offer: &Offer) -> Result<(), StepError> {
+    async fn receive_in_session(&self, target: Target<'_>, offer: &SessionOffer) -> Result<(), StepError> {
         let all = self.transfer.offer.names.iter().zip(&offer.snapshots);
         let wanted = all.filter(|(name, _)| self.transfer.answer.names.contains(name));
-        let theirs =
-            wanted.map(|(_, id)| id.parse().map_err(invalid_offer)).collect::<Result<Vec<SnapshotId>, StepError>>()?;
+        let source_snapshots = wanted
+            .map(|(_, id)| id.parse().map_err(invalid_offer_error))
+            .collect::<Result<Vec<SnapshotId>, StepError>>()?;
         let point = match offer.point.as_str() {
             "" => Point::Now,
-            id => Point::Snapshot(id.parse().map_err(invalid_offer)?),
+            id => Point::Snapshot(id.parse().map_err(invalid_offer_error)?),
         };
         let options = FetchOptions {
-            source: offer.volume.parse().map_err(invalid_offer)?,
+            source: offer.volume.parse().map_err(invalid_offer_error)?,
             epoch: Epoch(offer.epoch),
             target_epoch: None,
-            selection: Selection { point, snapshots: theirs.into_iter().zip(self.snapshots.iter().copied()).collect() },
+            selection: Selection {
+                point,
+                snapshots: source_snapshots.into_iter().zip(self.snapshots.iter().copied()).collect(),
+            },
             rate: None,
         };
         let (near, far) = tokio::io::duplex(BUFFER_SIZE);
@@ -247,24 +269,25 @@ impl Content {
         let meter = Mutex::new(Meter::new("volume", None, &*self.notify));
         let Sockets { control, files } = &mut *self.transfer.sockets.lock().await;
         let Socket { out, input } = files;
-        let count = |bytes| add(&meter, bytes);
-        let carry = async { tokio::try_join!(pass_out(from, out, &|_| ()), pass_in(input, to, &count)).map(drop) };
-        let mut carry = std::pin::pin!(carry);
+        let count = |bytes| add_to_meter(&meter, bytes);
+        let relay =
+            async { tokio::try_join!(send_stream(from, out, &|_| ()), receive_stream(input, to, &count)).map(drop) };
+        let mut relay = std::pin::pin!(relay);
         let mut fetched = std::pin::pin!(fetch(&link, target, &options, &self.transfer.progress));
         let lost = tokio::select! {
             fetched = &mut fetched => {
                 fetched?;
                 // Signal the end of the stream to the source, if it is still connected. The volume is complete anyway.
                 drop(link.open().await);
-                let _ = tokio::time::timeout(LINGER, carry).await;
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, relay).await;
                 return Ok(());
             }
-            carried = &mut carry => match carried {
+            carried = &mut relay => match carried {
                 // The source has sent everything.
                 Ok(()) => return Ok(fetched.await.map(drop)?),
                 Err(error) => error.to_string(),
             },
-            verdict = header::verdict(control) => match verdict {
+            verdict = header::receive_verdict(control) => match verdict {
                 Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
                 Err(error) => error.to_string(),
             },
@@ -273,8 +296,9 @@ impl Content {
     }
 
     /// Receives the snapshots and then the volume, each on top of the previous state.
-    async fn states(&self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
-        let (main, of_snapshots) = self.transfer.owners().map_err(|error| StepError::Refused(error.to_string()))?;
+    async fn receive_states(&self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
+        let (main, of_snapshots) =
+            self.transfer.id_mappings().map_err(|error| StepError::Refused(error.to_string()))?;
         if of_snapshots.len() != self.snapshots.len() {
             return Err("the other server's snapshots differ from those it offered".into());
         }
@@ -284,8 +308,8 @@ impl Content {
             build.snapshot(snapshot, snapshot.into()).await?;
             keep = true;
         }
-        let times = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
-        self.state(build, to, keep, &main, times).await
+        let pass_count = if self.transfer.answer.sends_files_twice() { 2 } else { 1 };
+        self.state(build, to, keep, &main, pass_count).await
     }
 
     async fn state(
@@ -293,26 +317,27 @@ impl Content {
         build: &mut dyn Build,
         to: &NewVolume,
         keep: bool,
-        ids: &Ids,
-        times: usize,
+        ids: &ForeignIdMap,
+        pass_count: usize,
     ) -> Result<(), StepError> {
-        let form = form(self.transfer.payload_kind);
-        let size = (form == Form::Disk).then(|| self.transfer.disk(to));
-        if let (Some(size), Some(most)) = (size, to.size)
-            && size > most.saturating_add(DISK_ALIGNMENT)
+        let form = transfer_form(self.transfer.payload_kind);
+        let size = (form == Form::Disk).then(|| self.transfer.disk_size(to));
+        if let (Some(size), Some(requested_size)) = (size, to.size)
+            && size > requested_size.saturating_add(DISK_ALIGNMENT)
         {
-            let why =
-                format!("its disk is {size} bytes, but the requested volume size is {most}: use the size of the disk");
+            let why = format!(
+                "its disk is {size} bytes, but the requested volume size is {requested_size}: use the size of the disk"
+            );
             return Err(StepError::Refused(why));
         }
         // A disk is always sent in full, so the previous state is not kept.
-        let attached = build.state(keep && form == Form::Files, size).await?;
+        let attached = build.begin_state(keep && form == Form::Files, size).await?;
         let features = self.transfer.answer.features(form);
         let files = &mut self.transfer.sockets.lock().await.files;
         let meter = Mutex::new(Meter::new("files", None, &*self.notify));
-        let count = |bytes| add(&meter, bytes);
+        let count = |bytes| add_to_meter(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {
-            for _ in 0..times {
+            for _ in 0..pass_count {
                 tree::receive(&self.transfer.rsync, files, &attached, self.transfer.payload_kind, features, &count)
                     .await?;
             }
@@ -322,7 +347,7 @@ impl Content {
             Attached::Device { disk, size, .. } => {
                 let failed = |error: io::Error| match error.kind() {
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                        StepError::NoSpace(format!("{PLACE} is full"))
+                        StepError::NoSpace(format!("{DESTINATION_NAME} is full"))
                     }
                     _ => StepError::Host(format!("cannot receive the disk: {error}")),
                 };
@@ -334,7 +359,7 @@ impl Content {
     }
 }
 
-fn invalid_offer<E>(_: E) -> StepError {
+fn invalid_offer_error<E>(_: E) -> StepError {
     "the other cluster sent an invalid offer".into()
 }
 
@@ -352,7 +377,7 @@ impl Link for SingleConnection {
         }
     }
 
-    fn is_spent(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.0.lock().is_none()
     }
 }
@@ -366,14 +391,18 @@ mod tests {
     fn times_are_understood_as_the_other_server_means_them() {
         let created = |created| Snapshot { name: "s1".into(), created, ..Snapshot::default() };
         let offer = |at| Header::offer(Form::Files, vec![created(at)]);
-        let seconds = offered(&offer(Some(1_767_225_600)), PayloadKind::Container);
+        let seconds = offered_snapshots(&offer(Some(1_767_225_600)), PayloadKind::Container);
         assert_eq!(seconds[0].created_at, Timestamp(1_767_225_600_000_000));
-        let nanos = offered(&offer(Some(1_767_225_600_123_456_789)), PayloadKind::Disk);
+        let nanos = offered_snapshots(&offer(Some(1_767_225_600_123_456_789)), PayloadKind::Disk);
         assert_eq!(nanos[0].created_at, Timestamp(1_767_225_600_123_456));
         for nothing in [None, Some(0), Some(-62_135_596_800)] {
-            assert_eq!(offered(&offer(nothing), PayloadKind::Vm)[0].created_at, Timestamp::NEVER, "{nothing:?}");
+            assert_eq!(
+                offered_snapshots(&offer(nothing), PayloadKind::Vm)[0].created_at,
+                Timestamp::NEVER,
+                "{nothing:?}"
+            );
         }
         let odd = Header { snapshots: Vec::new(), ..offer(Some(5)) };
-        assert_eq!(offered(&odd, PayloadKind::Files)[0].created_at, Timestamp::NEVER);
+        assert_eq!(offered_snapshots(&odd, PayloadKind::Files)[0].created_at, Timestamp::NEVER);
     }
 }

@@ -9,23 +9,23 @@ use basalt_model::keys::pool::transfer_rate;
 use basalt_model::{Epoch, Timestamp};
 use basalt_port::PortError;
 use basalt_port::migration::{OmissionSink, Payload, PayloadKind};
-use basalt_port::remote::Notify;
+use basalt_port::remote::ProgressCallback;
 use basalt_remote::meter::Meter;
 use basalt_runtime::{fs, spawn_blocking};
-use basalt_step::port_error::{error, refused};
+use basalt_step::port_error::{from_step_error, from_storage_error};
 use basalt_storage::{Point, Store, TreeView, disk_of};
 use basalt_transfer::Sessions;
 use basalt_types::{Map, instance, volume};
 use parking_lot::Mutex;
 use tokio::fs::File;
 
-use crate::confined::{Job, VOLUME};
-use crate::export::Offered;
+use crate::confined::{Job, VOLUME_PATH};
+use crate::export::OfferedVolume;
 use crate::link::Sockets;
-use crate::protocol::header::{self, Features, Form, Header, Offer, Pair, Shift, Snapshot, Verdict};
-use crate::protocol::socket::{pass_in, pass_out};
+use crate::protocol::header::{self, ConfigEntry, Features, Form, Header, IdMapRange, SessionOffer, Snapshot, Verdict};
+use crate::protocol::socket::{receive_stream, send_stream};
 use crate::protocol::{Socket, block, files};
-use crate::{NodeMigrations, add, form, index, lost, omission, rsync_failed};
+use crate::{NodeMigrations, add_to_meter, connection_error, index, omission, rsync_error_text, transfer_form};
 
 /// How long the other side may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,11 +41,11 @@ pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
     payload: &Payload,
-    notify: Notify<'_>,
+    notify: ProgressCallback<'_>,
     omits: OmissionSink<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let sent = Source { node, payload, notify, omits }.send(&mut control, &mut files).await;
+    let sent = Source { node, payload, notify, record_omission: omits }.send(&mut control, &mut files).await;
     if let Err(error) = &sent {
         // The other side may have disconnected.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -57,79 +57,94 @@ pub(super) async fn send(
 struct Source<'a> {
     node: &'a NodeMigrations,
     payload: &'a Payload,
-    notify: Notify<'a>,
-    omits: OmissionSink<'a>,
+    notify: ProgressCallback<'a>,
+    record_omission: OmissionSink<'a>,
 }
 
 impl Source<'_> {
     async fn send(&self, control: &mut Socket, files: &mut Socket) -> Result<(), PortError> {
-        let Payload { payload_kind, volume, point, .. } = self.payload;
-        let (epoch, store, held) = self.node.sender.start_export(*volume, *point).await.map_err(refused)?;
-        let form = form(*payload_kind);
-        let offer = self.offer(&store, form, epoch).await?;
-        header::send(control, &offer).await.map_err(lost)?;
+        let Payload { payload_kind, volume, source_snapshot: point, .. } = self.payload;
+        let (epoch, store, volume_lock) =
+            self.node.sender.start_export(*volume, *point).await.map_err(from_step_error)?;
+        let form = transfer_form(*payload_kind);
+        let offer = self.build_offer(&store, form, epoch).await?;
+        header::send(control, &offer).await.map_err(connection_error)?;
         let answer = tokio::time::timeout(TIMEOUT, header::receive(control)).await;
-        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
-        answer.check(&offer, form).map_err(lost)?;
+        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
+        answer.check_answer(&offer, form).map_err(connection_error)?;
         if answer.has_index() {
-            files.send_text(index::write(&self.payload.config)?).await.map_err(lost)?;
+            files.send_text(index::write(&self.payload.config)?).await.map_err(connection_error)?;
             let receipt = tokio::time::timeout(TIMEOUT, files.receive_text(index::MAX_SIZE)).await;
-            let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+            let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(connection_error)?;
             index::Receipt::check(&receipt)?;
         }
         match answer.session {
             Some(_) => {
                 // The session locks the volume itself.
-                drop(held);
-                run_until_verdict(control, &answer, self.session(epoch, files)).await
+                drop(volume_lock);
+                run_until_verdict(control, &answer, self.serve_session(epoch, files)).await
             }
-            None => run_until_verdict(control, &answer, self.states(&store, form, &answer, files)).await,
+            None => run_until_verdict(control, &answer, self.send_states(&store, form, &answer, files)).await,
         }
     }
 
-    async fn offer(&self, store: &Store, form: Form, epoch: Epoch) -> Result<Header, PortError> {
-        let Payload { payload_kind, volume, point, snapshots, config, runs, .. } = self.payload;
+    async fn build_offer(&self, store: &Store, form: Form, epoch: Epoch) -> Result<Header, PortError> {
+        let Payload { payload_kind, volume, source_snapshot: point, snapshots, config, is_running: runs, .. } =
+            self.payload;
         let of_snapshots = match payload_kind {
             PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(from_instance_snapshot).collect(),
             PayloadKind::Files | PayloadKind::Disk => {
                 config.volume_snapshots.iter().map(from_volume_snapshot).collect()
             }
         };
-        let view = self.view(store, point.map_or(Point::Now, Point::Snapshot)).await?;
-        let (size, view) = spawn_blocking("measure disk", move || (length(&view), view))
+        let view = self.open_view(store, point.map_or(Point::Now, Point::Snapshot)).await?;
+        let (size, view) = spawn_blocking("measure disk", move || (disk_length(&view), view))
             .await
             .map_err(|error| PortError::Internal(error.to_string()))?;
         let mut offer = Header::offer(form, of_snapshots);
         // Incus 6.0 aborts if a storage volume has no size.
-        offer.size = size.map_err(lost)?.or((*payload_kind == PayloadKind::Files).then_some(0));
-        offer.owners = shift(&view);
-        offer.session = Some(Offer::new(*volume, epoch, *point, snapshots));
+        offer.size = size.map_err(connection_error)?.or((*payload_kind == PayloadKind::Files).then_some(0));
+        offer.owners = id_mapping_of(&view);
+        offer.session = Some(SessionOffer::new(*volume, epoch, *point, snapshots));
         Ok(if *runs { offer.while_running() } else { offer })
     }
 
-    async fn view(&self, store: &Store, point: Point) -> Result<TreeView, PortError> {
-        store.snapshots.view(self.payload.volume, point).await.map_err(error)
+    async fn open_view(&self, store: &Store, point: Point) -> Result<TreeView, PortError> {
+        store.snapshots.view(self.payload.volume, point).await.map_err(from_storage_error)
     }
 
     /// Lets the other cluster fetch the volume.
-    async fn session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
-        let Payload { volume, point, snapshots, .. } = self.payload;
+    async fn serve_session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
+        let Payload { volume, source_snapshot: point, snapshots, .. } = self.payload;
         let sender = &self.node.sender;
-        let offered =
-            Offered { sender: sender.clone(), volume: *volume, epoch, point: *point, snapshots: snapshots.clone() };
+        let offered = OfferedVolume {
+            sender: sender.clone(),
+            volume: *volume,
+            epoch,
+            point: *point,
+            snapshots: snapshots.clone(),
+        };
         let sessions = Sessions::new(Arc::new(offered), sender.scratch(), sender.supervisor.clone());
         let (near, far) = tokio::io::duplex(BUFFER_SIZE);
         sessions.accept_once(Box::new(far));
         let (from, to) = tokio::io::split(near);
         let meter = Mutex::new(Meter::new("volume", None, self.notify));
-        let count = |bytes: u64| add(&meter, bytes);
+        let count = |bytes: u64| add_to_meter(&meter, bytes);
         let Socket { out, input } = files;
-        tokio::try_join!(pass_out(from, out, &count), pass_in(input, to, &|_| ())).map(drop).map_err(lost)
+        tokio::try_join!(send_stream(from, out, &count), receive_stream(input, to, &|_| ()))
+            .map(drop)
+            .map_err(connection_error)
     }
 
     /// Sends each snapshot that is wanted, and the volume itself.
-    async fn states(&self, store: &Store, form: Form, answer: &Header, files: &mut Socket) -> Result<(), PortError> {
-        let Payload { point, snapshots, config, runs, .. } = self.payload;
+    async fn send_states(
+        &self,
+        store: &Store,
+        form: Form,
+        answer: &Header,
+        files: &mut Socket,
+    ) -> Result<(), PortError> {
+        let Payload { source_snapshot: point, snapshots, config, is_running: runs, .. } = self.payload;
         let names = match self.payload.payload_kind {
             PayloadKind::Container | PayloadKind::Vm => {
                 config.snapshots.iter().map(|found| &found.name).collect::<Vec<_>>()
@@ -138,44 +153,51 @@ impl Source<'_> {
         };
         let wanted = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
         let moment = match point {
-            None => self.node.sender.take_moment(store, self.payload.volume, basalt_storage::Recurrence::Once).await,
+            None => {
+                self.node.sender.snapshot_if_written(store, self.payload.volume, basalt_storage::Recurrence::Once).await
+            }
             Some(_) => Ok(None),
         };
-        let moment = moment.map_err(refused)?;
+        let moment = moment.map_err(from_step_error)?;
         let point = point.or(moment.as_ref().map(|moment| moment.snapshot)).map_or(Point::Now, Point::Snapshot);
-        let again = (*runs && answer.sends_files_twice()).then_some(point);
-        let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
-        let main = shift(&self.view(store, point).await?);
-        if self.payload.payload_kind == PayloadKind::Files && !main.is_empty() {
+        let second_pass = (*runs && answer.sends_files_twice()).then_some(point);
+        let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(second_pass);
+        let id_mapping = id_mapping_of(&self.open_view(store, point).await?);
+        if self.payload.payload_kind == PayloadKind::Files && !id_mapping.is_empty() {
             let why = "the pool stores its files with a container's shifted IDs, which the other server cannot know: copy \
                  it to another pool first";
             return Err(PortError::Invalid(why.into()));
         }
         // A client never deletes the source after copying a snapshot, so omissions need no check then.
-        let mut is_checked = self.payload.point.is_some();
+        let mut is_checked = self.payload.source_snapshot.is_some();
         for point in all {
-            if !is_checked && let Some(omission) = self.omission(store, point, answer.features(form)).await? {
-                (self.omits)(omission).await?;
+            if !is_checked && let Some(omission) = self.find_omission(store, point, answer.features(form)).await? {
+                (self.record_omission)(omission).await?;
                 is_checked = true;
             }
-            let view = self.view(store, point).await?;
-            if shift(&view) != main {
+            let view = self.open_view(store, point).await?;
+            if id_mapping_of(&view) != id_mapping {
                 let why = "a snapshot uses a different ID mapping on disk than the current files, which the other server \
                      cannot know: copy it without snapshots";
                 return Err(PortError::Invalid(why.into()));
             }
-            self.state(&view, form, answer.features(form), files).await?;
+            self.send_state(&view, form, answer.features(form), files).await?;
         }
         Ok(())
     }
 
     /// Describes a property of this state that the protocol does not transfer, if there is one.
-    async fn omission(&self, store: &Store, point: Point, features: Features) -> Result<Option<String>, PortError> {
+    async fn find_omission(
+        &self,
+        store: &Store,
+        point: Point,
+        features: Features,
+    ) -> Result<Option<String>, PortError> {
         match self.payload.payload_kind {
             PayloadKind::Vm => Ok(Some(omission::VM_OMISSIONS.to_owned())),
             PayloadKind::Disk => Ok(None),
             PayloadKind::Container | PayloadKind::Files => {
-                let view = self.view(store, point).await?;
+                let view = self.open_view(store, point).await?;
                 let find = move || omission::find(&view.root(), features.xattrs == Some(true));
                 spawn_blocking("look for hard links", find)
                     .await
@@ -184,7 +206,7 @@ impl Source<'_> {
         }
     }
 
-    async fn state(
+    async fn send_state(
         &self,
         view: &TreeView,
         form: Form,
@@ -200,18 +222,19 @@ impl Source<'_> {
             PayloadKind::Disk => Vec::new(),
         };
         if !parts.is_empty() {
-            self.tree(parts, features, files).await?;
+            self.send_tree(parts, features, files).await?;
         }
         if form == Form::Disk {
-            let disk = disk_of(view).map_err(lost)?.ok_or_else(|| PortError::Internal("it has no disk".into()))?;
-            let disk = File::open(disk).await.map_err(lost)?;
+            let disk =
+                disk_of(view).map_err(connection_error)?.ok_or_else(|| PortError::Internal("it has no disk".into()))?;
+            let disk = File::open(disk).await.map_err(connection_error)?;
             let meter = Mutex::new(Meter::new("disk", None, self.notify));
-            block::send(files, disk, &|bytes| add(&meter, bytes)).await.map_err(lost)?;
+            block::send(files, disk, &|bytes| add_to_meter(&meter, bytes)).await.map_err(connection_error)?;
         }
         Ok(())
     }
 
-    async fn tree(
+    async fn send_tree(
         &self,
         mut parts: Vec<(String, PathBuf)>,
         features: Features,
@@ -219,22 +242,24 @@ impl Source<'_> {
     ) -> Result<(), PortError> {
         // An instance without an image lacks some of these files.
         parts.retain(|(_, path)| fs::symlink_metadata(path).is_ok_and(|found| !found.is_symlink()));
-        let mut arguments = files::sender(features, VOLUME);
+        let mut arguments = files::sender_arguments(features, VOLUME_PATH);
         let view = self.node.sender.cluster.view();
         if let Some(rate) = view.pools.get(&self.payload.pool).and_then(|pool| transfer_rate(&pool.config)) {
             arguments.insert(0, format!("--bwlimit={}", rate.div_ceil(1024)));
         }
         let job = Job { parts, sends: true, arguments };
         let failed = |why: String| PortError::Internal(why);
-        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_failed(&error)))?;
+        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_error_text(&error)))?;
         let ends = rsync.stdout.take().zip(rsync.stdin.take());
         let (stdout, stdin) = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
         let meter = Mutex::new(Meter::new("files", None, self.notify));
-        let joined = files::connect(files, stdout, stdin, true, &|bytes| add(&meter, bytes)).await;
-        let ended = rsync.wait().await;
-        joined.map_err(lost)?;
-        match ended {
-            Err(error) if !files::is_success(error.exit_code(), self.payload.runs) => Err(failed(rsync_failed(&error))),
+        let relay_result = files::relay(files, stdout, stdin, true, &|bytes| add_to_meter(&meter, bytes)).await;
+        let exit_result = rsync.wait().await;
+        relay_result.map_err(connection_error)?;
+        match exit_result {
+            Err(error) if !files::is_success(error.exit_code(), self.payload.is_running) => {
+                Err(failed(rsync_error_text(&error)))
+            }
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -250,9 +275,9 @@ async fn run_until_verdict(
     let verdict = tokio::select! {
         done = &mut work => {
             done?;
-            return check_verdict(answer, header::verdict(control).await.map_err(lost)?);
+            return check_verdict(answer, header::receive_verdict(control).await.map_err(connection_error)?);
         }
-        verdict = header::verdict(control) => verdict.map_err(lost)?,
+        verdict = header::receive_verdict(control) => verdict.map_err(connection_error)?,
     };
     check_verdict(answer, verdict)?;
     // Basalt confirms only after it has stored the volume, so there is no need to wait for the session's end.
@@ -276,7 +301,7 @@ fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortEr
 }
 
 /// Length of the disk, in the form of a header.
-fn length(view: &TreeView) -> io::Result<Option<i64>> {
+fn disk_length(view: &TreeView) -> io::Result<Option<i64>> {
     use std::io::{Seek, SeekFrom};
     let Some(disk) = disk_of(view)? else { return Ok(None) };
     let length = std::fs::File::open(disk)?.seek(SeekFrom::End(0))?;
@@ -284,42 +309,44 @@ fn length(view: &TreeView) -> io::Result<Option<i64>> {
 }
 
 /// Returns the ID mapping by which file owners are shifted on disk.
-fn shift(view: &TreeView) -> Vec<Shift> {
-    let Some(map) = view.shifted() else { return Vec::new() };
+fn id_mapping_of(view: &TreeView) -> Vec<IdMapRange> {
+    let Some(map) = view.id_map() else { return Vec::new() };
     let number = |id: u32| i32::try_from(id).unwrap_or(i32::MAX);
-    let range = |users| Shift { users, groups: !users, disk: number(map.base), guest: 0, count: number(map.size) };
+    let range = |users| IdMapRange { users, groups: !users, disk: number(map.base), guest: 0, count: number(map.size) };
     vec![range(true), range(false)]
 }
 
-fn pairs(config: &Map) -> Vec<Pair> {
-    config.iter().map(|(key, value)| Pair { key: key.clone(), value: value.clone() }).collect()
+fn config_entries(config: &Map) -> Vec<ConfigEntry> {
+    config.iter().map(|(key, value)| ConfigEntry { key: key.clone(), value: value.clone() }).collect()
 }
 
-fn micros(text: &str) -> i64 {
+fn parse_micros(text: &str) -> i64 {
     let at = basalt_port::clock::parse(text).unwrap_or(Timestamp::NEVER);
     i64::try_from(at.0).unwrap_or(i64::MAX)
 }
 
-fn from_instance_snapshot(found: &instance::Snapshot) -> Snapshot {
-    let devices = found.devices.iter();
+fn from_instance_snapshot(snapshot: &instance::Snapshot) -> Snapshot {
+    let devices = snapshot.devices.iter();
     Snapshot {
-        name: found.name.clone(),
-        config: pairs(&found.config),
-        profiles: found.profiles.clone(),
-        ephemeral: found.ephemeral,
-        devices: devices.map(|(name, config)| header::Device { name: name.clone(), config: pairs(config) }).collect(),
-        architecture: basalt_model::architecture::number(&found.architecture).unwrap_or_default(),
+        name: snapshot.name.clone(),
+        config: config_entries(&snapshot.config),
+        profiles: snapshot.profiles.clone(),
+        ephemeral: snapshot.ephemeral,
+        devices: devices
+            .map(|(name, config)| header::Device { name: name.clone(), config: config_entries(config) })
+            .collect(),
+        architecture: basalt_model::architecture::number(&snapshot.architecture).unwrap_or_default(),
         stateful: false,
-        created: Some(micros(&found.created_at) / 1_000_000),
-        created_micros: Some(micros(&found.created_at)),
-        used: Some(micros(&found.last_used_at) / 1_000_000),
-        expires: Some(micros(&found.expires_at) / 1_000_000),
+        created: Some(parse_micros(&snapshot.created_at) / 1_000_000),
+        created_micros: Some(parse_micros(&snapshot.created_at)),
+        used: Some(parse_micros(&snapshot.last_used_at) / 1_000_000),
+        expires: Some(parse_micros(&snapshot.expires_at) / 1_000_000),
     }
 }
 
-fn from_volume_snapshot(found: &volume::Snapshot) -> Snapshot {
-    let created = Some(micros(&found.created_at).saturating_mul(1000));
-    Snapshot { name: found.name.clone(), config: pairs(&found.config), created, ..Snapshot::default() }
+fn from_volume_snapshot(snapshot: &volume::Snapshot) -> Snapshot {
+    let created = Some(parse_micros(&snapshot.created_at).saturating_mul(1000));
+    Snapshot { name: snapshot.name.clone(), config: config_entries(&snapshot.config), created, ..Snapshot::default() }
 }
 
 #[cfg(test)]
@@ -342,14 +369,14 @@ mod tests {
     async fn a_confirmed_session_need_not_end() {
         let (mut control, mut target) = crate::protocol::socket::pair();
         header::send(&mut target, &Verdict { success: true, why: None }).await.unwrap();
-        let answer = Header { session: Some(Offer::default()), ..Header::default() };
+        let answer = Header { session: Some(SessionOffer::default()), ..Header::default() };
         run_until_verdict(&mut control, &answer, std::future::pending()).await.unwrap();
     }
 
     #[test]
     fn a_refusal_has_its_reason() {
         let lxd = Header::default();
-        let basalt = Header { session: Some(Offer::default()), ..Header::default() };
+        let basalt = Header { session: Some(SessionOffer::default()), ..Header::default() };
         assert!(check_verdict(&lxd, None).is_ok() && check_verdict(&basalt, None).is_err());
         assert!(check_verdict(&basalt, Some(Verdict { success: true, why: None })).is_ok());
         assert!(check_verdict(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));

@@ -20,16 +20,16 @@ use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
 
 use crate::context::{Agent, Context};
-use crate::lease::guard::{Locked, Presence};
+use crate::lease::guard::{LockedSharedVolumes, Presence};
 use crate::lease::rules::Permission;
-use crate::state::Guarded;
+use crate::state::GuardedGuests;
 
 /// Interval between two orders to the guard.
 const TICK: Duration = Duration::from_secs(1);
 /// How long the agent has to obtain a lease if the previous agent's guard is gone.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-impl Guarded {
+impl GuardedGuests {
     pub fn begin(&self) {
         self.has_begun.store(true, Ordering::SeqCst);
     }
@@ -71,43 +71,43 @@ async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     }
 }
 
-fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> Locked {
+fn locked_volumes(view: &ClusterState, guests: &BTreeSet<InstanceId>) -> LockedSharedVolumes {
     let instances = guests.iter().filter(|id| view.is_shared_volume(**id)).filter_map(|id| view.instances.get(id));
-    let volumes = instances.flat_map(|instance| view.group_of(instance).ids().collect::<Vec<_>>());
+    let volumes = instances.flat_map(|instance| view.group_of(instance).volume_ids().collect::<Vec<_>>());
     let volumes = volumes.filter_map(|id| Some((view.volume(id)?.pool()?, id)));
     volumes.filter(|(pool, _)| pool.kind.holds_file_locks()).map(|(pool, id)| (pool.name.clone(), id)).collect()
 }
 
 /// Gives orders to the guard, and wakes the guests' tasks whenever this member gets or loses its lease. Ends at shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut may_run = false;
     let mut last_error = None;
     let mut leased_guests = BTreeSet::<InstanceId>::new();
-    let mut locked = Locked::new();
-    let mut seen = None;
+    let mut locked = LockedSharedVolumes::new();
+    let mut seen_version = None;
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
             _ = tick.tick() => {}
         }
         let view = ctx.cluster.view();
-        if seen != Some(view.version) {
-            seen = Some(view.version);
+        if seen_version != Some(view.version) {
+            seen_version = Some(view.version);
             leased_guests = view.assigned_to(ctx.me).filter(|i| needs_lease(&view, i)).map(|i| i.id).collect();
             locked = locked_volumes(&view, &leased_guests);
         }
         let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
-        if !leased_guests.is_empty() && ctx.leases.killed_at().is_none() && lacks_guard(ctx, &view).await {
-            ctx.leases.assume(GRACE_PERIOD);
+        if !leased_guests.is_empty() && ctx.leases.kill_deadline().is_none() && lacks_guard(ctx, &view).await {
+            ctx.leases.assume_short_lease(GRACE_PERIOD);
         }
         // Until the agent has begun its work, a stale view may lack the guests, so no empty order is sent.
-        if let Some(killed_at) = ctx.leases.killed_at()
+        if let Some(killed_at) = ctx.leases.kill_deadline()
             && (has_begun || !leased_guests.is_empty())
         {
-            match ctx.guard.notify(killed_at, &leased_guests, &locked).await {
+            match ctx.guard.send_order(killed_at, &leased_guests, &locked).await {
                 Ok(()) => {
                     ctx.guarded.set(leased_guests.clone());
                     last_error = None;
@@ -136,18 +136,18 @@ pub async fn run(agent: Arc<dyn Agent>) {
 }
 
 /// Reports to the cluster which guests are killed when the lease expires. Ends at shutdown.
-pub async fn notify(agent: Arc<dyn Agent>) {
-    let ctx = agent.migration();
+pub async fn report_guarded_guests(agent: Arc<dyn Agent>) {
+    let ctx = agent.migration_context();
     let mut reported = None;
-    let mut ran = false;
+    let mut had_lease = false;
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
             () = tokio::time::sleep(TICK) => {}
         }
-        let runs = matches!(ctx.leases.permission(), Permission::Run(_));
+        let has_lease = matches!(ctx.leases.permission(), Permission::Run(_));
         // After a new lease, skip one tick, so that fenced guests restart while they are still recorded as guarded.
-        if !std::mem::replace(&mut ran, runs) || !runs {
+        if !std::mem::replace(&mut had_lease, has_lease) || !has_lease {
             continue;
         }
         let view = ctx.cluster.view();
@@ -188,41 +188,41 @@ pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
 
 /// What the lease means for the task of a guest.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum LeaseVerdict {
     /// The guest needs no lease.
-    Unbound,
+    NoLeaseNeeded,
     /// The guest needs a lease, and this member holds one.
     Leased,
     /// The guest must not run now. The pass ends with this result.
-    Held(Pass),
+    MustNotRun(Pass),
 }
 
 /// Stops a guest if this member's lease requires it.
-pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdict {
+pub async fn enforce_lease(ctx: &Context, view: &StateView, instance: &Instance) -> LeaseVerdict {
     if !needs_lease(view, instance) {
-        return Verdict::Unbound;
+        return LeaseVerdict::NoLeaseNeeded;
     }
     let permission = ctx.leases.permission();
-    let Some(driver) = ctx.drivers.of(instance) else { return Verdict::Unbound };
-    let killed = StopMode { force: true, timeout_secs: None };
+    let Some(driver) = ctx.drivers.for_instance(instance) else { return LeaseVerdict::NoLeaseNeeded };
+    let force_stop = StopMode { force: true, timeout_secs: None };
     let stopped = match permission {
-        Permission::Run(version) if view.version >= version => return Verdict::Leased,
+        Permission::Run(version) if view.version >= version => return LeaseVerdict::Leased,
         Permission::Run(_) => {
-            return Verdict::Held(Pass::Later(StepError::Busy("this member is still catching up".into())));
+            return LeaseVerdict::MustNotRun(Pass::Later(StepError::Busy("this member is still catching up".into())));
         }
         // The task is woken when the permission changes.
-        Permission::Unknown => return Verdict::Held(Pass::Done),
+        Permission::Unknown => return LeaseVerdict::MustNotRun(Pass::Done),
         Permission::Stop => {
-            let left = ctx.leases.killed_at().unwrap_or_default().saturating_sub(host_info::uptime());
-            let timeout_secs = u32::try_from(left.as_secs()).ok().filter(|secs| *secs > 0);
+            let time_left = ctx.leases.kill_deadline().unwrap_or_default().saturating_sub(host_info::uptime());
+            let timeout_secs = u32::try_from(time_left.as_secs()).ok().filter(|secs| *secs > 0);
             match driver.stop(instance.id, StopMode { force: timeout_secs.is_none(), timeout_secs }).await {
-                Err(Error::Timeout { .. }) => driver.stop(instance.id, killed).await,
+                Err(Error::Timeout { .. }) => driver.stop(instance.id, force_stop).await,
                 stopped => stopped,
             }
         }
-        Permission::Kill => driver.stop(instance.id, killed).await,
+        Permission::Kill => driver.stop(instance.id, force_stop).await,
     };
-    Verdict::Held(match stopped {
+    LeaseVerdict::MustNotRun(match stopped {
         Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
         Err(error) => Pass::Later(error.into()),
     })

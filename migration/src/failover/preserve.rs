@@ -1,7 +1,7 @@
 //! Volumes that this member had when it was lost. Another member continued from a standby copy, which may be
 //! missing the latest changes, so they become storage volumes in which users can look for those changes.
 //!
-//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`resume`] finds those that a crash
+//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`register_unrecorded`] finds those that a crash
 //! has left without one.
 
 mod snapshots;
@@ -21,21 +21,21 @@ use basalt_storage::{FoundVolume, NewVolume, Store};
 use crate::context::Context;
 
 /// Preserves the root volumes that this member has of the instance, if they were lost with it.
-pub async fn root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+pub async fn preserve_root(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     if instance.pending.abandoned.is_empty() {
         return Ok(());
     }
     let _held = ctx.pools.lock(instance.id).write().await;
-    for (pool, store) in ctx.pools.open() {
+    for (pool, store) in ctx.pools.ready_pools() {
         // A pool error must fail the call: otherwise the caller could remove a volume that was not preserved.
         let Some(found) = store.volumes.find(instance.id.into()).await? else { continue };
-        volume(ctx, view, &store, &pool, &found).await?;
+        preserve_volume(ctx, view, &store, &pool, &found).await?;
     }
     Ok(())
 }
 
 /// Preserves a root or storage volume that is about to be removed, if it was lost with this member. The caller holds its lock.
-pub async fn volume(
+pub async fn preserve_volume(
     ctx: &Context,
     view: &ClusterState,
     store: &Store,
@@ -47,17 +47,17 @@ pub async fn volume(
     }
     let Some(lost) = LostVolume::new(view, found.id, found.epoch) else { return Ok(()) };
     let _held = ctx.pools.lock(lost.id).write().await;
-    let snapshots = snapshots::selected(view, store, found.id, lost.id).await?;
+    let snapshots = snapshots::select_to_keep(view, store, found.id, lost.id).await?;
     store.streams.rename(found.id, snapshots, &NewVolume::custom(lost.id, Epoch(1), lost.content, None)).await?;
     register(ctx, view, store, pool, &lost).await
 }
 
 /// Creates the missing records of preserved `volumes` on this member. The next call retries failures.
-pub async fn resume(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
+pub async fn register_unrecorded(ctx: &Context, volumes: &BTreeSet<(VolumeId, PoolName)>) {
     let view = ctx.cluster.view();
     for (id, pool) in volumes {
         if view.volumes.contains_key(id)
-            || view.may_remove(*id, Epoch::default())
+            || view.may_remove_volume_data(*id, Epoch::default())
             || LostVolume::find(&view, *id).is_none()
         {
             continue;
@@ -108,7 +108,7 @@ impl<'a> LostVolume<'a> {
             },
             None => {
                 let Instance { name, project, spec, .. } = view.instances.get(&InstanceId(original.0))?;
-                let size = layout::root_of(view, project, spec).ok().and_then(|root| root.size);
+                let size = layout::root_disk_for_spec(view, project, spec).ok().and_then(|root| root.size);
                 let id = VolumeId::abandoned(original, epoch);
                 LostVolume { id, original, epoch, name: name.as_str(), project, content: spec.kind.into(), size }
             }

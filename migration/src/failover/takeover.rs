@@ -8,7 +8,7 @@ use basalt_step::StepError;
 use crate::context::Context;
 
 /// Returns the command that makes this member the owner.
-pub(crate) async fn complete(
+pub(crate) async fn completion_command(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
@@ -16,7 +16,7 @@ pub(crate) async fn complete(
 ) -> Result<FailoverCommand, StepError> {
     let group = view.moving_group(instance);
     let mut snapshots = Vec::new();
-    for id in group.ids().filter(|id| !view.is_shared_volume(*id)).collect::<Vec<_>>() {
+    for id in group.volume_ids().filter(|id| !view.is_shared_volume(*id)).collect::<Vec<_>>() {
         let pool = view.pool_of(id).ok_or("the instance has no root disk")?;
         snapshots.extend(ctx.pools.get(&pool)?.snapshots.list(id).await?);
     }

@@ -33,15 +33,15 @@ use tokio::time::{Instant, sleep, timeout};
 pub const COMMAND: &str = "guard";
 
 /// Name of the file in the state directory that identifies the guard process.
-const RECORD: &str = "guard.json";
+const PROCESS_RECORD_FILE: &str = "guard.json";
 /// The line that the guard prints once it has its first order.
-const READY: &str = "ready\n";
+const READY_LINE: &str = "ready\n";
 /// How often the guard checks the deadline.
 const TICK: Duration = Duration::from_millis(200);
 /// How long to wait for a newer order before guests are killed.
 const NEWER_ORDER_WAIT: Duration = Duration::from_millis(20);
 /// How long an order may take to arrive.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit of one attempt to kill a guest, and the initial interval between attempts, which then grows.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const KILL_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,12 +65,12 @@ struct Order {
     /// Host uptime at which the guests are killed, in milliseconds.
     kill_at: u64,
     guests: BTreeSet<InstanceId>,
-    locked: Locked,
+    locked: LockedSharedVolumes,
 }
 
 /// The guests' volumes in shared directories. The processes that export them outlive the guests, and their locks would
 /// prevent a failover.
-pub(crate) type Locked = BTreeSet<(PoolName, VolumeId)>;
+pub(crate) type LockedSharedVolumes = BTreeSet<(PoolName, VolumeId)>;
 
 /// The agent's handle to the guard process.
 #[derive(Debug)]
@@ -92,18 +92,18 @@ impl Guard {
     }
 
     /// Sends the guard the deadline for these guests, and starts it if necessary. Without guests, the guard exits.
-    pub(crate) async fn notify(
+    pub(crate) async fn send_order(
         &self,
         kill_at: Duration,
         guests: &BTreeSet<InstanceId>,
-        locked: &Locked,
+        locked: &LockedSharedVolumes,
     ) -> io::Result<()> {
         let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
         let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone(), locked: locked.clone() })?;
         order.push(b'\n');
         let mut orders = self.orders.lock().await;
         if let Some(sender) = &mut *orders
-            && matches!(timeout(TIMEOUT, sender.write_all(&order)).await, Ok(Ok(())))
+            && matches!(timeout(ORDER_TIMEOUT, sender.write_all(&order)).await, Ok(Ok(())))
         {
             return Ok(());
         }
@@ -119,19 +119,19 @@ impl Guard {
         let log = self.settings.state_dir.join("guard.log");
         let log = tokio::fs::File::options().create(true).append(true).open(log).await?.into_std().await;
         let (reader, writer) = io::pipe()?;
-        let (answer, reported) = io::pipe()?;
+        let (stdout_reader, stdout_writer) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
             .directory("/");
-        let started = self.runner.attach(invocation, [reader.into(), reported.into(), log.into()]).await;
+        let started = self.runner.attach(invocation, [reader.into(), stdout_writer.into(), log.into()]).await;
         started.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
         let mut sender = pipe::Sender::from_owned_fd(writer.into())?;
         sender.write_all(order).await?;
-        let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();
-        match timeout(TIMEOUT, answer.next_line()).await?? {
-            Some(line) if line == READY.trim_end() => Ok(sender),
+        let mut stdout_reader = BufReader::new(pipe::Receiver::from_owned_fd(stdout_reader.into())?).lines();
+        match timeout(ORDER_TIMEOUT, stdout_reader.next_line()).await?? {
+            Some(line) if line == READY_LINE.trim_end() => Ok(sender),
             Some(_) | None => {
                 Err(io::Error::other("its process exited immediately: see guard.log in the state directory"))
             }
@@ -151,9 +151,9 @@ pub enum Presence {
 
 /// Returns the state of the guard process that belongs to this state directory.
 pub async fn presence(state_dir: &Path) -> Presence {
-    let record = state_dir.join(RECORD);
+    let record = state_dir.join(PROCESS_RECORD_FILE);
     let found = spawn_blocking("find the guard", move || match read(&record) {
-        Some(process) if process.alive() => Presence::Alive,
+        Some(process) if process.is_alive() => Presence::Alive,
         Some(_) => Presence::Dead,
         None => Presence::Dismissed,
     });
@@ -162,7 +162,7 @@ pub async fn presence(state_dir: &Path) -> Presence {
 
 /// Kills the guard process, which would otherwise kill guests that no member takes over any more.
 pub async fn dismiss(state_dir: &Path) -> io::Result<()> {
-    let record = state_dir.join(RECORD);
+    let record = state_dir.join(PROCESS_RECORD_FILE);
     let ended = spawn_blocking("end the guard", move || {
         let Some(process) = read(&record) else { return Ok(()) };
         process.kill()?;
@@ -181,7 +181,7 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
     let Some(first) = orders.next_line().await? else { return Ok(()) };
     let order: Order = serde_json::from_str(&first)?;
-    let record = state_dir.join(RECORD);
+    let record = state_dir.join(PROCESS_RECORD_FILE);
     if let Some(former) = read(&record) {
         former.kill()?;
     }
@@ -190,7 +190,7 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
         // The guard still works. The next agent cannot kill it, but it exits by itself.
         tracing::error!(%error, "cannot record this process");
     }
-    io::stdout().write_all(READY.as_bytes())?;
+    io::stdout().write_all(READY_LINE.as_bytes())?;
     io::stdout().flush()?;
     execute(order, orders, drivers, state_dir).await
 }
@@ -200,7 +200,7 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
     let mut is_orphaned = false;
     // When the killing of which guests began, and when the next attempt is due.
     let mut expired: Option<(Instant, BTreeSet<InstanceId>)> = None;
-    let mut due = Instant::now();
+    let mut next_attempt = Instant::now();
     while !order.guests.is_empty() {
         tokio::select! {
             line = orders.next_line(), if !is_orphaned => match line?.map(|line| serde_json::from_str(&line)) {
@@ -226,18 +226,18 @@ async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers, state_
             Some((since, guests)) if *guests == order.guests => *since,
             Some(_) | None => {
                 tracing::warn!("this member's lease has ended: killing the guests that others may take over");
-                due = Instant::now();
-                expired = Some((due, order.guests.clone()));
-                due
+                next_attempt = Instant::now();
+                expired = Some((next_attempt, order.guests.clone()));
+                next_attempt
             }
         };
         if is_orphaned && since.elapsed() > ORPHAN_KILL_PERIOD {
             break;
         }
-        if due <= Instant::now() {
+        if next_attempt <= Instant::now() {
             kill(drivers, &order.guests, KILL_TIMEOUT).await;
-            unlock(state_dir, &order.locked).await;
-            due = Instant::now() + (since.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
+            end_exports(state_dir, &order.locked).await;
+            next_attempt = Instant::now() + (since.elapsed() / 10).clamp(KILL_INTERVAL, KILL_INTERVAL * 10);
         }
     }
     Ok(())
@@ -262,7 +262,7 @@ async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>, limit: Duration)
     join_all(ends).await;
 }
 
-async fn unlock(state_dir: &Path, locked: &Locked) {
+async fn end_exports(state_dir: &Path, locked: &LockedSharedVolumes) {
     let ends = locked.iter().map(|(pool, id)| async move {
         if let Err(error) = basalt_pools::end_export(&HostRunner, state_dir, pool, *id).await {
             tracing::error!(volume = %id, %error, "cannot end the export of a shared volume; trying again");

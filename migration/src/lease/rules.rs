@@ -6,7 +6,7 @@
 //!   counts from when it asked <---- Grant --- counts from now
 //!   ends its guests before that is over       takes over once that is over
 //! ```
-//! **Invariant.** When [`Grants::take`] reports that a lease has ended, the member has stopped its guests, and starts
+//! **Invariant.** When [`Grants::close_if_ended`] reports that a lease has ended, the member has stopped its guests, and starts
 //! none until it has applied the decisions made meanwhile. Clocks are never compared: both sides measure a duration,
 //! which begins earlier on the member. The cluster state records the longest lease that the leader may grant. A new
 //! leader waits that long before any failover.
@@ -50,9 +50,9 @@ pub struct Grant {
 pub struct Grants {
     /// The configured lease length, and when it last changed.
     length: Duration,
-    changed: Instant,
+    length_changed_at: Instant,
     /// When this program was last seen to run.
-    running: Option<Instant>,
+    last_running_at: Option<Instant>,
     term: Option<Term>,
 }
 
@@ -61,62 +61,64 @@ struct Term {
     number: u64,
     since: Instant,
     /// Since when this leader has run without a stall.
-    resumed: Instant,
+    resumed_at: Instant,
     /// Longest lease that a former leader may have granted.
-    former: Duration,
+    former_leader_length: Duration,
     /// Longest lease that this leader may grant. The next leader waits that long.
-    recorded: Duration,
+    recorded_length: Duration,
     version: Version,
-    members: BTreeMap<NodeId, Granted>,
+    members: BTreeMap<NodeId, GrantedLease>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Granted {
+struct GrantedLease {
     until: Instant,
     /// Whether instances are being taken over from the member.
-    closed: bool,
+    is_closed: bool,
 }
 
 impl Grants {
     pub fn new(now: Instant) -> Self {
-        Grants { length: MAX_LEASE_LENGTH, changed: now, running: None, term: None }
+        Grants { length: MAX_LEASE_LENGTH, length_changed_at: now, last_running_at: None, term: None }
     }
 
     /// Updates the lease length from the configuration.
-    pub fn follow(&mut self, length: Duration, now: Instant) {
+    pub fn set_length(&mut self, length: Duration, now: Instant) {
         if length != self.length {
             self.length = length;
-            self.changed = now;
+            self.length_changed_at = now;
         }
     }
 
     /// Records that the agent is running; call it every second. After a stall, healthy members get a full lease length
     /// to renew, as they do from a new leader.
-    pub fn note_running(&mut self, now: Instant) {
+    pub fn record_running(&mut self, now: Instant) {
         if self.was_stalled(now)
             && let Some(current_term) = &mut self.term
         {
-            current_term.resumed = now;
+            current_term.resumed_at = now;
         }
-        self.running = Some(now);
+        self.last_running_at = Some(now);
     }
 
     fn was_stalled(&self, now: Instant) -> bool {
-        self.running.is_some_and(|running| now > running + STALL_THRESHOLD)
+        self.last_running_at.is_some_and(|running| now > running + STALL_THRESHOLD)
     }
 
     /// Returns the maximum lease that the leader of `term` must record before it continues, if that has changed. A
     /// shorter one is due once all longer ones have expired.
-    pub fn due(&mut self, term: u64, now: Instant) -> Option<Duration> {
+    pub fn length_to_record(&mut self, term: u64, now: Instant) -> Option<Duration> {
         let Some(current_term) = self.term.as_mut().filter(|current_term| current_term.number == term) else {
             return Some(self.length);
         };
-        let ended =
-            (current_term.since + current_term.former).max(self.changed + current_term.recorded) + SAFETY_MARGIN;
-        let is_due = self.length > current_term.recorded || self.length < current_term.recorded && now > ended;
+        let ended = (current_term.since + current_term.former_leader_length)
+            .max(self.length_changed_at + current_term.recorded_length)
+            + SAFETY_MARGIN;
+        let is_due =
+            self.length > current_term.recorded_length || self.length < current_term.recorded_length && now > ended;
         if is_due {
             // The shorter length may be committed even if the leader never learns of it.
-            current_term.recorded = current_term.recorded.min(self.length);
+            current_term.recorded_length = current_term.recorded_length.min(self.length);
         }
         is_due.then_some(self.length)
     }
@@ -125,14 +127,22 @@ impl Grants {
     pub fn begin(&mut self, term: u64, recorded: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|current_term| current_term.number == term) {
             Some(current_term) => {
-                current_term.recorded = recorded;
+                current_term.recorded_length = recorded;
                 current_term.version = current_term.version.max(version);
-                current_term.members.values_mut().for_each(|member| member.closed = false);
+                current_term.members.values_mut().for_each(|member| member.is_closed = false);
             }
             None => {
                 let former = recorded;
                 let members = BTreeMap::new();
-                self.term = Some(Term { number: term, since: now, resumed: now, former, recorded, version, members });
+                self.term = Some(Term {
+                    number: term,
+                    since: now,
+                    resumed_at: now,
+                    former_leader_length: former,
+                    recorded_length: recorded,
+                    version,
+                    members,
+                });
             }
         }
     }
@@ -145,10 +155,10 @@ impl Grants {
     /// Grants a lease, as the leader of `term` that a quorum has confirmed `age` ago.
     pub fn grant(&mut self, node: NodeId, term: u64, age: Duration, now: Instant) -> Option<Grant> {
         let current_term = self.term.as_mut().filter(|current_term| current_term.number == term)?;
-        let length = self.length.min(current_term.recorded);
+        let length = self.length.min(current_term.recorded_length);
         let left = length.checked_sub(age)?;
-        let member = current_term.members.entry(node).or_insert(Granted { until: now, closed: false });
-        if member.closed {
+        let member = current_term.members.entry(node).or_insert(GrantedLease { until: now, is_closed: false });
+        if member.is_closed {
             return None;
         }
         member.until = member.until.max(now + left);
@@ -156,34 +166,37 @@ impl Grants {
         Some(Grant { lease_ms, length_ms, version: current_term.version })
     }
 
-    /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::take`].
+    /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::close_if_ended`].
     pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
         if self.was_stalled(now) {
             return false;
         }
         self.term.as_ref().is_some_and(|current_term| {
-            let former = (current_term.since + current_term.former)
-                .max(current_term.resumed + self.length.min(current_term.recorded));
+            let former = (current_term.since + current_term.former_leader_length)
+                .max(current_term.resumed_at + self.length.min(current_term.recorded_length));
             now > current_term.members.get(&node).map_or(former, |member| member.until.max(former)) + SAFETY_MARGIN
         })
     }
 
-    /// Whether the member's last lease has ended. If so, it gets no new lease until [`Grants::allow`].
-    pub fn take(&mut self, node: NodeId, now: Instant) -> bool {
+    /// Whether the member's last lease has ended. If so, it gets no new lease until [`Grants::reopen`].
+    pub fn close_if_ended(&mut self, node: NodeId, now: Instant) -> bool {
         let has_ended = self.has_ended(node, now);
         if has_ended && let Some(current_term) = &mut self.term {
-            current_term.members.entry(node).or_insert(Granted { until: current_term.since, closed: true }).closed =
-                true;
+            current_term
+                .members
+                .entry(node)
+                .or_insert(GrantedLease { until: current_term.since, is_closed: true })
+                .is_closed = true;
         }
         has_ended
     }
 
     /// Allows leases for the member again. `version` includes the decisions about its instances.
-    pub fn allow(&mut self, node: NodeId, version: Version) {
+    pub fn reopen(&mut self, node: NodeId, version: Version) {
         let Some(current_term) = &mut self.term else { return };
         current_term.version = current_term.version.max(version);
         if let Some(member) = current_term.members.get_mut(&node) {
-            member.closed = false;
+            member.is_closed = false;
         }
     }
 }
@@ -223,12 +236,12 @@ impl Lease {
     }
 
     /// Returns the uptime at which guests must be dead, if it is known.
-    pub fn killed_at(&self) -> Option<Duration> {
+    pub fn kill_deadline(&self) -> Option<Duration> {
         self.until.map(|until| until.saturating_sub(self.length / 10))
     }
 
     pub fn permission(&self, now: Duration) -> Permission {
-        let (Some(until), Some(killed_at)) = (self.until, self.killed_at()) else { return Permission::Unknown };
+        let (Some(until), Some(killed_at)) = (self.until, self.kill_deadline()) else { return Permission::Unknown };
         match now {
             now if now >= killed_at => Permission::Kill,
             now if now + self.length / 3 >= until => Permission::Stop,
@@ -249,8 +262,8 @@ mod tests {
     fn leader() -> (Grants, Instant) {
         let now = Instant::now();
         let mut grants = Grants::new(now);
-        grants.follow(LENGTH, now);
-        assert_eq!(grants.due(1, now), Some(LENGTH));
+        grants.set_length(LENGTH, now);
+        assert_eq!(grants.length_to_record(1, now), Some(LENGTH));
         grants.begin(1, LENGTH, Version(7), now);
         (grants, now)
     }
@@ -258,31 +271,31 @@ mod tests {
     #[test]
     fn a_member_is_lost_once_its_last_lease_has_ended() {
         let (mut grants, now) = leader();
-        assert!(!grants.take(NODE, now + LENGTH), "the former leader may have granted one");
+        assert!(!grants.close_if_ended(NODE, now + LENGTH), "the former leader may have granted one");
         let granted = grants.grant(NODE, 1, SECOND, now + LENGTH).unwrap();
         assert_eq!(granted, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(7) });
         let end = now + LENGTH + Duration::from_secs(9);
-        assert!(!grants.take(NODE, end + SAFETY_MARGIN));
+        assert!(!grants.close_if_ended(NODE, end + SAFETY_MARGIN));
         assert!(grants.grant(NODE, 1, LENGTH * 2, end).is_none(), "nobody has confirmed this leader");
         assert!(grants.grant(NODE, 2, Duration::ZERO, end).is_none(), "it has not begun in that term");
-        assert!(grants.take(NODE, end + SAFETY_MARGIN + SECOND));
+        assert!(grants.close_if_ended(NODE, end + SAFETY_MARGIN + SECOND));
         assert!(grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).is_none(), "its instances are being taken over");
-        grants.allow(NODE, Version(9));
+        grants.reopen(NODE, Version(9));
         let granted = grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).unwrap();
         assert_eq!(granted.version, Version(9), "it must know of that");
-        assert!(!grants.take(NODE, end + LENGTH * 2));
+        assert!(!grants.close_if_ended(NODE, end + LENGTH * 2));
     }
 
     #[test]
     fn a_leader_that_was_stalled_waits_for_a_whole_lease() {
         let (mut grants, now) = leader();
-        grants.note_running(now);
+        grants.record_running(now);
         grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
         let resumed = now + LENGTH * 3;
-        assert!(!grants.take(NODE, resumed), "it has not noticed the stall yet");
+        assert!(!grants.close_if_ended(NODE, resumed), "it has not noticed the stall yet");
         for seconds in 0..=11 {
-            grants.note_running(resumed + SECOND * seconds);
-            assert_eq!(grants.take(NODE, resumed + SECOND * seconds), seconds == 11);
+            grants.record_running(resumed + SECOND * seconds);
+            assert_eq!(grants.close_if_ended(NODE, resumed + SECOND * seconds), seconds == 11);
         }
     }
 
@@ -290,22 +303,22 @@ mod tests {
     fn the_next_leader_knows_how_long_leases_may_last() {
         let (mut grants, now) = leader();
         let lease = |grants: &mut Grants, at: Instant| grants.grant(NODE, 1, Duration::ZERO, at).unwrap().lease_ms;
-        assert_eq!(grants.due(1, now + SECOND), None);
-        grants.follow(LENGTH * 2, now + SECOND);
+        assert_eq!(grants.length_to_record(1, now + SECOND), None);
+        grants.set_length(LENGTH * 2, now + SECOND);
         assert_eq!(lease(&mut grants, now + SECOND), 10_000, "longer ones are not recorded yet");
-        assert_eq!(grants.due(1, now + SECOND), Some(LENGTH * 2));
+        assert_eq!(grants.length_to_record(1, now + SECOND), Some(LENGTH * 2));
         grants.begin(1, LENGTH * 2, Version(8), now + SECOND);
         assert_eq!(lease(&mut grants, now + SECOND), 20_000);
-        grants.follow(SECOND, now + SECOND * 2);
+        grants.set_length(SECOND, now + SECOND * 2);
         assert_eq!(lease(&mut grants, now + SECOND * 2), 1000);
-        assert_eq!(grants.due(1, now + SECOND * 22), None, "a long one may not have ended");
-        assert_eq!(grants.due(1, now + SECOND * 23), Some(SECOND));
-        grants.follow(LENGTH * 2, now + SECOND * 23);
+        assert_eq!(grants.length_to_record(1, now + SECOND * 22), None, "a long one may not have ended");
+        assert_eq!(grants.length_to_record(1, now + SECOND * 23), Some(SECOND));
+        grants.set_length(LENGTH * 2, now + SECOND * 23);
         assert_eq!(lease(&mut grants, now + SECOND * 23), 1000, "the short one may be recorded");
         let mut next = Grants::new(now);
-        next.follow(SECOND, now);
+        next.set_length(SECOND, now);
         next.begin(2, LENGTH * 2, Version(9), now);
-        assert!(!next.take(NODE, now + LENGTH * 2) && next.take(NODE, now + LENGTH * 2 + SECOND));
+        assert!(!next.close_if_ended(NODE, now + LENGTH * 2) && next.close_if_ended(NODE, now + LENGTH * 2 + SECOND));
     }
 
     #[test]
@@ -326,7 +339,7 @@ mod tests {
     #[test]
     fn guests_run_on_when_leases_get_longer() {
         let (mut grants, now) = leader();
-        grants.follow(LENGTH * 4, now);
+        grants.set_length(LENGTH * 4, now);
         let granted = grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
         let mut lease = Lease::default();
         lease.renew(granted, SECOND);

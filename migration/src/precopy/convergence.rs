@@ -19,14 +19,14 @@ const MAX_STUCK_ROUNDS: usize = 4;
 #[derive(Debug, Clone)]
 pub(crate) struct Rounds {
     budget: Option<Duration>,
-    done: Vec<Duration>,
+    durations: Vec<Duration>,
     /// Rounds in a row that did not become shorter.
-    stuck: usize,
+    stuck_count: usize,
 }
 
 /// What follows a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextStep {
     /// Another round.
     Round,
     /// The guest can be stopped: the last changes take about as long as the last round.
@@ -38,25 +38,27 @@ pub(crate) enum Next {
 impl Rounds {
     /// Without a `budget`, the last changes take as little time as they can.
     pub(crate) fn new(budget: Option<Duration>) -> Self {
-        Rounds { budget, done: Vec::new(), stuck: 0 }
+        Rounds { budget, durations: Vec::new(), stuck_count: 0 }
     }
 
     /// Decides what follows a round of this duration.
-    pub(crate) fn next(&mut self, took: Duration) -> Next {
+    pub(crate) fn next(&mut self, took: Duration) -> NextStep {
         // The first round copies everything, so it gives no information about the changes.
-        let before = self.done.get(1..).and_then(<[Duration]>::last).copied();
-        self.done.push(took);
-        if self.done.len() == 1 {
-            return Next::Round;
+        let before = self.durations.get(1..).and_then(<[Duration]>::last).copied();
+        self.durations.push(took);
+        if self.durations.len() == 1 {
+            return NextStep::Round;
         }
         let shrinks = before.is_none_or(|before| took < before.mul_f64(SHRINK_RATIO));
-        self.stuck = if shrinks { 0 } else { self.stuck + 1 };
+        self.stuck_count = if shrinks { 0 } else { self.stuck_count + 1 };
         match self.budget {
-            Some(budget) if took <= budget => Next::Stop,
-            Some(_) if self.stuck >= MAX_STUCK_ROUNDS || self.done.len() >= 2 * MAX_ROUNDS => Next::Refuse(took),
-            Some(_) => Next::Round,
-            None if self.stuck > 0 || self.done.len() >= MAX_ROUNDS => Next::Stop,
-            None => Next::Round,
+            Some(budget) if took <= budget => NextStep::Stop,
+            Some(_) if self.stuck_count >= MAX_STUCK_ROUNDS || self.durations.len() >= 2 * MAX_ROUNDS => {
+                NextStep::Refuse(took)
+            }
+            Some(_) => NextStep::Round,
+            None if self.stuck_count > 0 || self.durations.len() >= MAX_ROUNDS => NextStep::Stop,
+            None => NextStep::Round,
         }
     }
 }
@@ -67,14 +69,14 @@ mod tests {
 
     use super::*;
 
-    fn run(budget: Option<u64>, rounds: &[u64]) -> Vec<Next> {
+    fn run(budget: Option<u64>, rounds: &[u64]) -> Vec<NextStep> {
         let mut all = Rounds::new(budget.map(Duration::from_millis));
         rounds.iter().map(|took| all.next(Duration::from_millis(*took))).collect()
     }
 
     #[test]
     fn the_guest_stops_when_rounds_are_short_enough() {
-        use Next::{Refuse, Round, Stop};
+        use NextStep::{Refuse, Round, Stop};
         assert_eq!(run(Some(500), &[60_000, 3_000, 400]), [Round, Round, Stop]);
         // Even if the first one was short: it says nothing of what the guest writes.
         assert_eq!(run(Some(500), &[100, 100]), [Round, Stop]);
@@ -92,10 +94,10 @@ mod tests {
             times in proptest::collection::vec(1u64..100_000, 200),
         ) {
             let decisions = run(budget, &times);
-            let end = decisions.iter().position(|next| *next != Next::Round);
+            let end = decisions.iter().position(|next| *next != NextStep::Round);
             prop_assert!(end.is_some_and(|end| end > 0), "{decisions:?}");
             if let (Some(end), Some(budget)) = (end, budget) {
-                prop_assert_eq!(decisions[end] == Next::Stop, times[end] <= budget);
+                prop_assert_eq!(decisions[end] == NextStep::Stop, times[end] <= budget);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_step::StepError;
 use basalt_storage::Recurrence;
-use basalt_transfer::volume::standby::{RoundRequest, original, prepare};
+use basalt_transfer::volume::standby::{RoundRequest, copyable_instance, prepare_round};
 
 use crate::context::Agent;
 use crate::pause::PreparedSnapshots;
@@ -15,20 +15,20 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes the requested states. Must not be cancelled: the guests would stay paused.
 pub async fn capture(agent: &Arc<dyn Agent>, request: &RoundRequest) -> Result<(), StepError> {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     // Readers such as backups may hold the volumes for hours, so they are not excluded.
-    let prepared = tokio::time::timeout(LOCK_TIMEOUT, prepare(&ctx.transfers, request)).await;
+    let prepared = tokio::time::timeout(LOCK_TIMEOUT, prepare_round(&ctx.transfers, request)).await;
     let (stores, _held) = prepared.map_err(|_| StepError::Busy("one of the volumes is busy".into()))??;
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let found =
-        original(&view, request.keeper, request.instance).filter(|(_, owner)| *owner == (ctx.me, request.epoch));
+    let found = copyable_instance(&view, request.keeper, request.instance)
+        .filter(|(_, owner)| *owner == (ctx.me, request.epoch));
     let (instance, _) = found.ok_or("the instance is being moved, or its disk is being replaced")?;
     if request.states.is_empty() {
         return Ok(());
     }
     let mut guests = view.group_of(instance).instances;
     for wanted in &request.states {
-        guests.extend(ctx.transfers.volume_sender.holders(&view, wanted.volume).await?);
+        guests.extend(ctx.transfers.volume_sender.writing_vms(&view, wanted.volume).await?);
     }
     guests.sort_by_key(|guest| guest.id);
     guests.dedup_by_key(|guest| guest.id);

@@ -41,15 +41,15 @@ impl Contact {
     }
 
     /// How long the round has waited.
-    pub(super) fn waited(&self) -> Duration {
+    pub(super) fn outage_time(&self) -> Duration {
         let outages = self.outages.lock();
         outages.total + outages.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Records the result of a probe that began at `asked`. Returns the length of the outage that has ended with it.
-    pub(super) fn record(&self, answers: bool, asked: Instant) -> Duration {
+    pub(super) fn record_probe(&self, has_answered: bool, asked: Instant) -> Duration {
         let mut outages = self.outages.lock();
-        if !answers {
+        if !has_answered {
             outages.since.get_or_insert(asked);
             return Duration::ZERO;
         }
@@ -62,14 +62,14 @@ impl Contact {
         let asked = Instant::now();
         let link = ctx.transfers.transport.link(self.owner);
         // The owner sends nothing that a quorum has not confirmed.
-        let has_leader = !ctx.cluster.standing().stale;
-        let answers = has_leader && matches!(timeout(PROBE_INTERVAL, link.open()).await, Ok(Ok(_)));
-        self.record(answers, asked)
+        let has_leader = !ctx.cluster.raft_status().stale;
+        let has_answered = has_leader && matches!(timeout(PROBE_INTERVAL, link.open()).await, Ok(Ok(_)));
+        self.record_probe(has_answered, asked)
     }
 
     /// Probes the owner during a transfer. Returns if the transfer should rather start over, because a long outage has
     /// ended and it `may_restart`.
-    pub(super) async fn watch(&self, ctx: &Context, may_restart: bool) {
+    pub(super) async fn until_restart_is_due(&self, ctx: &Context, may_restart: bool) {
         loop {
             sleep(PROBE_INTERVAL).await;
             if self.probe(ctx).await >= LONG_OUTAGE && may_restart {
@@ -85,6 +85,6 @@ impl Contact {
             sleep(PROBE_INTERVAL).await;
             self.probe(ctx).await;
         }
-        !self.waited().is_zero()
+        !self.outage_time().is_zero()
     }
 }

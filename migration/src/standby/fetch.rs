@@ -7,13 +7,13 @@
 //! ZFS applies changes only to a state that was received as a ZFS stream: once files were compared, every later state
 //! would need a comparison too. So everything is resent instead, at most once a day and if there is enough space. That
 //! does not help if the instance's snapshots do not form a chain, as after restoring an old one: then files are
-//! compared until those snapshots are deleted. See [`Unfit`].
+//! compared until those snapshots are deleted. See [`NativeStreamFailure`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_model::{Epoch, InstanceId, PoolName, SnapshotId};
-use basalt_pools::standby_copies::Unfit;
+use basalt_pools::standby_copies::NativeStreamFailure;
 use basalt_step::StepError;
 use basalt_storage::{ErrorKind, FoundVolume, NewVolume, Progress, Store};
 use basalt_transfer::volume::{self, Source};
@@ -34,42 +34,48 @@ pub(super) fn is_same_history(one: Epoch, other: Epoch) -> bool {
 
 /// An incoming state of a standby copy.
 #[derive(Debug)]
-pub(super) struct Receiving<'a> {
+pub(super) struct IncomingState<'a> {
     pub(super) source: &'a Source,
-    pub(super) place: (&'a Store, &'a PoolName),
+    pub(super) store_and_pool: (&'a Store, &'a PoolName),
     /// The copy, with the epoch that it has or gets.
     pub(super) to: &'a NewVolume,
     /// The existing copy that this state updates.
-    pub(super) found: Option<&'a FoundVolume>,
+    pub(super) existing_copy: Option<&'a FoundVolume>,
     /// The snapshots that the copy should have afterwards.
     pub(super) snapshots: &'a BTreeSet<SnapshotId>,
 }
 
 /// Returns the epochs for which ZFS streams are tried, in order, and whether they refresh the copy. An incremental
 /// transfer is tried twice: ZFS does not distinguish an incompatible stream from a transient error.
-fn streams(found: Option<Epoch>, to: Epoch, may_resend: bool) -> Vec<(Epoch, bool)> {
-    let mut streams = vec![(found.unwrap_or(to), found.is_some()); 2];
+fn stream_attempts(existing_epoch: Option<Epoch>, to: Epoch, may_resend: bool) -> Vec<(Epoch, bool)> {
+    let mut streams = vec![(existing_epoch.unwrap_or(to), existing_epoch.is_some()); 2];
     streams.extend(
-        found.filter(|found| may_resend && found.0 & RESEND_MASK != RESEND_MASK).map(|found| (found.next(), false)),
+        existing_epoch
+            .filter(|existing_epoch| may_resend && existing_epoch.0 & RESEND_MASK != RESEND_MASK)
+            .map(|existing_epoch| (existing_epoch.next(), false)),
     );
     streams
 }
 
 /// What was received as ZFS streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sent {
+enum StreamKind {
     /// The changes that the copy was missing.
     Changes,
     /// A full copy that replaces the existing one.
     Full,
 }
 
-impl Receiving<'_> {
+impl IncomingState<'_> {
     /// Fetches the state. `last` and the result record the latest time that ZFS streams could not be applied.
-    pub(super) async fn bring(&self, ctx: &Context, last: Option<Unfit>) -> Result<Option<Unfit>, StepError> {
-        let (store, pool) = self.place;
+    pub(super) async fn receive(
+        &self,
+        ctx: &Context,
+        last: Option<NativeStreamFailure>,
+    ) -> Result<Option<NativeStreamFailure>, StepError> {
+        let (store, pool) = self.store_and_pool;
         let epoch = self.to.epoch;
-        let refresh = self.found.is_some();
+        let refresh = self.existing_copy.is_some();
         let needs_linear_history =
             ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind.streams_need_linear_history());
         if !needs_linear_history || store.native.is_none() {
@@ -77,54 +83,57 @@ impl Receiving<'_> {
             return Ok(None);
         }
         let since = ctx.clock.now();
-        let last = last.filter(|last| last.lasts(since, self.snapshots));
+        let last = last.filter(|last| last.is_likely_to_recur(since, self.snapshots));
         if last.as_ref().is_some_and(|last| last.is_compared) {
             self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
             return Ok(last);
         }
-        match self.stream(ctx, last.is_none()).await? {
-            Some(Sent::Changes) => Ok(last),
-            Some(Sent::Full) => Ok(Some(Unfit { since, is_compared: false, snapshots: BTreeSet::new() })),
+        match self.fetch_zfs_streams(ctx, last.is_none()).await? {
+            Some(StreamKind::Changes) => Ok(last),
+            Some(StreamKind::Full) => {
+                Ok(Some(NativeStreamFailure { since, is_compared: false, snapshots: BTreeSet::new() }))
+            }
             None => {
                 self.fetch(ctx, epoch, refresh, StreamFormat::Changes).await?;
-                Ok(Some(Unfit { since, is_compared: true, snapshots: self.snapshots.clone() }))
+                Ok(Some(NativeStreamFailure { since, is_compared: true, snapshots: self.snapshots.clone() }))
             }
         }
     }
 
     /// Fetches the state as ZFS streams. Returns `None` if they cannot be applied. `may_resend` allows a full resend.
-    async fn stream(&self, ctx: &Context, may_resend: bool) -> Result<Option<Sent>, StepError> {
-        for (epoch, refresh) in streams(self.found.map(|found| found.epoch), self.to.epoch, may_resend) {
-            let sent = if self.found.is_some() && !refresh { Sent::Full } else { Sent::Changes };
-            if sent == Sent::Full && !self.has_space().await? {
+    async fn fetch_zfs_streams(&self, ctx: &Context, may_resend: bool) -> Result<Option<StreamKind>, StepError> {
+        for (epoch, refresh) in stream_attempts(self.existing_copy.map(|found| found.epoch), self.to.epoch, may_resend)
+        {
+            let sent = if self.existing_copy.is_some() && !refresh { StreamKind::Full } else { StreamKind::Changes };
+            if sent == StreamKind::Full && !self.has_space_for_resend().await? {
                 continue;
             }
             match self.fetch(ctx, epoch, refresh, StreamFormat::Native).await {
                 Ok(()) => return Ok(Some(sent)),
-                Err(Error::Unfit) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(Error::IncompatibleStream) => tokio::time::sleep(RETRY_DELAY).await,
                 // Other volumes have used up the space meanwhile.
-                Err(Error::Store(error)) if sent == Sent::Full && error.kind() == ErrorKind::NoSpace => {}
+                Err(Error::Store(error)) if sent == StreamKind::Full && error.kind() == ErrorKind::NoSpace => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(None)
     }
 
-    async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, way: StreamFormat) -> Result<(), Error> {
-        let (store, pool) = self.place;
+    async fn fetch(&self, ctx: &Context, epoch: Epoch, refresh: bool, format: StreamFormat) -> Result<(), Error> {
+        let (store, pool) = self.store_and_pool;
         let to = NewVolume { epoch, ..*self.to };
-        let store = match way {
+        let store = match format {
             StreamFormat::Native => with_rewind_recorder(ctx, InstanceId(self.source.volume.0), store),
             StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
-        let destination = volume::Destination { store: &store, pool, to: &to, refresh, way };
+        let destination = volume::Destination { store: &store, pool, to: &to, refresh, format };
         volume::fetch(&ctx.transfers, self.source, destination, &Progress::new()).await.map(drop)
     }
 
     /// Whether the pool can hold the copy twice for a while, and then still has as much space left.
-    async fn has_space(&self) -> Result<bool, StepError> {
-        let used = self.found.and_then(|found| found.bytes_used).unwrap_or(u64::MAX);
-        let space = self.place.0.volumes.space().await?;
+    async fn has_space_for_resend(&self) -> Result<bool, StepError> {
+        let used = self.existing_copy.and_then(|found| found.bytes_used).unwrap_or(u64::MAX);
+        let space = self.store_and_pool.0.volumes.space().await?;
         Ok(space.total.saturating_sub(space.used) / 2 > used)
     }
 }
@@ -136,10 +145,10 @@ mod tests {
     #[test]
     fn what_does_not_fit_comes_once_more_as_a_whole() {
         let [first, may_resend, last, next] = [0x100, 0x101, 0x1ff, 0x200].map(Epoch);
-        assert_eq!(streams(None, first, true), [(first, false); 2]);
-        assert_eq!(streams(Some(first), first, true), [(first, true), (first, true), (may_resend, false)]);
-        assert_eq!(streams(Some(first), first, false), [(first, true); 2]);
-        assert_eq!(streams(Some(last), last, true), [(last, true); 2]);
+        assert_eq!(stream_attempts(None, first, true), [(first, false); 2]);
+        assert_eq!(stream_attempts(Some(first), first, true), [(first, true), (first, true), (may_resend, false)]);
+        assert_eq!(stream_attempts(Some(first), first, false), [(first, true); 2]);
+        assert_eq!(stream_attempts(Some(last), last, true), [(last, true); 2]);
         assert!(is_same_history(first, last) && !is_same_history(last, next));
     }
 }

@@ -4,8 +4,8 @@ use basalt_model::instance::Instance;
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, CustomVolume, InstanceGroup};
 use basalt_model::{ClusterState, Epoch, NodeId, PoolName, SnapshotId, VolumeId, VolumeName};
-use basalt_pools::standby_copies::Disk;
-use basalt_transfer::volume::standby::original;
+use basalt_pools::standby_copies::DiskGeneration;
+use basalt_transfer::volume::standby::copyable_instance;
 
 /// A volume that is copied. A round ends as soon as any of this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,16 +17,16 @@ pub(super) struct Original {
     pub(super) pool: PoolName,
     pub(super) kind: PoolKind,
     pub(super) content: Content,
-    pub(super) disk: Disk,
+    pub(super) disk: DiskGeneration,
     /// Grows with each restore under this owner.
-    restores: u64,
+    restore_count: u64,
 }
 
 impl Original {
     /// Returns all volumes of a group in the order of their ids, unless one of them cannot be copied to `keeper` now.
     pub(super) fn all(view: &ClusterState, keeper: NodeId, group: &InstanceGroup<'_>) -> Option<Vec<Self>> {
         let roots = group.instances.iter().map(|instance| {
-            let (instance, owner) = original(view, keeper, instance.id)?;
+            let (instance, owner) = copyable_instance(view, keeper, instance.id)?;
             Self::root(view, instance, owner)
         });
         let mut all: Vec<Self> =
@@ -44,8 +44,8 @@ impl Original {
             kind: view.pools.get(&pool)?.kind,
             pool,
             content: instance.spec.kind.into(),
-            disk: Disk::of(instance),
-            restores: instance.pending.restore.map_or(0, |restore| restore.request),
+            disk: DiskGeneration::of(instance),
+            restore_count: instance.pending.restore.map_or(0, |restore| restore.request),
         })
     }
 
@@ -58,21 +58,21 @@ impl Original {
             pool: volume.pool.clone(),
             kind,
             content: volume.content,
-            disk: Disk::of_volume(volume),
-            restores: volume.job.number,
+            disk: DiskGeneration::of_volume(volume),
+            restore_count: volume.job.number,
         })
     }
 
     /// Identifies the history that the volume's states belong to. A file system cannot continue from a state of another
     /// history; a new one begins with each change of owner, rebuild and restore. The last bits are reserved for
     /// [`super::fetch`].
-    pub(super) fn history(&self) -> Epoch {
-        Epoch((self.owner.1.0 << 32) + (self.restores << 8))
+    pub(super) fn history_epoch(&self) -> Epoch {
+        Epoch((self.owner.1.0 << 32) + (self.restore_count << 8))
     }
 }
 
 /// Returns the snapshots of a volume in any stage.
-pub(super) fn recorded(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
+pub(super) fn recorded_snapshots(view: &ClusterState, id: VolumeId) -> impl Iterator<Item = SnapshotId> {
     view.snapshots_of_any(id).map(|found| found.id)
 }
 
@@ -89,7 +89,7 @@ mod tests {
         state.pools.insert(data.pool.clone(), testing::pool("default"));
         let histories = [(1, 0), (1, 7), (2, 0)].map(|(epoch, restores)| {
             (data.epoch, data.job.number) = (Epoch(epoch), restores);
-            Original::custom(&state, &data).unwrap().history()
+            Original::custom(&state, &data).unwrap().history_epoch()
         });
         assert!(histories[0] < histories[1] && histories[1] < histories[2]);
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::{InstanceId, SnapshotId, VolumeId};
 use basalt_pools::Pools;
-use basalt_pools::standby_copies::{Disk, Moment};
+use basalt_pools::standby_copies::{DiskGeneration, Moment};
 use basalt_storage::{Error, Native, NativeBuild, NewVolume, Progress, Store};
 use tokio::io::AsyncWrite;
 
@@ -23,7 +23,7 @@ struct RewindRecorder {
     pools: Arc<Pools>,
     instance: InstanceId,
     /// For each snapshot of the instance, the disk that it belongs to and its time.
-    taken: BTreeMap<SnapshotId, (Disk, Moment)>,
+    snapshot_times: BTreeMap<SnapshotId, (DiskGeneration, Moment)>,
 }
 
 /// Returns the same store, with native streams that record rollbacks.
@@ -32,11 +32,11 @@ pub(super) fn with_rewind_recorder(ctx: &Context, instance: InstanceId, store: &
     let now = Moment::now(&ctx.clock);
     let pools = ctx.pools.clone();
     let taken = view.snapshots_of(instance).filter_map(|snapshot| {
-        let disk = Disk::of_snapshot(view.instances.get(&instance)?, snapshot);
+        let disk = DiskGeneration::of_snapshot(view.instances.get(&instance)?, snapshot);
         Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
     });
     let taken = taken.collect();
-    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, taken }) as Arc<dyn Native>;
+    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times: taken }) as Arc<dyn Native>;
     Store { native: store.native.clone().map(wrap), ..store.clone() }
 }
 
@@ -59,8 +59,8 @@ impl Native for RewindRecorder {
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         // The base may be the state of the last round, which is not a snapshot of the instance.
-        if let Some(&(disk, moment)) = base.and_then(|base| self.taken.get(&base)) {
-            self.pools.copies.rewind(self.instance, disk, moment).await;
+        if let Some(&(disk, moment)) = base.and_then(|base| self.snapshot_times.get(&base)) {
+            self.pools.copies.record_rollback(self.instance, disk, moment).await;
         }
         self.native.build(to, base).await
     }
@@ -115,20 +115,20 @@ mod tests {
         let web = testing::instance("web");
         let now = Moment::now(&Clock::default());
         let instance = web.id;
-        let disk = Disk::of(&web);
+        let disk = DiskGeneration::of(&web);
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.earlier(Timestamp(7));
-        pools.copies.rewind(instance, disk, now).await;
+        pools.copies.record_rollback(instance, disk, now).await;
         let native = RewindRecorder {
             native: Arc::new(Broken),
             pools: pools.clone(),
             instance,
-            taken: [(old, (disk, taken))].into(),
+            snapshot_times: [(old, (disk, taken))].into(),
         };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
         for (base, at) in [(last, now.at), (old, taken.at)] {
             assert!(native.build(&to, Some(base)).await.is_err());
-            assert_eq!(pools.copies.at(&web), Some(at));
+            assert_eq!(pools.copies.recovery_point(&web), Some(at));
         }
     }
 }

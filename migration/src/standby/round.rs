@@ -12,35 +12,35 @@ use basalt_transfer::volume::standby::RoundRequest;
 
 use super::contact::Contact;
 use super::original::Original;
-use super::reachable;
+use super::updatable_group;
 use super::update::Update;
 use crate::context::Context;
 
 /// Brings the copies of an instance and its group up to date. A first copy takes too long to start over after an outage.
 pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
-    let (group, originals) = reachable(&view, ctx.me, id).ok_or(StepError::Overtaken)?;
+    let (group, originals) = updatable_group(&view, ctx.me, id).ok_or(StepError::Superseded)?;
     let transfer = async {
         let fetched = tokio::select! {
             biased;
             fetched = fetch(ctx, &view, &group, &originals) => fetched,
-            () = contact.watch(ctx, !is_first) => return Err(StepError::Overtaken),
+            () = contact.until_restart_is_due(ctx, !is_first) => return Err(StepError::Superseded),
         };
         if fetched.is_err() && contact.wait_out_outage(ctx).await {
-            return Err(StepError::Overtaken);
+            return Err(StepError::Superseded);
         }
         fetched
     };
     let updates = tokio::select! {
         biased;
-        () = until_originals_change(ctx, id, &originals) => return Err(StepError::Overtaken),
+        () = until_originals_change(ctx, id, &originals) => return Err(StepError::Superseded),
         fetched = transfer => fetched?,
     };
     // Not cancelled, and under the locks: all volumes of a takeover must see the same record, also across a restart.
     let roots = updates.iter().filter(|update| update.original.name.is_none());
     let moments: Vec<_> = roots.map(|root| (InstanceId(root.original.id.0), root.moment)).collect();
-    let volumes = updates.iter().map(|update| (update.original.id, update.next.clone())).collect();
-    let recorded = ctx.pools.copies.record(&moments, &volumes).await;
+    let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();
+    let recorded = ctx.pools.copies.record_round(&moments, &volumes).await;
     recorded.map_err(|error| StepError::Host(format!("cannot record the copy in the state directory: {error}")))?;
     for update in &updates {
         update.prune().await?;
@@ -51,9 +51,10 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
 /// Waits until the volumes to copy have changed. An unreachable owner alone does not end a transfer, which would have
 /// to restart.
 async fn until_originals_change(ctx: &Context, id: InstanceId, originals: &[Original]) {
-    let now = |view: &ClusterState| Original::all(view, ctx.me, &view.copied_group(ctx.me, view.instances.get(&id)?));
+    let current_originals =
+        |view: &ClusterState| Original::all(view, ctx.me, &view.copied_group(ctx.me, view.instances.get(&id)?));
     let mut view = ctx.cluster.view();
-    while now(&view).as_deref() == Some(originals) {
+    while current_originals(&view).as_deref() == Some(originals) {
         view = ctx.cluster.changed_since(view.version).await;
     }
 }
@@ -69,8 +70,8 @@ async fn fetch<'a>(
         updates.push(Update::begin(ctx, original, group.needs_atomic_copy()).await?);
     }
     if group.needs_atomic_copy() {
-        let (owner, epoch) = group.first().placement.owner().ok_or(StepError::Overtaken)?;
-        let states = updates.iter().filter_map(Update::wanted).collect();
+        let (owner, epoch) = group.first().placement.owner().ok_or(StepError::Superseded)?;
+        let states = updates.iter().filter_map(Update::state_to_capture).collect();
         let request = RoundRequest { keeper: ctx.me, instance: group.first().id, epoch, states };
         ctx.transfers.transport.capture(owner, &request).await?;
     }

@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::contact::Contact;
-use super::{reachable, round};
+use super::{round, updatable_group};
 use crate::context::{Agent, Context};
 
 /// Interval between two checks for due copies.
@@ -29,7 +29,7 @@ const FREED_SPACE_DIVISOR: u64 = 100;
 
 /// Keeps this member's copies up to date, until shutdown.
 pub async fn run(agent: Arc<dyn Agent>) {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut scheduler = Scheduler::default();
@@ -38,14 +38,14 @@ pub async fn run(agent: Arc<dyn Agent>) {
         // Cancelling any arm loses nothing: pending rounds stay in `rounds`.
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
-            Some((id, done)) = rounds.next() => scheduler.end(id, done),
+            Some((id, done)) = rounds.next() => scheduler.finish_round(id, done),
             _ = tick.tick() => {
                 let view = ctx.cluster.view();
-                scheduler.follow(ctx, &view);
-                for StartedRound { id, contact, is_first } in scheduler.due(ctx, &view) {
+                scheduler.update_copies(ctx, &view);
+                for StartedRound { id, contact, is_first } in scheduler.start_due_rounds(ctx, &view) {
                     rounds.push(async move { (id, round::run(ctx, id, &contact, is_first).await) });
                 }
-                scheduler.notify(ctx, &view);
+                scheduler.publish_ages(ctx, &view);
             }
         }
     }
@@ -64,31 +64,31 @@ struct StartedRound {
 struct CopySchedule {
     since: Instant,
     /// Start of the last round; `None` if the next one is due.
-    begun: Option<Instant>,
-    runs: bool,
+    last_started_at: Option<Instant>,
+    is_running: bool,
     /// Contact with the owner during the round that runs.
     contact: Option<Arc<Contact>>,
     /// Whether a complete copy exists.
     exists: bool,
     /// Free bytes in the pool before the last round.
-    free: u64,
+    free_bytes_before: u64,
     /// Shortest time from the start of the last round to the next one.
-    rest: Duration,
+    min_interval: Duration,
     /// Why the last round failed.
-    failed: Option<StepError>,
+    last_error: Option<StepError>,
 }
 
 impl CopySchedule {
     fn new(since: Instant, begun: Option<Instant>) -> Self {
         CopySchedule {
             since,
-            begun,
-            runs: false,
+            last_started_at: begun,
+            is_running: false,
             contact: None,
             exists: false,
-            free: 0,
-            rest: Duration::ZERO,
-            failed: None,
+            free_bytes_before: 0,
+            min_interval: Duration::ZERO,
+            last_error: None,
         }
     }
 
@@ -96,42 +96,42 @@ impl CopySchedule {
     /// due at once.
     fn set_exists(&mut self, exists: bool) {
         self.exists = exists;
-        if !exists && !self.runs && self.failed.is_none() {
-            self.begun = None;
+        if !exists && !self.is_running && self.last_error.is_none() {
+            self.last_started_at = None;
         }
     }
 
     /// Returns the owner for which the round waits.
-    fn waits_for(&self) -> Option<NodeId> {
+    fn awaited_owner(&self) -> Option<NodeId> {
         self.contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
     }
 
     fn is_due(&self, now: Instant, interval: Duration) -> bool {
-        let pause = if self.failed.is_some() { self.rest } else { interval.max(self.rest) };
-        !self.runs && self.begun.is_none_or(|begun| now.duration_since(begun) >= pause)
+        let pause = if self.last_error.is_some() { self.min_interval } else { interval.max(self.min_interval) };
+        !self.is_running && self.last_started_at.is_none_or(|begun| now.duration_since(begun) >= pause)
     }
 
     /// Whether its pool was full and now has more free space. `space` returns the free bytes and the size of the pool.
     fn has_more_space(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
-        if self.runs || !matches!(self.failed, Some(StepError::NoSpace(_))) {
+        if self.is_running || !matches!(self.last_error, Some(StepError::NoSpace(_))) {
             return false;
         }
         let (free, total) = space();
-        free > self.free.saturating_add(total / FREED_SPACE_DIVISOR)
+        free > self.free_bytes_before.saturating_add(total / FREED_SPACE_DIVISOR)
     }
 
-    fn end(&mut self, now: Instant, done: Result<(), StepError>) {
-        let took = self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun));
-        let waited = self.contact.take().map_or(Duration::ZERO, |contact| contact.waited());
-        self.runs = false;
-        self.rest = took + took.saturating_sub(waited);
+    fn finish_round(&mut self, now: Instant, done: Result<(), StepError>) {
+        let took = self.last_started_at.map_or(Duration::ZERO, |begun| now.duration_since(begun));
+        let waited = self.contact.take().map_or(Duration::ZERO, |contact| contact.outage_time());
+        self.is_running = false;
+        self.min_interval = took + took.saturating_sub(waited);
         match done {
-            Ok(()) => self.failed = None,
-            Err(StepError::Overtaken) => self.begun = None,
+            Ok(()) => self.last_error = None,
+            Err(StepError::Superseded) => self.last_started_at = None,
             Err(why) => {
                 let pause = if matches!(why, StepError::NoSpace(_)) { FULL_POOL_RETRY_DELAY } else { RETRY_DELAY };
-                self.rest = self.rest.max(took + pause);
-                self.failed = Some(why);
+                self.min_interval = self.min_interval.max(took + pause);
+                self.last_error = Some(why);
             }
         }
     }
@@ -142,28 +142,29 @@ struct Scheduler(BTreeMap<InstanceId, CopySchedule>);
 
 impl Scheduler {
     /// Updates the set of copies that this member must keep.
-    fn follow(&mut self, ctx: &Context, view: &ClusterState) {
+    fn update_copies(&mut self, ctx: &Context, view: &ClusterState) {
         let now = Instant::now();
         let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
-        let mut kept = std::mem::take(&mut self.0);
+        let mut previous = std::mem::take(&mut self.0);
         for id in view.standbys_on(ctx.me) {
             // A copy is due at once unless it is known to be of the present disk.
-            let is_known = || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.at(instance).is_some());
+            let is_known =
+                || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.recovery_point(instance).is_some());
             let new = || match ages.get(&id) {
                 Some(age) if is_known() => CopySchedule::new(now, now.checked_sub(*age)),
                 Some(_) | None => CopySchedule::new(now, None),
             };
-            let mut copy = kept.remove(&id).unwrap_or_else(new);
+            let mut copy = previous.remove(&id).unwrap_or_else(new);
             copy.set_exists(ages.contains_key(&id));
             self.0.insert(id, copy);
         }
         // A round that is still running ends soon.
-        self.0.extend(kept.into_iter().filter(|(_, copy)| copy.runs));
+        self.0.extend(previous.into_iter().filter(|(_, copy)| copy.is_running));
         ctx.pools.copies.retain(|id| self.0.contains_key(&id));
     }
 
     /// Begins the rounds that are due, starting with the copies that have waited longest.
-    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<StartedRound> {
+    fn start_due_rounds(&mut self, ctx: &Context, view: &ClusterState) -> Vec<StartedRound> {
         let now = Instant::now();
         let pools = ctx.pools.space();
         let space = |id: InstanceId| {
@@ -171,19 +172,19 @@ impl Scheduler {
             pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
         };
         let is_due = |(id, copy): (&InstanceId, &CopySchedule)| {
-            let (group, _) = reachable(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
+            let (group, _) = updatable_group(view, ctx.me, *id).filter(|(group, _)| group.first().id == *id)?;
             let interval = group.instances.iter().map(|instance| view.copy_interval(instance)).min()?;
             let is_due = copy.is_due(now, interval) || copy.has_more_space(|| space(*id));
             let (owner, _) = group.first().placement.owner()?;
-            is_due.then_some((copy.begun, *id, owner))
+            is_due.then_some((copy.last_started_at, *id, owner))
         };
         let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
         due.sort_unstable();
-        due.into_iter().filter_map(|(_, id, owner)| self.begin(id, owner, now, || space(id).0)).collect()
+        due.into_iter().filter_map(|(_, id, owner)| self.try_start_round(id, owner, now, || space(id).0)).collect()
     }
 
     /// Begins a round if a slot is free.
-    fn begin(
+    fn try_start_round(
         &mut self,
         id: InstanceId,
         owner: NodeId,
@@ -191,35 +192,35 @@ impl Scheduler {
         free: impl FnOnce() -> u64,
     ) -> Option<StartedRound> {
         // More rounds for an unreachable owner would all wait, and then run at once.
-        if self.0.values().any(|copy| copy.waits_for() == Some(owner)) {
+        if self.0.values().any(|copy| copy.awaited_owner() == Some(owner)) {
             return None;
         }
-        let running = || self.0.values().filter(|copy| copy.runs && copy.waits_for().is_none());
-        let all = running().count();
-        let first = running().filter(|copy| !copy.exists).count();
+        let running = || self.0.values().filter(|copy| copy.is_running && copy.awaited_owner().is_none());
+        let running_count = running().count();
+        let first_copy_count = running().filter(|copy| !copy.exists).count();
         let copy = self.0.get_mut(&id)?;
-        if all >= MAX_CONCURRENT_ROUNDS || !copy.exists && first + 1 >= MAX_CONCURRENT_ROUNDS {
+        if running_count >= MAX_CONCURRENT_ROUNDS || !copy.exists && first_copy_count + 1 >= MAX_CONCURRENT_ROUNDS {
             return None;
         }
         let contact = Arc::new(Contact::new(owner));
-        copy.runs = true;
+        copy.is_running = true;
         copy.contact = Some(contact.clone());
-        copy.begun = Some(now);
-        copy.free = free();
+        copy.last_started_at = Some(now);
+        copy.free_bytes_before = free();
         Some(StartedRound { id, contact, is_first: !copy.exists })
     }
 
-    fn end(&mut self, id: InstanceId, done: Result<(), StepError>) {
+    fn finish_round(&mut self, id: InstanceId, done: Result<(), StepError>) {
         let Some(copy) = self.0.get_mut(&id) else { return };
-        let before = copy.failed.take();
-        copy.end(Instant::now(), done);
-        if let Some(why) = copy.failed.as_ref().filter(|why| before.as_ref() != Some(*why)) {
+        let before = copy.last_error.take();
+        copy.finish_round(Instant::now(), done);
+        if let Some(why) = copy.last_error.as_ref().filter(|why| before.as_ref() != Some(*why)) {
             tracing::warn!(instance = %id, %why, "cannot bring its standby copy up to date; trying again");
         }
     }
 
     /// Publishes how old the copies are, and which are late.
-    fn notify(&self, ctx: &Context, view: &ClusterState) {
+    fn publish_ages(&self, ctx: &Context, view: &ClusterState) {
         let ages = ctx.pools.copies.ages(view, ctx.me, Moment::now(&ctx.clock));
         let mut late = BTreeMap::new();
         ctx.metrics.set_standby_ages(view, &ages);
@@ -235,15 +236,17 @@ impl Scheduler {
             }
             // The rounds of a group are those of its first instance.
             let first = self.0.get(&view.copied_group(ctx.me, instance).first().id).unwrap_or(copy);
-            let why = match &first.failed {
+            let why = match &first.last_error {
                 Some(why) => why.to_string(),
-                None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing a disk".into(),
-                None if first.waits_for().is_some() => "its member or the leader cannot be reached".into(),
+                None if updatable_group(view, ctx.me, *id).is_none() => {
+                    "its member is offline or replacing a disk".into()
+                }
+                None if first.awaited_owner().is_some() => "its member or the leader cannot be reached".into(),
                 None => "copying takes that long, or its latest snapshot is that old".into(),
             };
             late.insert(*id, format!("{what}: {why}"));
         }
-        ctx.pools.copies.report_late(late);
+        ctx.pools.copies.report_overdue(late);
     }
 }
 
@@ -254,7 +257,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn copy(begun: Instant) -> CopySchedule {
-        CopySchedule { runs: true, ..CopySchedule::new(begun, Some(begun)) }
+        CopySchedule { is_running: true, ..CopySchedule::new(begun, Some(begun)) }
     }
 
     #[test]
@@ -264,7 +267,7 @@ mod tests {
             let [took, interval, pause] = times.map(Duration::from_secs);
             let mut copy = copy(begun);
             assert!(!copy.is_due(begun + MINUTE * 60, interval), "it runs");
-            copy.end(begun + took, Ok(()));
+            copy.finish_round(begun + took, Ok(()));
             assert!(!copy.is_due(begun + pause - TICK, interval) && copy.is_due(begun + pause, interval), "{took:?}");
         }
     }
@@ -274,7 +277,7 @@ mod tests {
         let begun = Instant::now();
         for (done, is_due) in [(Ok(()), true), (Err(StepError::PeerGone("gone".into())), false)] {
             let mut copy = copy(begun);
-            copy.end(begun, done);
+            copy.finish_round(begun, done);
             copy.set_exists(true);
             assert!(!copy.is_due(begun, MINUTE));
             copy.set_exists(false);
@@ -286,9 +289,9 @@ mod tests {
     fn a_full_pool_gets_another_copy_as_soon_as_there_is_space() {
         let begun = Instant::now();
         for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
-            let mut copy = CopySchedule { free: 50, ..copy(begun) };
+            let mut copy = CopySchedule { free_bytes_before: 50, ..copy(begun) };
             assert!(!copy.has_more_space(|| (1000, 1000)), "it runs");
-            copy.end(begun, Err(why));
+            copy.finish_round(begun, Err(why));
             assert_eq!([0, 60, 61].map(|free| copy.has_more_space(|| (free, 1000))), [false, false, more]);
         }
     }
@@ -301,7 +304,10 @@ mod tests {
         for id in &ids[3..] {
             scheduler.0.get_mut(id).unwrap().set_exists(true);
         }
-        assert_eq!(ids.map(|id| scheduler.begin(id, NodeId(1), now, || 0).is_some()), [true, true, false, true, false]);
+        assert_eq!(
+            ids.map(|id| scheduler.try_start_round(id, NodeId(1), now, || 0).is_some()),
+            [true, true, false, true, false]
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -311,17 +317,19 @@ mod tests {
         let mut scheduler =
             Scheduler(ids.map(|id| (id, CopySchedule { exists: true, ..CopySchedule::new(now, None) })).into());
         let [cut_off, healthy] = [1, 2].map(NodeId);
-        let rounds: Vec<StartedRound> =
-            ids[..MAX_CONCURRENT_ROUNDS].iter().map(|id| scheduler.begin(*id, cut_off, now, || 0).unwrap()).collect();
-        assert!(scheduler.begin(ids[3], healthy, now, || 0).is_none());
-        rounds[0].contact.record(false, tokio::time::Instant::now());
-        assert!(scheduler.begin(ids[3], cut_off, now, || 0).is_none());
-        assert!(scheduler.begin(ids[3], healthy, now, || 0).is_some());
+        let rounds: Vec<StartedRound> = ids[..MAX_CONCURRENT_ROUNDS]
+            .iter()
+            .map(|id| scheduler.try_start_round(*id, cut_off, now, || 0).unwrap())
+            .collect();
+        assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_none());
+        rounds[0].contact.record_probe(false, tokio::time::Instant::now());
+        assert!(scheduler.try_start_round(ids[3], cut_off, now, || 0).is_none());
+        assert!(scheduler.try_start_round(ids[3], healthy, now, || 0).is_some());
 
         tokio::time::advance(MINUTE).await;
-        rounds[0].contact.record(true, tokio::time::Instant::now());
+        rounds[0].contact.record_probe(true, tokio::time::Instant::now());
         let copy = scheduler.0.get_mut(&ids[0]).unwrap();
-        copy.end(now + MINUTE + TICK, Ok(()));
+        copy.finish_round(now + MINUTE + TICK, Ok(()));
         assert!(copy.is_due(now + MINUTE + TICK * 2, TICK * 5));
     }
 
@@ -334,11 +342,11 @@ mod tests {
             (StepError::NoSpace("full".into()), FULL_POOL_RETRY_DELAY),
         ] {
             let mut failed = copy(begun);
-            failed.end(begun, Err(why));
+            failed.finish_round(begun, Err(why));
             assert!(!failed.is_due(begun + pause - TICK, day) && failed.is_due(begun + pause, day), "{pause:?}");
         }
         let mut overtaken = copy(begun);
-        overtaken.end(begun, Err(StepError::Overtaken));
+        overtaken.finish_round(begun, Err(StepError::Superseded));
         assert!(overtaken.is_due(begun, day));
     }
 }

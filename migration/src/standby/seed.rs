@@ -2,7 +2,7 @@
 
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::{ClusterState, PoolName, SnapshotId, VolumeId};
-use basalt_pools::standby_copies::Disk;
+use basalt_pools::standby_copies::DiskGeneration;
 use basalt_runtime::chain;
 use basalt_step::StepError;
 use basalt_storage::{Error, NewVolume, Point, Progress, Selection, Store};
@@ -14,7 +14,7 @@ use crate::context::Context;
 ///
 /// # Errors
 /// The copy is unusable and the owner is lost, so there is no alternative.
-pub(crate) async fn begin(
+pub(crate) async fn seed_from_copy(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
@@ -32,17 +32,17 @@ pub(crate) async fn begin(
     let copies = &ctx.pools.copies;
     let mut state = None;
     if is_lost && !group.volumes.is_empty() {
-        let round = copies.round(&group);
+        let round = copies.valid_round(&group);
         let round = round.ok_or("a volume was attached or replaced after the standby copy on this member was made")?;
         if group.needs_atomic_copy() {
             state = round.get(&to.id).and_then(|copied| copied.state);
         }
     } else if let Some(volume) = view.volumes.get(&to.id)
-        && copies.copied(to.id).is_none_or(|copied| copied.disk != Disk::of_volume(volume))
+        && copies.last_copied(to.id).is_none_or(|copied| copied.disk != DiskGeneration::of_volume(volume))
     {
         return Ok(false);
     }
-    let error = match copy(ctx, view, state, is_lost, store, pool, to).await {
+    let error = match copy_state(ctx, view, state, is_lost, store, pool, to).await {
         Ok(has) => return Ok(has),
         Err(error) => error,
     };
@@ -55,7 +55,7 @@ pub(crate) async fn begin(
 }
 
 /// Copies this `state`, or else the newest one.
-async fn copy(
+async fn copy_state(
     ctx: &Context,
     view: &ClusterState,
     state: Option<SnapshotId>,
@@ -68,22 +68,22 @@ async fn copy(
     if store.volumes.find(id).await?.is_none_or(|found| !found.complete) {
         return Ok(false);
     }
-    let mut taken = store.snapshots.list(id).await?;
+    let mut existing_snapshots = store.snapshots.list(id).await?;
     if let Some(state) = state {
-        let Some(at) = taken.iter().position(|found| *found == state) else { return Ok(false) };
-        taken.truncate(at + 1);
+        let Some(at) = existing_snapshots.iter().position(|found| *found == state) else { return Ok(false) };
+        existing_snapshots.truncate(at + 1);
     }
-    let at_once = view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());
+    let at_once = view.pools.get(pool).is_some_and(|pool| pool.kind.has_instant_clones());
     // On ZFS, the current content may belong to a state that was only partly received.
-    let point = match taken.last() {
+    let point = match existing_snapshots.last() {
         Some(newest) if at_once || state.is_some() => Point::Snapshot(*newest),
         Some(_) | None => Point::Now,
     };
-    let mut snapshots = basalt_transfer::volume::snapshots(view, to.id);
-    snapshots.retain(|(snapshot, _)| taken.contains(snapshot));
+    let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, to.id);
+    snapshots.retain(|(snapshot, _)| existing_snapshots.contains(snapshot));
     let selection = Selection { point, snapshots };
     if is_lost {
-        store.recover(id, &selection, to).await?;
+        store.copy_for_recovery(id, &selection, to).await?;
     } else {
         store.streams.copy(id, &selection, to, &Progress::new()).await?;
     }

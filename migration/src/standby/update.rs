@@ -7,14 +7,14 @@ use basalt_model::level::LEVEL_11;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, InstanceId, SnapshotId, VolumeId};
 use basalt_pools::VolumeGuard;
-use basalt_pools::standby_copies::{Copied, Disk, Moment};
+use basalt_pools::standby_copies::{CopiedVolume, DiskGeneration, Moment};
 use basalt_step::StepError;
 use basalt_storage::{FoundVolume, NewVolume, Point, Selection, Store};
 use basalt_transfer::volume::Source;
 use basalt_transfer::volume::standby::RoundState;
 use uuid::Uuid;
 
-use super::fetch::{Receiving, is_same_history};
+use super::fetch::{IncomingState, is_same_history};
 use super::original::{self, Original};
 use crate::context::Context;
 
@@ -24,15 +24,15 @@ pub(super) struct Update<'a> {
     pub(super) original: &'a Original,
     id: VolumeId,
     store: Store,
-    found: Option<FoundVolume>,
+    existing_copy: Option<FoundVolume>,
     /// The snapshots that the copy had before, oldest first.
-    had: Vec<SnapshotId>,
+    old_snapshots: Vec<SnapshotId>,
     /// The snapshots that it has afterwards.
-    kept: BTreeSet<SnapshotId>,
+    kept_snapshots: BTreeSet<SnapshotId>,
     /// The record of the last complete round.
-    former: Option<Copied>,
+    previous_record: Option<CopiedVolume>,
     /// The record of this round, and the moment that it captures.
-    pub(super) next: Copied,
+    pub(super) next_record: CopiedVolume,
     pub(super) moment: Moment,
     /// Whether the owner takes the state of a round as a copy of the files, which shows the same moment as the others.
     owner_copies: bool,
@@ -40,8 +40,8 @@ pub(super) struct Update<'a> {
 }
 
 impl<'a> Update<'a> {
-    /// Locks and inspects a copy. With `together`, it is only usable with other copies from the same round.
-    pub(super) async fn begin(ctx: &'a Context, original: &'a Original, together: bool) -> Result<Self, StepError> {
+    /// Locks and inspects a copy. With `is_atomic`, it is only usable with other copies from the same round.
+    pub(super) async fn begin(ctx: &'a Context, original: &'a Original, is_atomic: bool) -> Result<Self, StepError> {
         let id = VolumeId::standby(original.id, ctx.me);
         let store = ctx.pools.get(&original.pool)?;
         let _held = ctx.pools.lock(id).write().await;
@@ -50,55 +50,67 @@ impl<'a> Update<'a> {
             // The recorded age belongs to a copy that no longer exists, for example after a disk was lost.
             ctx.pools.copies.forget(original.id).await;
         }
-        let former = ctx.pools.copies.copied(original.id).filter(|former| former.disk == original.disk);
-        let state = (together && original.content != Content::Iso).then(RoundState::new_id);
+        let former = ctx.pools.copies.last_copied(original.id).filter(|former| former.disk == original.disk);
+        let state = (is_atomic && original.content != Content::Iso).then(RoundState::new_id);
         // Starting a new copy would drop the last complete round. Only ZFS needs a new copy to receive streams again.
         let holds_round = state.is_some() && former.is_some() && !original.kind.streams_need_linear_history();
         // Files can be compared with those of any earlier state.
-        let continues = holds_round || !original.kind.copies_at_once();
-        let found = found.filter(|found| continues || is_same_history(found.epoch, original.history()));
+        let continues = holds_round || !original.kind.has_instant_clones();
+        let found = found.filter(|found| continues || is_same_history(found.epoch, original.history_epoch()));
         let unfit = if found.is_some() { former.as_ref().and_then(|former| former.unfit.clone()) } else { None };
         let had = store.snapshots.list(id).await?;
-        let next = Copied { disk: original.disk, state, unfit };
+        let next = CopiedVolume { disk: original.disk, state, unfit };
         let kept = BTreeSet::new();
         let moment = Moment::now(&ctx.clock);
         // An earlier release would keep the guests paused for the whole copy.
         let owner_copies = !original.kind.has_atomic_file_snapshots()
             && original.content == Content::Files
             && ctx.cluster.view().feature_level >= LEVEL_11;
-        let mut update =
-            Update { ctx, original, id, store, found, had, kept, former, next, moment, owner_copies, _held };
+        let mut update = Update {
+            ctx,
+            original,
+            id,
+            store,
+            existing_copy: found,
+            old_snapshots: had,
+            kept_snapshots: kept,
+            previous_record: former,
+            next_record: next,
+            moment,
+            owner_copies,
+            _held,
+        };
         if state.is_some() {
             update.drop_unfinished().await?;
         }
         Ok(update)
     }
 
-    fn former_state(&self) -> Option<SnapshotId> {
-        self.former.as_ref()?.state
+    fn previous_state(&self) -> Option<SnapshotId> {
+        self.previous_record.as_ref()?.state
     }
 
     /// Removes the states of rounds that were not completed, except for the newest, on which the next changes are based.
     async fn drop_unfinished(&mut self) -> Result<(), StepError> {
-        let recorded: BTreeSet<_> = original::recorded(&self.ctx.cluster.view(), self.original.id).collect();
-        let later = self.had.iter().rev().take_while(|state| Some(**state) != self.former_state());
+        let recorded: BTreeSet<_> = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id).collect();
+        let later = self.old_snapshots.iter().rev().take_while(|state| Some(**state) != self.previous_state());
         let unfinished: Vec<_> = later.skip(1).filter(|state| !recorded.contains(*state)).copied().collect();
         for state in &unfinished {
             self.store.snapshots.remove(self.id, *state).await?;
         }
-        self.had.retain(|state| !unfinished.contains(state));
+        self.old_snapshots.retain(|state| !unfinished.contains(state));
         Ok(())
     }
 
     /// Returns the state that the owner has to take beforehand.
-    pub(super) fn wanted(&self) -> Option<RoundState> {
-        let state = self.next.state?;
+    pub(super) fn state_to_capture(&self) -> Option<RoundState> {
+        let state = self.next_record.state?;
         let volume = self.original.id;
         if self.owner_copies {
             // Files are compared by their checksums, so the owner needs no earlier state.
             return Some(RoundState { volume, state, have: Vec::new() });
         }
-        self.original.kind.copies_at_once().then(|| RoundState { volume, state, have: self.had.clone() })
+        self.original.kind.has_instant_clones().then(|| RoundState { volume, state, have: self.old_snapshots.clone() })
     }
 
     /// Fetches what the copy is missing.
@@ -107,33 +119,45 @@ impl<'a> Update<'a> {
         let original = self.original;
         let selection = self.select(view)?;
         let root = view.instances.get(&InstanceId(original.id.0));
-        let is_current = original.content == Content::Iso && self.former.is_some()
-            || self.next.state.is_none() && root.and_then(|root| ctx.pools.copies.at(root)) == Some(self.moment.at);
-        if self.found.is_some() && is_current {
-            self.kept.extend(&self.had);
+        let is_current = original.content == Content::Iso && self.previous_record.is_some()
+            || self.next_record.state.is_none()
+                && root.and_then(|root| ctx.pools.copies.recovery_point(root)) == Some(self.moment.at);
+        if self.existing_copy.is_some() && is_current {
+            self.kept_snapshots.extend(&self.old_snapshots);
             return Ok(());
         }
-        self.kept.extend(selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next.state));
+        self.kept_snapshots
+            .extend(selection.snapshots.iter().map(|(_, snapshot)| *snapshot).chain(self.next_record.state));
         let (node, epoch) = original.owner;
         let pool = &original.pool;
-        let source = Source { node, pool: pool.clone(), volume: original.id, epoch, selection, runs: false };
-        let stamp = self.found.as_ref().map_or_else(|| original.history(), |found| found.epoch);
-        let to =
-            NewVolume { replaces: true, follows: true, ..NewVolume::custom(self.id, stamp, original.content, None) };
+        let source =
+            Source { node, pool: pool.clone(), volume: original.id, epoch, selection, is_guest_running: false };
+        let copy_epoch = self.existing_copy.as_ref().map_or_else(|| original.history_epoch(), |found| found.epoch);
+        let to = NewVolume {
+            may_replace: true,
+            is_replica: true,
+            ..NewVolume::custom(self.id, copy_epoch, original.content, None)
+        };
         let place = (&self.store, pool);
-        let found = self.found.as_ref();
-        let incoming = Receiving { source: &source, place, to: &to, found, snapshots: &self.kept };
-        let brought = incoming.bring(ctx, self.next.unfit.clone()).await;
+        let found = self.existing_copy.as_ref();
+        let incoming = IncomingState {
+            source: &source,
+            store_and_pool: place,
+            to: &to,
+            existing_copy: found,
+            snapshots: &self.kept_snapshots,
+        };
+        let received = incoming.receive(ctx, self.next_record.unfit.clone()).await;
         // ZFS drops states when a copy is rolled back or sent again.
-        if self.next.state.is_some()
-            && let Some(former) = self.former_state()
+        if self.next_record.state.is_some()
+            && let Some(former) = self.previous_state()
             && !self.store.snapshots.list(self.id).await?.contains(&former)
         {
             ctx.pools.copies.forget(original.id).await;
         }
-        self.next.unfit = brought?;
-        if let Some(state) = self.next.state
-            && !original.kind.copies_at_once()
+        self.next_record.unfit = received?;
+        if let Some(state) = self.next_record.state
+            && !original.kind.has_instant_clones()
         {
             // The next round changes the copy before the others of its group have arrived.
             self.store.snapshots.take(self.id, state).await?;
@@ -143,20 +167,20 @@ impl<'a> Update<'a> {
 
     /// Selects the states to copy, and moves `moment` back if the copy is of an earlier snapshot.
     fn select(&mut self, view: &ClusterState) -> Result<Selection, StepError> {
-        let mut snapshots = basalt_transfer::volume::snapshots(view, self.original.id);
+        let mut snapshots = basalt_transfer::volume::snapshots_to_copy(view, self.original.id);
         let root = view.instances.get(&InstanceId(self.original.id.0));
-        if self.original.kind.copies_at_once() {
+        if self.original.kind.has_instant_clones() {
             // The owner takes this snapshot for this copy, and the next copy is based on it.
-            let state = self.next.state.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
+            let state = self.next_record.state.unwrap_or_else(|| SnapshotId(Uuid::new_v4()));
             snapshots.push((state, state));
         } else if self.owner_copies
-            && let Some(state) = self.next.state
+            && let Some(state) = self.next_record.state
         {
             return Ok(Selection { point: Point::Snapshot(state), snapshots });
         } else if let Some(vm) = root.filter(|root| root.spec.kind == Kind::VirtualMachine) {
             // Where a snapshot takes as long as a copy, the VM would have to wait for each one.
             let newest = view.snapshots_of(vm.id).filter(|snapshot| snapshot.is_ready()).last();
-            let newest = newest.filter(|newest| Disk::of_snapshot(vm, newest) == Disk::of(vm));
+            let newest = newest.filter(|newest| DiskGeneration::of_snapshot(vm, newest) == DiskGeneration::of(vm));
             let newest = newest
                 .ok_or("in this storage pool, only the latest snapshot of a VM's current disk is copied: take one")?;
             self.moment = self.moment.earlier(newest.created_at);
@@ -169,11 +193,11 @@ impl<'a> Update<'a> {
     pub(super) async fn prune(&self) -> Result<(), StepError> {
         // A snapshot that the copy lacks may predate the copy's current state, and a file system can receive it only on
         // top of an earlier state. So the previous state is kept, too.
-        let lacks_any =
-            original::recorded(&self.ctx.cluster.view(), self.original.id).any(|id| !self.kept.contains(&id));
-        let last = if lacks_any && self.original.kind.copies_at_once() { self.had.last() } else { None };
+        let lacks_any = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id)
+            .any(|id| !self.kept_snapshots.contains(&id));
+        let last = if lacks_any && self.original.kind.has_instant_clones() { self.old_snapshots.last() } else { None };
         for snapshot in self.store.snapshots.list(self.id).await? {
-            if !self.kept.contains(&snapshot) && last != Some(&snapshot) {
+            if !self.kept_snapshots.contains(&snapshot) && last != Some(&snapshot) {
                 self.store.snapshots.remove(self.id, snapshot).await?;
             }
         }

@@ -5,15 +5,15 @@
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, Epoch, InstanceId};
 
-use crate::state::Arrived;
+use crate::state::ArrivedInstances;
 
-impl Arrived {
+impl ArrivedInstances {
     pub(super) fn contains(&self, id: InstanceId, target_epoch: Epoch) -> bool {
         self.0.lock().get(&id) == Some(&target_epoch)
     }
 
     /// Records that an instance has arrived, and returns whether all that move with it have.
-    pub(super) fn completes_group(&self, view: &ClusterState, instance: &Instance, target_epoch: Epoch) -> bool {
+    pub(super) fn record_and_check_group(&self, view: &ClusterState, instance: &Instance, target_epoch: Epoch) -> bool {
         let others = &instance.pending.moves_with;
         if others.is_empty() {
             return true;

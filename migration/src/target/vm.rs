@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_driver::{Error, InstanceDriver, Lines, Migratable};
+use basalt_driver::{Error, InstanceDriver, Migratable, MigrationStreams};
 use basalt_model::instance::{Instance, Move, Placement, Spec, StopMode};
 use basalt_model::keys::cluster::{MIGRATION_CHANNELS, TRANSFER_COMPRESSION};
 use basalt_model::keys::instance::VM_ENGINE;
@@ -16,12 +16,12 @@ use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
 /// How often to check that the source is still present.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-fn no_engine() -> StepError {
+fn no_engine_error() -> StepError {
     StepError::Missing("this member cannot run virtual machines".into())
 }
 
 fn migratable(driver: Option<&Arc<dyn InstanceDriver>>) -> Result<&dyn Migratable, StepError> {
-    driver.ok_or_else(no_engine)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
+    driver.ok_or_else(no_engine_error)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
 }
 
 fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
@@ -29,15 +29,15 @@ fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
 }
 
 /// How long the source may take to report which hardware a VM needs.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const HARDWARE_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks whether the VM can start here with the hardware that it keeps.
 pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
     let asked = ctx.vms.hardware(moving.from, migration_id(instance, moving));
     let late = |_| Err(StepError::PeerGone("the source member is not responding".into()));
-    match tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(late) {
+    match tokio::time::timeout(HARDWARE_QUERY_TIMEOUT, asked).await.unwrap_or_else(late) {
         Ok(Some(hardware)) => {
-            Ok(ctx.drivers.hardware(instance).ok_or_else(no_engine)?.check_hardware(&hardware).await?)
+            Ok(ctx.drivers.hardware_engine(instance).ok_or_else(no_engine_error)?.check_hardware(&hardware).await?)
         }
         Ok(None) => Ok(()),
         // It is checked again when the VM starts, and an owner that cannot answer cannot send either.
@@ -49,19 +49,23 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
 }
 
 /// Asks the source for the VM's description, and checks whether the VM can resume here.
-pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
+pub(super) async fn fetch_checked_description(
+    ctx: &Context,
+    instance: &Instance,
+    moving: &Move,
+) -> Result<String, StepError> {
     let plan = &moving.plan;
     if let Some(why) = ctx.cluster.view().volume_live_migration_blocker(instance, &plan.project, &plan.spec) {
         return Err(StepError::Refused(why));
     }
     let description = ctx.vms.describe(moving.from, migration_id(instance, moving)).await?;
-    migratable(ctx.drivers.describing(&description))?.check(&description).await?;
+    migratable(ctx.drivers.for_description(&description))?.check_description(&description).await?;
     Ok(description)
 }
 
 /// Removes a VM that waited for its memory when this member's agent was killed.
-pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
-    match ctx.drivers.of(instance).ok_or_else(no_engine)?.inspect(instance.id).await? {
+pub(super) async fn discard_leftover_vm(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
+    match ctx.drivers.for_instance(instance).ok_or_else(no_engine_error)?.inspect(instance.id).await? {
         Some(found) if found.epoch > moving.target_epoch => {
             Err("this member has a newer copy of it and keeps that copy".into())
         }
@@ -72,17 +76,17 @@ pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -
 
 /// Receives the VM, whose disk was precopied. The VM is paused afterwards. `over` completes if the move ends for
 /// another reason.
-pub(super) async fn take_over(
+pub(super) async fn receive_vm(
     agent: &Arc<dyn Agent>,
     instance: &Instance,
     moving: &Move,
     over: impl Future<Output = ()>,
 ) -> Result<(), StepError> {
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     // The VM and its profiles may have changed while its disk was copied.
-    let description = described(ctx, instance, moving).await?;
+    let description = fetch_checked_description(ctx, instance, moving).await?;
     let view = &ctx.cluster.view();
-    let instance = view.instances.get(&instance.id).ok_or(StepError::Overtaken)?;
+    let instance = view.instances.get(&instance.id).ok_or(StepError::Superseded)?;
     let placement = Placement::On { node: ctx.me, epoch: moving.target_epoch };
     let plan = &moving.plan;
     let spec =
@@ -91,18 +95,20 @@ pub(super) async fn take_over(
         // This member may have another disk under the same name.
         return Err(StepError::Refused(format!("device {device} exists only on the source member")));
     }
-    let here = Instance { placement, spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
-    let spec = Arc::clone(agent).prepare_guest(view, &here).await?;
-    let source_driver = ctx.drivers.describing(&description);
+    let local_instance =
+        Instance { placement, spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
+    let spec = Arc::clone(agent).prepare_guest(view, &local_instance).await?;
+    let source_driver = ctx.drivers.for_description(&description);
     if source_driver.is_some_and(|driver| driver.engine() != spec.engine()) {
         return Err(
             Error::Unsupported(format!("{VM_ENGINE} has changed since it was started: restart it first")).into()
         );
     }
     let engine = migratable(source_driver)?;
-    engine.expect(&spec, &description).await?;
+    engine.prepare_incoming(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
-    let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
+    let connect_error =
+        |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
     let compress = TRANSFER_COMPRESSION.of(&view.config);
     // QEMU compresses only with multifd.
     let count = MIGRATION_CHANNELS.of(&view.config).max(compress.into());
@@ -111,18 +117,23 @@ pub(super) async fn take_over(
     } else {
         Channels::default()
     };
-    let memory = open(Line::Memory(channels)).await.map_err(gone)?;
-    let disk = if view.shares_root(instance, moving) { None } else { Some(open(Line::Disk).await.map_err(gone)?) };
-    let mut lines = Lines { memory, channels: Vec::new(), compress: channels.compress, disk, volumes: Vec::new() };
+    let memory = open(Line::Memory(channels)).await.map_err(connect_error)?;
+    let disk = if view.keeps_shared_root(instance, moving) {
+        None
+    } else {
+        Some(open(Line::Disk).await.map_err(connect_error)?)
+    };
+    let mut lines =
+        MigrationStreams { memory, channels: Vec::new(), compress: channels.compress, disk, volumes: Vec::new() };
     for number in 0..channels.count {
-        lines.channels.push(open(Line::Channel(number)).await.map_err(gone)?);
+        lines.channels.push(open(Line::Channel(number)).await.map_err(connect_error)?);
     }
     for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
-        lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
+        lines.volumes.push((device, open(Line::Volume(number)).await.map_err(connect_error)?));
     }
     let received = tokio::select! {
         received = engine.receive(instance.id, lines) => received.map_err(StepError::from),
-        () = over => Err(StepError::Overtaken),
+        () = over => Err(StepError::Superseded),
         () = until_offline(ctx, moving.from) => Err(StepError::PeerGone("the source member went offline".into())),
     };
     // After a failure in the pause, a QEMU with multifd can hang, and every query before its removal would time out.
@@ -140,17 +151,18 @@ async fn until_offline(ctx: &Context, member: NodeId) {
     loop {
         // Sleep first: a member that has just returned is still marked as offline.
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !ctx.cluster.view().online(member) {
+        if !ctx.cluster.view().is_online(member) {
             return;
         }
     }
 }
 
 /// Buffers packets for the VM from now on. It was paused on the source.
-pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
+pub(super) async fn buffer_packets(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return };
-    let kept: Result<(), StepError> = async { Ok(migratable(ctx.drivers.of(instance))?.keep_packets(id).await?) }.await;
+    let kept: Result<(), StepError> =
+        async { Ok(migratable(ctx.drivers.for_instance(instance))?.buffer_packets(id).await?) }.await;
     if let Err(why) = kept {
         tracing::warn!(instance = %instance.name, %why, "packets for the VM are lost until it resumes");
     }
@@ -158,5 +170,5 @@ pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
 
 /// Ensures that the VM has been received completely and is on disk. The source has reported that it sent everything.
 pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
-    Ok(migratable(ctx.drivers.of(instance))?.settle(instance.id).await?)
+    Ok(migratable(ctx.drivers.for_instance(instance))?.verify_and_flush(instance.id).await?)
 }

@@ -12,7 +12,7 @@ use basalt_pools::layout;
 use basalt_port::speed::size;
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::volume::{Source, bring};
+use basalt_transfer::volume::{Source, copy_or_fetch};
 
 use crate::context::{Agent, Context};
 use crate::failover::preserve;
@@ -22,10 +22,10 @@ use crate::standby;
 pub(super) struct MovingVolumes<'a> {
     ctx: &'a Context,
     instance: InstanceId,
-    volumes: Vec<Receiving<'a>>,
+    volumes: Vec<MovingVolume<'a>>,
 }
 
-struct Receiving<'a> {
+struct MovingVolume<'a> {
     record: &'a CustomVolume,
     store: Store,
     source: Source,
@@ -42,7 +42,7 @@ impl<'a> MovingVolumes<'a> {
         instance: &Instance,
         moving: &Move,
     ) -> Result<Self, StepError> {
-        let ctx = agent.migration();
+        let ctx = agent.migration_context();
         let mut volumes = Vec::new();
         for record in view.volumes_moving_with(instance.id) {
             if let Some(pool) = view.pools.get(&record.pool) {
@@ -52,7 +52,7 @@ impl<'a> MovingVolumes<'a> {
                 ctx.pools.get(&record.pool)?.volumes.space().await?;
                 continue;
             }
-            let found = Receiving::find(ctx, view, record, moving).await;
+            let found = MovingVolume::find(ctx, view, record, moving).await;
             volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
         }
         Ok(MovingVolumes { ctx, instance: instance.id, volumes })
@@ -60,10 +60,10 @@ impl<'a> MovingVolumes<'a> {
 
     /// Makes the missing volumes from this member's standby copies, as far as it has any.
     pub(super) async fn seed(&mut self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-        for Receiving { record, store, to, has_copy, .. } in &mut self.volumes {
+        for MovingVolume { record, store, to, has_copy, .. } in &mut self.volumes {
             if !*has_copy {
                 let _held = self.ctx.pools.lock(record.id).write().await;
-                let seeded = standby::begin(self.ctx, view, instance, store, &record.pool, to).await;
+                let seeded = standby::seed_from_copy(self.ctx, view, instance, store, &record.pool, to).await;
                 *has_copy = seeded.map_err(|why| why.of_volume(&record.name))?;
             }
         }
@@ -71,14 +71,14 @@ impl<'a> MovingVolumes<'a> {
     }
 
     /// Whether only changes are left to fetch.
-    pub(super) fn are_here(&self) -> bool {
+    pub(super) fn have_copies(&self) -> bool {
         self.volumes.iter().all(|volume| volume.has_copy)
     }
 
     /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
     pub(super) async fn check_space(&self) -> Result<(), StepError> {
         let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
-        for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
+        for MovingVolume { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has_copy) {
             let CustomVolume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfers.transport.usage(*owner, *id).await else {
@@ -86,33 +86,33 @@ impl<'a> MovingVolumes<'a> {
                 continue;
             };
             let space = store.volumes.space().await?;
-            let before = needed.entry(pool).or_default();
-            let free = space.total.saturating_sub(space.used).saturating_sub(*before);
+            let reserved = needed.entry(pool).or_default();
+            let free = space.total.saturating_sub(space.used).saturating_sub(*reserved);
             if bytes > free {
                 let bytes = size(bytes as f64);
                 let free = size(free as f64);
                 let why = format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free}");
                 return Err(StepError::NoSpace(why));
             }
-            *before += bytes;
+            *reserved += bytes;
         }
         Ok(())
     }
 
-    /// Fetches the volumes, or what they are missing. More changes follow if the guest `runs`.
-    pub(super) async fn fetch(&mut self, runs: bool) -> Result<(), StepError> {
+    /// Fetches the volumes, or what they are missing. More changes follow if the guest `is_guest_running`.
+    pub(super) async fn fetch(&mut self, is_guest_running: bool) -> Result<(), StepError> {
         let ctx = self.ctx;
-        for Receiving { record, store, source, to, has_copy } in &mut self.volumes {
+        for MovingVolume { record, store, source, to, has_copy } in &mut self.volumes {
             // An ISO image never changes.
             if *has_copy && record.content == Content::Iso {
                 continue;
             }
-            let source = Source { runs, ..source.clone() };
+            let source = Source { is_guest_running, ..source.clone() };
             let progress = Progress::new();
             // Users query the progress of the instance, not of the volume.
-            let _shown = ctx.pools.transfers.show(self.instance.into(), &progress);
+            let _shown = ctx.pools.transfers.publish_progress(self.instance.into(), &progress);
             let _held = ctx.pools.lock(record.id).write().await;
-            let brought = bring(&ctx.transfers, &source, store, &record.pool, to, *has_copy, &progress).await;
+            let brought = copy_or_fetch(&ctx.transfers, &source, store, &record.pool, to, *has_copy, &progress).await;
             brought.map_err(|why| why.of_volume(&record.name))?;
             *has_copy = true;
         }
@@ -120,7 +120,7 @@ impl<'a> MovingVolumes<'a> {
     }
 }
 
-impl<'a> Receiving<'a> {
+impl<'a> MovingVolume<'a> {
     async fn find(
         ctx: &Context,
         view: &ClusterState,
@@ -136,24 +136,24 @@ impl<'a> Receiving<'a> {
             Some(found) if found.complete && found.epoch == epoch => true,
             Some(found) if found.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(found) => {
-                preserve::volume(ctx, view, &store, &record.pool, &found).await?;
+                preserve::preserve_volume(ctx, view, &store, &record.pool, &found).await?;
                 store.volumes.destroy(id).await?;
                 false
             }
             None => false,
         };
-        let snapshots = basalt_transfer::volume::snapshots(view, id);
+        let snapshots = basalt_transfer::volume::snapshots_to_copy(view, id);
         // An interrupted in-place update loses the volume and orphans its snapshots, so it is allowed only without
         // snapshots.
-        let to = NewVolume { epoch, idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
+        let to = NewVolume { epoch, is_idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {
             node: record.owner,
             pool: record.pool.clone(),
             volume: id,
             epoch: record.epoch,
             selection: Selection { point: Point::Now, snapshots },
-            runs: false,
+            is_guest_running: false,
         };
-        Ok(Receiving { record, store, source, to, has_copy })
+        Ok(MovingVolume { record, store, source, to, has_copy })
     }
 }

@@ -175,8 +175,8 @@ impl Cluster {
             Event::Ask(at) => {
                 let member = &mut self.members[at];
                 let length = self.log[member.applied].length;
-                member.grants.follow(length, member.instant(now));
-                member.grants.note_running(member.instant(now));
+                member.grants.set_length(length, member.instant(now));
+                member.grants.record_running(member.instant(now));
                 member.asked = Some(member.uptime(now));
                 let longest = if self.random.random_bool(0.05) { 1900 } else { 100 };
                 self.after(now, 1..=longest, Event::Answer(at));
@@ -291,7 +291,7 @@ impl Cluster {
         let can_propose = self.can_propose(now, at);
         let (_, last) = self.last();
         let member = &mut self.members[at];
-        let Some(kill_at) = member.lease.killed_at() else { return };
+        let Some(kill_at) = member.lease.kill_deadline() else { return };
         let known = self.log[member.applied];
         member.kill_at = (known.owner == at).then_some(kill_at);
         let may_run = matches!(member.lease.permission(member.uptime(now)), Permission::Run(_));
@@ -350,7 +350,7 @@ impl Cluster {
         if member.round.0 != term {
             (member.round, member.has_begun) = ((term, 0), false);
         }
-        let due = member.grants.due(term, here);
+        let due = member.grants.length_to_record(term, here);
         if !member.has_begun || due.is_some() {
             member.round.1 += 1;
             member.has_begun = can_propose && member.round >= last.round;
@@ -365,14 +365,14 @@ impl Cluster {
         }
         let applied = member.applied;
         let known = self.log[member.applied];
-        if !known.is_guarded || !member.grants.take(node(known.owner), here) {
+        if !known.is_guarded || !member.grants.close_if_ended(node(known.owner), here) {
             return;
         }
         let round = member.round;
         let heirs = (0..self.members.len()).filter(|heir| *heir != known.owner && self.reaches(now, at, *heir));
         let heirs: Vec<usize> = heirs.collect();
         if heirs.is_empty() {
-            self.members[at].grants.allow(node(known.owner), version(applied));
+            self.members[at].grants.reopen(node(known.owner), version(applied));
             return;
         }
         let to = heirs[self.random.random_range(0..heirs.len())];
@@ -400,7 +400,7 @@ impl Cluster {
         (member.decides, member.has_begun) = (None, is_known);
         if is_known {
             member.applied = newest;
-            member.grants.allow(node(decision.from), version(newest));
+            member.grants.reopen(node(decision.from), version(newest));
         }
     }
 }

@@ -80,7 +80,7 @@ impl Cluster {
             4 if has_agent && has_guard => return self.cause(now, at, Fault::AgentRestarted, back),
             10 if has_agent && has_guard => return self.cause(now, at, Fault::DiskHangs, back),
             11 if has_agent => return self.cause(now, at, Fault::PowerCut, back),
-            5 if has_agent && has_guard && member.lease.killed_at().is_some() => {
+            5 if has_agent && has_guard && member.lease.kill_deadline().is_some() => {
                 member.guard_back = back;
                 format!("the guard of member {at} is stopped until {back}")
             }

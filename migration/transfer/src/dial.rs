@@ -7,12 +7,12 @@ use basalt_runtime::Backoff;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::frame::{self, Frame, Hello, bad};
+use crate::frame::{self, Frame, Hello, invalid_frame_error};
 use crate::link::{Connection, Link};
 use crate::session::Session;
 
 /// How long a session may go without any progress. The sender keeps it a little longer.
-const TIMEOUT: Duration = Duration::from_secs(240);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(240);
 /// A connection that has lasted this long counts as progress.
 const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(30);
 /// Time limit for connecting and for the other end's greeting.
@@ -20,7 +20,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a session cannot continue.
 #[derive(Debug)]
-pub(crate) enum Lost {
+pub(crate) enum SessionLoss {
     /// The other end no longer knows the session, because it was restarted.
     Session,
     /// The other end cannot be reached.
@@ -28,7 +28,7 @@ pub(crate) enum Lost {
 }
 
 /// Connects the session, and reconnects it after each failure until the application is done.
-pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> {
+pub(crate) async fn keep_connected(link: &dyn Link, session: Session) -> Result<(), SessionLoss> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_new = true;
     let mut position = 0;
@@ -40,15 +40,19 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
         };
         let began = Instant::now();
         let error = match connected {
-            Ok(Some((connection, theirs))) => {
+            Ok(Some((connection, peer_hello))) => {
                 is_new = false;
-                match session.run(connection, theirs).await {
+                match session.run(connection, peer_hello).await {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 }
             }
-            Ok(None) if is_new => return Err(Lost::Peer(bad("has a version that the other member does not know"))),
-            Ok(None) => return Err(Lost::Session),
+            Ok(None) if is_new => {
+                return Err(SessionLoss::Peer(invalid_frame_error(
+                    "has a version that the other member does not know",
+                )));
+            }
+            Ok(None) => return Err(SessionLoss::Session),
             // Retry even the first connection: the other end may be about to start.
             Err(error) => error,
         };
@@ -58,8 +62,8 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
             last_progress = Instant::now();
             backoff.reset();
         }
-        if link.is_spent() || last_progress.elapsed() > TIMEOUT {
-            return Err(Lost::Peer(error));
+        if link.is_exhausted() || last_progress.elapsed() > PROGRESS_TIMEOUT {
+            return Err(SessionLoss::Peer(error));
         }
         tracing::info!(session = %session.id, %error, "no connection to the sender of a volume; trying again");
         tokio::select! {
@@ -84,8 +88,8 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
     match answer {
         Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),
         Frame::Unknown => Ok(None),
-        Frame::Hello(_) | Frame::Chunk { .. } | Frame::Packed { .. } | Frame::Seen(_) | Frame::Done => {
-            Err(bad("is no greeting"))
+        Frame::Hello(_) | Frame::Chunk { .. } | Frame::Compressed { .. } | Frame::Acknowledged(_) | Frame::Done => {
+            Err(invalid_frame_error("is no greeting"))
         }
     }
 }

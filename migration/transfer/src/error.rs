@@ -18,18 +18,18 @@ pub enum Error {
     Refused(Refusal),
     /// The other end cannot be reached, or was lost for too long.
     #[error("{0}")]
-    Gone(String),
+    PeerUnreachable(String),
     /// Native file system streams cannot be applied, for example because their base snapshot is missing here.
     #[error("its native file system streams cannot be applied")]
-    Unfit,
+    IncompatibleStream,
     /// The other end violated the protocol.
     #[error("the transfer failed")]
-    Broken(#[source] io::Error),
+    Protocol(#[source] io::Error),
 }
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Error::Broken(error)
+        Error::Protocol(error)
     }
 }
 
@@ -39,8 +39,8 @@ impl From<Error> for StepError {
         match error {
             Error::Store(error) => error.into(),
             Error::Refused(refusal) if refusal.passes => StepError::Busy(why),
-            Error::Refused(_) | Error::Unfit | Error::Broken(_) => StepError::Refused(why),
-            Error::Gone(_) => StepError::PeerGone(why),
+            Error::Refused(_) | Error::IncompatibleStream | Error::Protocol(_) => StepError::Refused(why),
+            Error::PeerUnreachable(_) => StepError::PeerGone(why),
         }
     }
 }

@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 /// How long the agent waits for the offer: it follows at once on the proposal that the agent has seen.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const ENDED: &str =
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+const ABANDONED_MESSAGE: &str =
     "nothing waits for this content any more: it was deleted, took too long, or this member is stopping";
 
 /// Content for one volume, of a user or an instance.
@@ -42,7 +42,7 @@ pub struct IncomingVolumes {
     cluster: Arc<dyn Cluster>,
     offers: Mutex<BTreeMap<VolumeId, Offer>>,
     /// The last refresh of each volume that has got its content, by the number of its request.
-    done: Mutex<BTreeMap<VolumeId, u64>>,
+    last_refresh: Mutex<BTreeMap<VolumeId, u64>>,
     /// Signals a new offer.
     offered: watch::Sender<()>,
 }
@@ -51,7 +51,7 @@ pub struct IncomingVolumes {
 struct Offer {
     content: Box<dyn Fill>,
     /// Receives the result. It is closed when nobody waits for that any more.
-    filled: oneshot::Sender<Result<(), StepError>>,
+    result_sender: oneshot::Sender<Result<(), StepError>>,
 }
 
 /// Withdraws an offer on drop, if the agent has not accepted it.
@@ -66,7 +66,12 @@ impl Drop for Withdrawal<'_> {
 impl IncomingVolumes {
     /// Creates the rendezvous point for the agent and the requests that carry content.
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
-        IncomingVolumes { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
+        IncomingVolumes {
+            cluster,
+            offers: Mutex::default(),
+            last_refresh: Mutex::default(),
+            offered: watch::channel(()).0,
+        }
     }
 
     /// Passes content to the agent for a volume whose origin or work is waiting to receive it. An instance's root
@@ -82,15 +87,15 @@ impl IncomingVolumes {
             if offers.contains_key(&id) {
                 return Err(StepError::Busy("its content is already being sent".into()));
             }
-            offers.insert(id, Offer { content, filled });
+            offers.insert(id, Offer { content, result_sender: filled });
         }
         let _withdrawal = Withdrawal(self, id);
         self.offered.send_replace(());
         tokio::select! {
             // The result comes before the report that ends the wait.
             biased;
-            result = result => result.unwrap_or_else(|_| Err(ENDED.into())),
-            () = self.until_abandoned(id) => Err(ENDED.into()),
+            result = result => result.unwrap_or_else(|_| Err(ABANDONED_MESSAGE.into())),
+            () = self.until_abandoned(id) => Err(ABANDONED_MESSAGE.into()),
         }
     }
 
@@ -104,7 +109,7 @@ impl IncomingVolumes {
     /// Refreshes a volume like [`accept`](Self::accept). The request is repeated if its execution could not be reported
     /// to the cluster. The content is not.
     pub async fn refresh(&self, store: &Store, to: &NewVolume, request: u64) -> Result<(), StepError> {
-        let done = || self.done.lock();
+        let done = || self.last_refresh.lock();
         if done().get(&to.id) == Some(&request) {
             return Ok(());
         }
@@ -115,13 +120,13 @@ impl IncomingVolumes {
 
     /// Creates or refreshes a volume from the content that is offered for it, or is about to be.
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let offer = tokio::time::timeout(TIMEOUT, self.next(to.id)).await;
-        let Ok(Offer { content, mut filled }) = offer else {
+        let offer = tokio::time::timeout(OFFER_TIMEOUT, self.wait_for_offer(to.id)).await;
+        let Ok(Offer { content, result_sender: mut filled }) = offer else {
             return Err(Problem::new(Cause::NeverArrived, NEVER_ARRIVED).into());
         };
         let fill = async {
-            match store.volumes.on_state_disk() {
-                Some(directory) => reserve::guard(directory, content.fill(store, to)).await,
+            match store.volumes.directory_on_state_disk() {
+                Some(directory) => reserve::run_until_reserve(directory, content.fill(store, to)).await,
                 None => content.fill(store, to).await,
             }
         };
@@ -136,7 +141,7 @@ impl IncomingVolumes {
         result.map_err(|error| if error.is_transient() { StepError::Host(error.to_string()) } else { error })
     }
 
-    async fn next(&self, id: VolumeId) -> Offer {
+    async fn wait_for_offer(&self, id: VolumeId) -> Offer {
         let mut offered = self.offered.subscribe();
         loop {
             if let Some(offer) = self.offers.lock().remove(&id) {
@@ -159,7 +164,7 @@ mod tests {
     use basalt_model::volume::{CustomVolume, Origin};
     use basalt_model::{Command, testing};
     use basalt_raft::testing::LocalCluster;
-    use basalt_storage::Built;
+    use basalt_storage::BuildStart;
     use basalt_storage::fake::FakeStore;
     use futures_util::FutureExt;
 
@@ -171,8 +176,8 @@ mod tests {
     #[async_trait]
     impl Fill for Letter {
         async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-            let Built::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
-            let root = build.state(false, None).await?.root().ok_or("it holds no files")?;
+            let BuildStart::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
+            let root = build.begin_state(false, None).await?.root().ok_or("it holds no files")?;
             std::fs::write(root.path.join("letter"), self.0).map_err(|error| error.to_string())?;
             build.finish().await?;
             Ok(())

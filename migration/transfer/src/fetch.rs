@@ -17,11 +17,11 @@ use std::time::Duration;
 use basalt_runtime::chain;
 use basalt_storage::{Attached, NewVolume, Progress, Store};
 
-use crate::dial::{self, Lost};
+use crate::dial::{self, SessionLoss};
 use crate::error::Error;
 use crate::link::Link;
 use crate::request::FetchOptions;
-use crate::scratch::Scratch;
+use crate::scratch::TemporarySnapshots;
 use crate::session::Session;
 use failure::{is_busy, is_pool_failure, may_be_incompatible};
 use incoming::IncomingVolume;
@@ -37,15 +37,15 @@ pub struct Target<'a> {
     /// The receiving pool.
     pub store: &'a Store,
     /// How error messages name the pool.
-    pub place: &'a str,
+    pub error_context: &'a str,
     /// The volume.
     pub to: &'a NewVolume,
     /// Whether an existing volume is updated to match the source. It keeps its own snapshots.
     pub refresh: bool,
     /// Records the temporary snapshots that the transfer takes.
-    pub scratch: &'a Scratch,
+    pub scratch: &'a TemporarySnapshots,
     /// The accepted stream formats.
-    pub way: StreamFormat,
+    pub format: StreamFormat,
 }
 
 /// The stream formats that a receiver accepts.
@@ -53,7 +53,7 @@ pub struct Target<'a> {
 pub enum StreamFormat {
     /// As streams of the file system if possible, or else as changes between trees.
     Any,
-    /// Only as streams of the file system. If they do not fit, that is [`Error::Unfit`].
+    /// Only as streams of the file system. If they do not fit, that is [`Error::IncompatibleStream`].
     Native,
     /// Only as changes between trees.
     Changes,
@@ -67,22 +67,22 @@ pub async fn fetch(
     options: &FetchOptions,
     progress: &Progress,
 ) -> Result<Attached, Error> {
-    if let Some(attached) = existing(target).await? {
+    if let Some(attached) = open_if_complete(target).await? {
         return Ok(attached);
     }
     let mut incoming_volume = IncomingVolume::new(target, options).await?;
-    let made = receive_with_retries(link, &mut incoming_volume, progress).await;
+    let result = receive_with_retries(link, &mut incoming_volume, progress).await;
     incoming_volume.clean_up().await;
-    made
+    result
 }
 
 /// Returns the volume if it is already complete with the requested epoch.
-async fn existing(target: Target<'_>) -> Result<Option<Attached>, Error> {
+async fn open_if_complete(target: Target<'_>) -> Result<Option<Attached>, Error> {
     let Target { store, to, .. } = target;
     let found = store.volumes.find(to.id).await?.filter(|found| found.complete && !target.refresh);
     match found {
         Some(found) if found.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
-        Some(found) if !(to.replaces && found.epoch < to.epoch) => {
+        Some(found) if !(to.may_replace && found.epoch < to.epoch) => {
             Err(basalt_storage::Error::Epoch { id: to.id, found: found.epoch, wanted: to.epoch }.into())
         }
         Some(_) | None => Ok(None),
@@ -94,36 +94,36 @@ async fn receive_with_retries(
     incoming_volume: &mut IncomingVolume<'_>,
     progress: &Progress,
 ) -> Result<Attached, Error> {
-    let mut last = None;
+    let mut last_error = None;
     for _ in 0..MAX_ATTEMPTS {
         match attempt(link, incoming_volume, progress).await {
             (Ok(()), _) => return incoming_volume.finish().await,
             // Whether the session was lost, too, makes no difference.
             (Err(error), Some(_)) if is_pool_failure(&error) => return Err(error),
-            (Err(_), Some(Lost::Session)) => {
+            (Err(_), Some(SessionLoss::Session)) => {
                 tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
-            (Err(_), Some(Lost::Peer(error))) => return Err(Error::Gone(error.to_string())),
+            (Err(_), Some(SessionLoss::Peer(error))) => return Err(Error::PeerUnreachable(error.to_string())),
             (Err(Error::Refused(refusal)), None) if refusal.passes => {
                 tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
-                last = Some(Error::Refused(refusal));
+                last_error = Some(Error::Refused(refusal));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             (Err(error), None) if is_busy(&error) => {
                 tracing::info!(error = chain(&error), "the pool is busy: requesting the volume again");
                 incoming_volume.start_over();
-                last = Some(error);
+                last_error = Some(error);
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             (Err(error), None) if incoming_volume.is_native() && may_be_incompatible(&error) => {
                 tracing::info!(error = chain(&error), "a native stream cannot be applied");
-                incoming_volume.compare_instead()?;
+                incoming_volume.fall_back_to_changes()?;
             }
             (Err(error), None) => return Err(error),
         }
     }
-    let ended = || Error::Gone("the member that sends the volume keeps ending the transfer".into());
-    Err(last.unwrap_or_else(ended))
+    let ended = || Error::PeerUnreachable("the member that sends the volume keeps ending the transfer".into());
+    Err(last_error.unwrap_or_else(ended))
 }
 
 /// Runs one session; also returns how it was lost.
@@ -131,15 +131,15 @@ async fn attempt(
     link: &dyn Link,
     incoming_volume: &mut IncomingVolume<'_>,
     progress: &Progress,
-) -> (Result<(), Error>, Option<Lost>) {
+) -> (Result<(), Error>, Option<SessionLoss>) {
     let (session, mut input, mut output) = Session::new(uuid::Uuid::new_v4());
     let window = session.window.clone();
     let receive = async {
         let received = incoming_volume.receive(&mut input, &mut output, progress).await;
-        window.done();
+        window.mark_done();
         received
     };
     // If the session is lost, its streams end, and so does the receiving future.
-    let (received, kept) = tokio::join!(receive, dial::keep(link, session));
+    let (received, kept) = tokio::join!(receive, dial::keep_connected(link, session));
     (received, kept.err())
 }

@@ -5,8 +5,8 @@
 //!
 //! Hello    JSON             first in each direction: the session, and the next chunk that this side expects
 //! Chunk    bytes, number    a part of the stream; each side counts its own
-//! Packed   bytes, number    a Chunk, compressed with zstd; only to a side whose Hello has asked for them
-//! Seen     number           all chunks of the other side below this number have been used
+//! Compressed bytes, number    a Chunk, compressed with zstd; only to a side whose Hello has asked for them
+//! Acknowledged number           all chunks of the other side below this number have been used
 //! Done                      this side needs nothing more
 //! Unknown                   in place of a Hello: there is no such session here
 //! ```
@@ -41,8 +41,8 @@ pub(crate) struct Hello {
 pub(crate) enum Frame {
     Hello(Hello),
     Chunk { number: u64, bytes: Bytes },
-    Packed { number: u64, bytes: Bytes },
-    Seen(u64),
+    Compressed { number: u64, bytes: Bytes },
+    Acknowledged(u64),
     Done,
     Unknown,
 }
@@ -56,17 +56,17 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
             (0, 0, &greeting)
         }
         Frame::Chunk { number, bytes } => (1, *number, bytes),
-        Frame::Seen(number) => (2, *number, &[]),
+        Frame::Acknowledged(number) => (2, *number, &[]),
         Frame::Done => (3, 0, &[]),
         Frame::Unknown => (4, 0, &[]),
-        Frame::Packed { number, bytes } => (5, *number, bytes),
+        Frame::Compressed { number, bytes } => (5, *number, bytes),
     };
-    let length = u32::try_from(payload.len()).map_err(|_| bad("is too long"))?;
+    let length = u32::try_from(payload.len()).map_err(|_| invalid_frame_error("is too long"))?;
     let mut head = [0; HEADER_SIZE];
     head[0] = kind;
     head[1..9].copy_from_slice(&number.to_le_bytes());
     head[9..13].copy_from_slice(&length.to_le_bytes());
-    let sum = sum(&head, payload);
+    let sum = checksum(&head, payload);
     head[13..].copy_from_slice(&sum);
     out.write_all(&head).await?;
     out.write_all(payload).await
@@ -80,34 +80,36 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
     let rest = &head[1..];
     let number = u64::from_le_bytes(std::array::from_fn(|at| rest[at]));
     let length = u32::from_le_bytes(std::array::from_fn(|at| rest[8 + at]));
-    let length =
-        usize::try_from(length).ok().filter(|length| *length <= MAX_PAYLOAD).ok_or_else(|| bad("is too long"))?;
+    let length = usize::try_from(length)
+        .ok()
+        .filter(|length| *length <= MAX_PAYLOAD)
+        .ok_or_else(|| invalid_frame_error("is too long"))?;
     let mut payload = Vec::with_capacity(length);
     if input.take(length as u64).read_to_end(&mut payload).await? < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if head[13..] != sum(&head, &payload) {
-        return Err(bad("is damaged: checksum mismatch"));
+    if head[13..] != checksum(&head, &payload) {
+        return Err(invalid_frame_error("is damaged: checksum mismatch"));
     }
     match kind {
         0 => Ok(Frame::Hello(serde_json::from_slice(&payload)?)),
         1 => Ok(Frame::Chunk { number, bytes: payload.into() }),
-        2 => Ok(Frame::Seen(number)),
+        2 => Ok(Frame::Acknowledged(number)),
         3 => Ok(Frame::Done),
         4 => Ok(Frame::Unknown),
-        5 => Ok(Frame::Packed { number, bytes: payload.into() }),
-        _ => Err(bad("has an unknown type")),
+        5 => Ok(Frame::Compressed { number, bytes: payload.into() }),
+        _ => Err(invalid_frame_error("has an unknown type")),
     }
 }
 
-fn sum(head: &[u8; HEADER_SIZE], payload: &[u8]) -> [u8; 4] {
+fn checksum(head: &[u8; HEADER_SIZE], payload: &[u8]) -> [u8; 4] {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&head[..13]);
     hasher.update(payload);
     hasher.finalize().to_le_bytes()
 }
 
-pub fn bad(why: &str) -> io::Error {
+pub fn invalid_frame_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("a frame of the transfer {why}"))
 }
 
@@ -119,8 +121,8 @@ mod tests {
     async fn frames_survive_the_way_or_are_refused() {
         let hello = Hello { version: VERSION, session: Uuid::from_u128(7), next: 3, is_new: true, unpacks: true };
         let chunk = Frame::Chunk { number: 1 << 40, bytes: Bytes::from_static(b"data") };
-        let packed = Frame::Packed { number: 2, bytes: Bytes::from_static(b"less") };
-        for frame in [Frame::Hello(hello), chunk, packed, Frame::Seen(9), Frame::Done, Frame::Unknown] {
+        let packed = Frame::Compressed { number: 2, bytes: Bytes::from_static(b"less") };
+        for frame in [Frame::Hello(hello), chunk, packed, Frame::Acknowledged(9), Frame::Done, Frame::Unknown] {
             let mut stream = Vec::new();
             write(&mut stream, &frame).await.unwrap();
             assert_eq!(read(&mut stream.as_slice()).await.unwrap(), frame);

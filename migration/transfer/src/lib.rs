@@ -21,7 +21,7 @@
 //! **Failure.** A session survives its connection: the receiver tries to reconnect for four minutes. If the sender was
 //! restarted meanwhile, the receiver describes what it has received so far; a native stream starts over. If the
 //! receiver is killed, its pool removes the partial volume, and its next session ends the previous one, which may hold
-//! the volume's lock. Temporary snapshots are recorded before they are taken: see [`Scratch`].
+//! the volume's lock. Temporary snapshots are recorded before they are taken: see [`TemporarySnapshots`].
 //!
 //! `volume` connects the protocol to the pools of a member. `external` accepts content from outside the cluster.
 //!
@@ -45,9 +45,9 @@ pub mod volume;
 mod window;
 
 pub use error::Error;
-pub use export::{Freeze, Library, VolumeExport};
+pub use export::{Freeze, VolumeExport, VolumeProvider};
 pub use fetch::{StreamFormat, Target, fetch};
 pub use link::{Connection, Link};
 pub use request::{FetchOptions, Refusal, Request};
-pub use scratch::Scratch;
+pub use scratch::TemporarySnapshots;
 pub use sessions::{LocalLink, Sessions};

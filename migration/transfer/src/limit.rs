@@ -8,28 +8,28 @@ use tokio::time::Instant;
 
 /// Paces chunks so that a transfer keeps to a rate. Clones share the same limit.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Limit(Arc<Mutex<Pace>>);
+pub(crate) struct RateLimit(Arc<Mutex<Pace>>);
 
 #[derive(Debug, Default)]
 struct Pace {
     /// Bytes per second; `None` is unlimited.
     rate: Option<u64>,
     /// The earliest time at which the next chunk may be sent.
-    due: Option<Instant>,
+    next_send_at: Option<Instant>,
 }
 
-impl Limit {
+impl RateLimit {
     pub(crate) fn set(&self, rate: Option<u64>) {
         self.0.lock().rate = rate.filter(|rate| *rate > 0);
     }
 
     /// Accounts for these bytes, and returns how long to wait before sending them.
-    pub(crate) fn take(&self, bytes: usize) -> Duration {
+    pub(crate) fn reserve(&self, bytes: usize) -> Duration {
         let mut pace = self.0.lock();
         let Some(rate) = pace.rate else { return Duration::ZERO };
         let now = Instant::now();
-        let begin = pace.due.map_or(now, |due| due.max(now));
-        pace.due = Some(begin + Duration::from_secs_f64(bytes as f64 / rate as f64));
+        let begin = pace.next_send_at.map_or(now, |due| due.max(now));
+        pace.next_send_at = Some(begin + Duration::from_secs_f64(bytes as f64 / rate as f64));
         begin - now
     }
 }
@@ -40,17 +40,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_keeps_to_its_rate() {
-        let limit = Limit::default();
+        let limit = RateLimit::default();
         let began = Instant::now();
-        assert_eq!(limit.take(1 << 30), Duration::ZERO, "without a limit");
+        assert_eq!(limit.reserve(1 << 30), Duration::ZERO, "without a limit");
         limit.set(Some(1_000_000));
         for _ in 0..11 {
-            tokio::time::sleep(limit.take(500_000)).await;
+            tokio::time::sleep(limit.reserve(500_000)).await;
         }
         assert_eq!(began.elapsed().as_secs(), 5);
         // A pause does not earn a burst.
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(limit.take(1_000_000), Duration::ZERO);
-        assert_eq!(limit.take(1).as_secs(), 1);
+        assert_eq!(limit.reserve(1_000_000), Duration::ZERO);
+        assert_eq!(limit.reserve(1).as_secs(), 1);
     }
 }

@@ -18,7 +18,7 @@ pub trait Link: Send + Sync + Debug {
     async fn open(&self) -> io::Result<Box<dyn Connection>>;
 
     /// Whether no further connection can ever be opened. Otherwise the receiver retries for some minutes.
-    fn is_spent(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         false
     }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use basalt_runtime::spawn_blocking;
 use bytes::Bytes;
 
-use crate::frame::{MAX_PAYLOAD, bad};
+use crate::frame::{MAX_PAYLOAD, invalid_frame_error};
 
 /// The default of zstd. Higher levels take much longer and save little.
 const LEVEL: i32 = 3;
@@ -19,9 +19,9 @@ const MIN_COMPRESSED_SIZE: usize = 512;
 
 /// Whether an end compresses the chunks that it sends. Clones share the same switch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Packing(Arc<AtomicBool>);
+pub(crate) struct CompressionSwitch(Arc<AtomicBool>);
 
-impl Packing {
+impl CompressionSwitch {
     pub(crate) fn set(&self, is_on: bool) {
         self.0.store(is_on, Ordering::Relaxed);
     }
@@ -32,7 +32,7 @@ impl Packing {
 }
 
 /// Compresses a chunk. Returns `None` if it is better sent uncompressed.
-pub(crate) async fn pack(chunk: Bytes) -> Option<Bytes> {
+pub(crate) async fn compress_chunk(chunk: Bytes) -> Option<Bytes> {
     let length = chunk.len();
     if length < MIN_COMPRESSED_SIZE {
         return None;
@@ -42,9 +42,11 @@ pub(crate) async fn pack(chunk: Bytes) -> Option<Bytes> {
 }
 
 /// Decompresses a chunk. A result larger than the payload of a frame is an error.
-pub(crate) async fn unpack(packed: Bytes) -> io::Result<Bytes> {
+pub(crate) async fn decompress_chunk(packed: Bytes) -> io::Result<Bytes> {
     let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&packed, MAX_PAYLOAD)).await;
-    let mut chunk = chunk.map_err(io::Error::other)?.map_err(|why| bad(&format!("cannot be decompressed: {why}")))?;
+    let mut chunk = chunk
+        .map_err(io::Error::other)?
+        .map_err(|why| invalid_frame_error(&format!("cannot be decompressed: {why}")))?;
     // The window accounts for the chunk's length, not its capacity.
     chunk.shrink_to_fit();
     Ok(chunk.into())
@@ -60,23 +62,23 @@ mod tests {
     #[tokio::test]
     async fn only_what_shrinks_is_compressed() {
         let text = Bytes::from("the same again ".repeat(10_000));
-        let packed = pack(text.clone()).await.unwrap();
+        let packed = compress_chunk(text.clone()).await.unwrap();
         assert!(packed.len() < text.len() / 100);
-        assert!(unpack(packed).await.unwrap() == text);
+        assert!(decompress_chunk(packed).await.unwrap() == text);
         let mut noise = vec![0; 100_000];
         StdRng::seed_from_u64(1).fill_bytes(&mut noise);
-        assert_eq!(pack(noise.into()).await, None);
+        assert_eq!(compress_chunk(noise.into()).await, None);
     }
 
     #[tokio::test]
     async fn no_chunk_grows_beyond_a_frame() {
         let zeros = |length: usize| Bytes::from(zstd::bulk::compress(&vec![0; length], LEVEL).unwrap());
-        assert_eq!(unpack(zeros(MAX_PAYLOAD)).await.unwrap().len(), MAX_PAYLOAD);
+        assert_eq!(decompress_chunk(zeros(MAX_PAYLOAD)).await.unwrap().len(), MAX_PAYLOAD);
         let twice = [zeros(MAX_PAYLOAD), zeros(1)].concat();
         for refused in
             [zeros(MAX_PAYLOAD + 1), twice.into(), zeros(MAX_PAYLOAD).slice(..9), Bytes::from_static(b"no zstd")]
         {
-            assert_eq!(unpack(refused).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+            assert_eq!(decompress_chunk(refused).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         }
     }
 }

@@ -29,12 +29,12 @@ const CHUNK_PADDING: usize = 128;
 /// Longest message in bytes: one that names 10,000 snapshots has about one million.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 /// Marker, in place of a length, for a section that has failed.
-const FAILED: u32 = u32::MAX;
+const FAILURE_MARKER: u32 = u32::MAX;
 /// Longest reason in bytes.
 const MAX_REASON_SIZE: usize = 64 << 10;
 const LENGTH_SIZE: usize = 4;
 
-fn bad(why: &str) -> io::Error {
+fn protocol_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the other member {why}"))
 }
 
@@ -61,16 +61,16 @@ impl Input {
         Poll::Ready(true)
     }
 
-    fn take(&mut self, most: usize, buffer: &mut ReadBuf<'_>) -> usize {
-        let length = most.min(self.chunk.len()).min(buffer.remaining());
+    fn take(&mut self, max_length: usize, buffer: &mut ReadBuf<'_>) -> usize {
+        let length = max_length.min(self.chunk.len()).min(buffer.remaining());
         buffer.put_slice(&self.chunk.split_to(length));
         length
     }
 
-    pub(crate) async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    pub(crate) async fn read_message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let length = usize::try_from(self.read_u32_le().await?).unwrap_or(usize::MAX);
         if length > MAX_MESSAGE_SIZE {
-            return Err(bad("sent a message that is too long"));
+            return Err(protocol_error("sent a message that is too long"));
         }
         let mut message = vec![0; length];
         self.read_exact(&mut message).await?;
@@ -101,7 +101,7 @@ pub(crate) struct Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        self.window.written();
+        self.window.finish_writing();
     }
 }
 
@@ -132,10 +132,12 @@ impl Output {
     }
 
     /// Writes a message, and flushes the stream.
-    pub(crate) async fn message(&mut self, message: &impl Serialize) -> io::Result<()> {
+    pub(crate) async fn write_message(&mut self, message: &impl Serialize) -> io::Result<()> {
         let message = serde_json::to_vec(message)?;
-        self.write_u32_le(u32::try_from(message.len()).map_err(|_| bad("cannot accept a message of this length"))?)
-            .await?;
+        self.write_u32_le(
+            u32::try_from(message.len()).map_err(|_| protocol_error("cannot accept a message of this length"))?,
+        )
+        .await?;
         self.write_all(&message).await?;
         self.flush().await
     }
@@ -184,7 +186,7 @@ impl SectionWriter<'_> {
 
     pub(crate) async fn fail(self, why: &str) -> io::Result<()> {
         let why = &why.as_bytes()[..why.len().min(MAX_REASON_SIZE)];
-        self.0.write_u32_le(FAILED).await?;
+        self.0.write_u32_le(FAILURE_MARKER).await?;
         self.0.write_u32_le(u32::try_from(why.len()).unwrap_or_default()).await?;
         self.0.write_all(why).await?;
         self.0.flush().await
@@ -242,7 +244,7 @@ impl SectionReader<'_> {
 
     /// Reads the end marker. Remaining data is an error.
     pub(crate) async fn finish(mut self) -> io::Result<()> {
-        if self.is_empty().await? { Ok(()) } else { Err(bad("sent more than expected")) }
+        if self.is_empty().await? { Ok(()) } else { Err(protocol_error("sent more than expected")) }
     }
 
     /// Waits for data; 0 at the end.
@@ -252,7 +254,7 @@ impl SectionReader<'_> {
                 Part::End => return Poll::Ready(Ok(0)),
                 Part::Data(0) => match ready!(self.poll_length(cx))? {
                     0 => Part::End,
-                    FAILED => Part::Failure,
+                    FAILURE_MARKER => Part::Failure,
                     length => Part::Data(usize::try_from(length).unwrap_or(usize::MAX)),
                 },
                 Part::Data(left) => return Poll::Ready(Ok(left)),
@@ -321,7 +323,7 @@ mod tests {
         let ((_near, mut out), (mut input, _far), connection) = ends();
         let data: Vec<u8> = (0..1_000_000u32).flat_map(u32::to_le_bytes).collect();
         let write = async {
-            out.message(&["first"]).await.unwrap();
+            out.write_message(&["first"]).await.unwrap();
             let mut section = out.section();
             section.write_all(&data).await.unwrap();
             section.finish().await.unwrap();
@@ -329,10 +331,10 @@ mod tests {
             let mut section = out.section();
             section.write_all(b"half").await.unwrap();
             section.fail("the disk is broken").await.unwrap();
-            out.message(&7).await.unwrap();
+            out.write_message(&7).await.unwrap();
         };
         let read = async {
-            assert_eq!(input.message::<Vec<String>>().await.unwrap(), ["first"]);
+            assert_eq!(input.read_message::<Vec<String>>().await.unwrap(), ["first"]);
             let mut section = input.section();
             assert!(!section.is_empty().await.unwrap());
             let mut read = Vec::new();
@@ -342,7 +344,7 @@ mod tests {
             assert!(input.section().is_empty().await.unwrap());
             let refused = input.section().read_to_end(&mut Vec::new()).await.unwrap_err();
             assert_eq!(refused.to_string(), "the disk is broken");
-            assert_eq!(input.message::<u8>().await.unwrap(), 7);
+            assert_eq!(input.read_message::<u8>().await.unwrap(), 7);
         };
         tokio::select! {
             ((), ()) = async { tokio::join!(write, read) } => {}
@@ -356,6 +358,6 @@ mod tests {
         drop(session);
         assert_eq!(input.read(&mut [0; 9]).await.unwrap(), 0);
         assert!(input.section().is_empty().await.is_err(), "a section has its own end");
-        assert!(out.message(&1).await.is_err());
+        assert!(out.write_message(&1).await.is_err());
     }
 }

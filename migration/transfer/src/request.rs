@@ -57,7 +57,7 @@ pub struct Request {
 
 /// Answer of the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Offer(Offer),
     Refused(Refusal),
 }
@@ -98,7 +98,7 @@ pub(crate) enum Base {
 
 /// Head of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct StateHeader {
     /// The snapshot that the state becomes; `None` for the last state, unless it comes as a native stream.
     pub(crate) snapshot: Option<SnapshotId>,
     pub(crate) guid: Guid,

@@ -10,52 +10,52 @@ use uuid::Uuid;
 
 /// The records of temporary snapshots: one empty file `<volume>.<snapshot>` each.
 #[derive(Debug, Clone)]
-pub struct Scratch {
+pub struct TemporarySnapshots {
     directory: PathBuf,
 }
 
-impl Scratch {
+impl TemporarySnapshots {
     /// Keeps the records in this directory, which is created when needed.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Scratch { directory: directory.into() }
+        TemporarySnapshots { directory: directory.into() }
     }
 
-    fn note(&self, volume: VolumeId, snapshot: SnapshotId) -> PathBuf {
+    fn record_path(&self, volume: VolumeId, snapshot: SnapshotId) -> PathBuf {
         self.directory.join(format!("{volume}.{snapshot}"))
     }
 
     /// Records a new id for a snapshot that is about to be taken or received, and returns the id.
-    pub async fn begin(&self, volume: VolumeId) -> io::Result<SnapshotId> {
+    pub async fn record_new(&self, volume: VolumeId) -> io::Result<SnapshotId> {
         let snapshot = SnapshotId(Uuid::new_v4());
-        self.add(volume, snapshot).await?;
+        self.record(volume, snapshot).await?;
         Ok(snapshot)
     }
 
     /// Records a snapshot that is about to be taken under this id.
-    pub async fn add(&self, volume: VolumeId, snapshot: SnapshotId) -> io::Result<()> {
+    pub async fn record(&self, volume: VolumeId, snapshot: SnapshotId) -> io::Result<()> {
         tokio::fs::create_dir_all(&self.directory).await?;
-        tokio::fs::File::create(self.note(volume, snapshot)).await?;
+        tokio::fs::File::create(self.record_path(volume, snapshot)).await?;
         tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
     /// Removes a snapshot and its record. If that fails, the next agent tries again.
-    pub async fn end(&self, store: &Store, volume: VolumeId, snapshot: SnapshotId) {
+    pub async fn remove_snapshot(&self, store: &Store, volume: VolumeId, snapshot: SnapshotId) {
         match store.snapshots.remove(volume, snapshot).await {
-            Ok(()) => self.forget(volume, snapshot).await,
+            Ok(()) => self.remove_record(volume, snapshot).await,
             Err(error) => {
                 tracing::warn!(%volume, error = chain(&error), "cannot remove the snapshot of a transfer; trying again later");
             }
         }
     }
 
-    async fn forget(&self, volume: VolumeId, snapshot: SnapshotId) {
-        if let Err(error) = tokio::fs::remove_file(self.note(volume, snapshot)).await {
+    async fn remove_record(&self, volume: VolumeId, snapshot: SnapshotId) {
+        if let Err(error) = tokio::fs::remove_file(self.record_path(volume, snapshot)).await {
             tracing::warn!(%volume, %error, "cannot remove the record of a transfer");
         }
     }
 
     /// Returns the recorded snapshots: those of running transfers, and those left by a crash.
-    pub async fn noted(&self) -> io::Result<Vec<(VolumeId, SnapshotId)>> {
+    pub async fn list_recorded(&self) -> io::Result<Vec<(VolumeId, SnapshotId)>> {
         let mut notes = match tokio::fs::read_dir(&self.directory).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             notes => notes?,
@@ -73,23 +73,23 @@ impl Scratch {
 
     /// Removes a leftover snapshot from whichever of the `stores` has its volume. `are_all_pools` says that the member
     /// has no other pools. The caller holds the volume's lock, so no transfer still needs the snapshot.
-    pub async fn remove(&self, volume: VolumeId, snapshot: SnapshotId, stores: &[Store], are_all_pools: bool) {
-        if !tokio::fs::try_exists(self.note(volume, snapshot)).await.unwrap_or(false) {
+    pub async fn remove_leftover(&self, volume: VolumeId, snapshot: SnapshotId, stores: &[Store], are_all_pools: bool) {
+        if !tokio::fs::try_exists(self.record_path(volume, snapshot)).await.unwrap_or(false) {
             return;
         }
         for store in stores {
             if matches!(store.volumes.find(volume).await, Ok(Some(_))) {
-                return self.end(store, volume, snapshot).await;
+                return self.remove_snapshot(store, volume, snapshot).await;
             }
         }
         // The volume has been deleted, and its snapshots with it.
         if are_all_pools {
-            self.forget(volume, snapshot).await;
+            self.remove_record(volume, snapshot).await;
         }
     }
 
     /// Creates an unlinked temporary file, for data that does not fit into memory.
-    pub(crate) async fn file(&self) -> io::Result<tokio::fs::File> {
+    pub(crate) async fn temporary_file(&self) -> io::Result<tokio::fs::File> {
         tokio::fs::create_dir_all(&self.directory).await?;
         let path = self.directory.join(format!("{}.tmp", Uuid::new_v4().simple()));
         let file = tokio::fs::File::options().read(true).write(true).create_new(true).open(&path).await?;

@@ -3,7 +3,7 @@
 //! ```text
 //!  Output --chunks--> kept --connection--> other end: queue --> Input
 //!                      ^                                          |
-//!                      '------------------ Seen ------------------'
+//!                      '-------------- Acknowledged --------------'
 //! ```
 //! On a new connection, each end announces which chunk it expects next. A received chunk is never sent again.
 
@@ -16,11 +16,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::frame::{self, Frame, Hello, VERSION, bad};
-use crate::limit::Limit;
-use crate::pack::{Packing, pack, unpack};
+use crate::frame::{self, Frame, Hello, VERSION, invalid_frame_error};
+use crate::limit::RateLimit;
+use crate::pack::{CompressionSwitch, compress_chunk, decompress_chunk};
 use crate::pipe::{Input, Output};
-use crate::window::{Due, Window};
+use crate::window::{NextFrame, Window};
 
 /// Interval between keepalive frames while there is nothing to send.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -32,8 +32,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Session {
     pub(crate) id: Uuid,
     pub(crate) window: Arc<Window>,
-    pub(crate) limit: Limit,
-    pub(crate) packing: Packing,
+    pub(crate) limit: RateLimit,
+    pub(crate) packing: CompressionSwitch,
 }
 
 impl Drop for Session {
@@ -47,25 +47,29 @@ impl Session {
         let window = Arc::<Window>::default();
         let input = Input::new(window.clone());
         let output = Output::new(window.clone());
-        (Session { id, window, limit: Limit::default(), packing: Packing::default() }, input, output)
+        (Session { id, window, limit: RateLimit::default(), packing: CompressionSwitch::default() }, input, output)
     }
 
     /// The greeting for a new connection.
     pub(crate) fn hello(&self) -> Hello {
-        Hello { version: VERSION, session: self.id, next: self.window.received(), is_new: false, unpacks: false }
+        Hello { version: VERSION, session: self.id, next: self.window.received_count(), is_new: false, unpacks: false }
     }
 
-    /// Runs the session on a connection on which the other end has sent `theirs`, until either end is done or the
+    /// Runs the session on a connection on which the other end has sent `peer_hello`, until either end is done or the
     /// connection breaks. Cancel-safe.
-    pub(crate) async fn run(&self, connection: impl AsyncRead + AsyncWrite + Send, theirs: Hello) -> io::Result<()> {
-        if !self.window.has(theirs.next) {
-            return Err(bad("requested a chunk that is not there"));
+    pub(crate) async fn run(
+        &self,
+        connection: impl AsyncRead + AsyncWrite + Send,
+        peer_hello: Hello,
+    ) -> io::Result<()> {
+        if !self.window.can_resume_at(peer_hello.next) {
+            return Err(invalid_frame_error("requested a chunk that is not there"));
         }
         let (mut input, output) = tokio::io::split(connection);
         let mut output = BufWriter::with_capacity(64 << 10, output);
         tokio::select! {
             ended = self.receive(&mut input) => ended,
-            ended = self.send(&mut output, theirs) => ended,
+            ended = self.send(&mut output, peer_hello) => ended,
         }
     }
 
@@ -74,34 +78,34 @@ impl Session {
         loop {
             match timeout(IDLE_TIMEOUT, frame::read(input)).await.map_err(|_| silent())?? {
                 Frame::Chunk { number, bytes } => self.window.accept(number, bytes)?,
-                Frame::Packed { number, bytes } => self.window.accept(number, unpack(bytes).await?)?,
-                Frame::Seen(upto) => self.window.confirm(upto)?,
+                Frame::Compressed { number, bytes } => self.window.accept(number, decompress_chunk(bytes).await?)?,
+                Frame::Acknowledged(upto) => self.window.acknowledge(upto)?,
                 Frame::Done => return Ok(()),
-                Frame::Hello(_) | Frame::Unknown => return Err(bad("greets again")),
+                Frame::Hello(_) | Frame::Unknown => return Err(invalid_frame_error("greets again")),
             }
         }
     }
 
-    async fn send(&self, out: &mut (impl AsyncWrite + Unpin), theirs: Hello) -> io::Result<()> {
-        let mut next = theirs.next;
+    async fn send(&self, out: &mut (impl AsyncWrite + Unpin), peer_hello: Hello) -> io::Result<()> {
+        let mut next = peer_hello.next;
         let mut reported = 0;
         loop {
-            match self.window.due(next, reported)? {
-                Due::Seen(upto) => {
+            match self.window.next_frame(next, reported)? {
+                NextFrame::Acknowledgement(upto) => {
                     reported = upto;
-                    frame::write(out, &Frame::Seen(upto)).await?;
+                    frame::write(out, &Frame::Acknowledged(upto)).await?;
                 }
-                Due::Chunk(bytes) => {
-                    let (frame, length) = chunk_frame(next, bytes, theirs.unpacks && self.packing.is_on()).await;
+                NextFrame::Chunk(bytes) => {
+                    let (frame, length) = chunk_frame(next, bytes, peer_hello.unpacks && self.packing.is_on()).await;
                     self.throttle(out, length).await?;
                     frame::write(out, &frame).await?;
                     next += 1;
                 }
-                Due::Done => {
+                NextFrame::Done => {
                     frame::write(out, &Frame::Done).await?;
                     return out.flush().await;
                 }
-                Due::Nothing => {
+                NextFrame::Nothing => {
                     out.flush().await?;
                     if timeout(KEEPALIVE_INTERVAL, self.window.changed()).await.is_err() {
                         self.send_keepalive(out).await?;
@@ -113,13 +117,13 @@ impl Session {
 
     /// Sends a keepalive frame.
     async fn send_keepalive(&self, out: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        frame::write(out, &Frame::Seen(self.window.used())).await?;
+        frame::write(out, &Frame::Acknowledged(self.window.read_count())).await?;
         out.flush().await
     }
 
     /// Waits until the rate limit allows another chunk.
     async fn throttle(&self, out: &mut (impl AsyncWrite + Unpin), length: usize) -> io::Result<()> {
-        let mut wait = self.limit.take(length);
+        let mut wait = self.limit.reserve(length);
         while !wait.is_zero() {
             self.send_keepalive(out).await?;
             let part = wait.min(KEEPALIVE_INTERVAL);
@@ -132,7 +136,7 @@ impl Session {
 
 /// Returns the frame for a chunk, and its size for the rate limit.
 async fn chunk_frame(number: u64, chunk: Bytes, compress: bool) -> (Frame, usize) {
-    let packed = if compress { pack(chunk.clone()).await } else { None };
+    let packed = if compress { compress_chunk(chunk.clone()).await } else { None };
     let length = packed.as_ref().unwrap_or(&chunk).len();
-    (packed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Packed { number, bytes }), length)
+    (packed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Compressed { number, bytes }), length)
 }

@@ -14,21 +14,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::VolumeId;
-use basalt_runtime::{OnExit, Shutdown, Supervisor, chain};
+use basalt_runtime::{OnPanic, Shutdown, Supervisor, chain};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::error::Error;
-use crate::export::{self, Library};
+use crate::export::{self, VolumeProvider};
 use crate::frame::{self, Frame, Hello, VERSION};
-use crate::limit::Limit;
+use crate::limit::RateLimit;
 use crate::link::{Connection, Link};
-use crate::pack::Packing;
+use crate::pack::CompressionSwitch;
 use crate::pipe::{Input, Output};
 use crate::request::Request;
-use crate::scratch::Scratch;
+use crate::scratch::TemporarySnapshots;
 use crate::session::Session;
 use crate::window::Window;
 
@@ -44,8 +44,8 @@ type OpenSessions = BTreeMap<Uuid, mpsc::Sender<GreetedConnection>>;
 
 /// Sends volumes of this member, in any number of sessions.
 pub struct Sessions {
-    library: Arc<dyn Library>,
-    scratch: Scratch,
+    library: Arc<dyn VolumeProvider>,
+    scratch: TemporarySnapshots,
     supervisor: Supervisor,
     open: Mutex<OpenSessions>,
     /// The latest session for each destination volume.
@@ -60,19 +60,19 @@ impl Debug for Sessions {
 
 impl Sessions {
     /// `scratch` records the temporary snapshots that the sessions take.
-    pub fn new(library: Arc<dyn Library>, scratch: Scratch, supervisor: Supervisor) -> Arc<Self> {
+    pub fn new(library: Arc<dyn VolumeProvider>, scratch: TemporarySnapshots, supervisor: Supervisor) -> Arc<Self> {
         Arc::new(Sessions { library, scratch, supervisor, open: Mutex::default(), latest: Mutex::default() })
     }
 
     /// Serves a connection from a receiver.
     pub fn accept(self: &Arc<Self>, connection: Box<dyn Connection>) {
         let sessions = self.clone();
-        self.supervisor.spawn("volume connection", OnExit::Log, async move { sessions.greet(connection).await });
+        self.supervisor.spawn("volume connection", OnPanic::Log, async move { sessions.greet(connection).await });
     }
 
     /// Serves a receiver that cannot reconnect: the session ends with the connection, and releases the volume.
     pub fn accept_once(self: Arc<Self>, connection: Box<dyn Connection>) {
-        self.supervisor.clone().spawn("volume connection", OnExit::Log, async move {
+        self.supervisor.clone().spawn("volume connection", OnPanic::Log, async move {
             self.clone().greet(connection).await;
             self.open.lock().clear();
         });
@@ -86,7 +86,7 @@ impl Sessions {
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
-        let session = if hello.version == VERSION { self.find(hello.session, hello.is_new) } else { None };
+        let session = if hello.version == VERSION { self.find_or_start(hello.session, hello.is_new) } else { None };
         match session {
             // If the session has just ended, the connection is dropped, and the next connection is answered with
             // `Unknown`.
@@ -104,7 +104,7 @@ impl Sessions {
     }
 
     /// Returns the channel that passes connections to a session. Starts an unknown session if `is_new`.
-    fn find(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<GreetedConnection>> {
+    fn find_or_start(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<GreetedConnection>> {
         let mut open = self.open.lock();
         if !is_new || open.contains_key(&id) {
             return open.get(&id).cloned();
@@ -112,7 +112,7 @@ impl Sessions {
         let (arrived, connections) = mpsc::channel(1);
         open.insert(id, arrived.clone());
         let sessions = self.clone();
-        self.supervisor.spawn("send volume", OnExit::Log, async move {
+        self.supervisor.spawn("send volume", OnPanic::Log, async move {
             sessions.run(id, connections).await;
             sessions.open.lock().remove(&id);
         });
@@ -127,7 +127,7 @@ impl Sessions {
         let serving = async {
             tokio::select! {
                 () = serve(session, connections, self.supervisor.shutdown().clone()) => {}
-                () = window.ended() => {}
+                () = window.until_ended() => {}
             }
         };
         let (sent, ()) = tokio::join!(self.send(&limit, &packing, input, output), serving);
@@ -136,15 +136,21 @@ impl Sessions {
         }
     }
 
-    async fn send(&self, limit: &Limit, packing: &Packing, mut input: Input, output: Output) -> Result<(), Error> {
-        let request: Request = input.message().await?;
-        self.end_earlier(request.to, &output.window());
+    async fn send(
+        &self,
+        limit: &RateLimit,
+        packing: &CompressionSwitch,
+        mut input: Input,
+        output: Output,
+    ) -> Result<(), Error> {
+        let request: Request = input.read_message().await?;
+        self.end_earlier_session(request.to, &output.window());
         export::send(&*self.library, &self.scratch, limit, packing, &request, input, output).await
     }
 
     /// Ends the earlier session for the same destination volume. Its receiver was restarted, and must not wait for a
     /// lock that its own old session holds.
-    fn end_earlier(&self, to: VolumeId, window: &Arc<Window>) {
+    fn end_earlier_session(&self, to: VolumeId, window: &Arc<Window>) {
         let mut latest = self.latest.lock();
         latest.retain(|_, window| window.strong_count() > 0);
         let earlier = latest.insert(to, Arc::downgrade(window));
@@ -166,13 +172,13 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<GreetedConnecti
                 () = shutdown.cancelled() => None,
             },
         };
-        let Some((mut connection, theirs)) = arrived else { return };
-        let used = async {
+        let Some((mut connection, peer_hello)) = arrived else { return };
+        let exchange = async {
             frame::write(&mut *connection, &Frame::Hello(session.hello())).await?;
-            session.run(connection, theirs).await
+            session.run(connection, peer_hello).await
         };
         tokio::select! {
-            ended = used => match ended {
+            ended = exchange => match ended {
                 Ok(()) => return,
                 Err(_) if session.window.is_delivered() => return,
                 Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),

@@ -27,14 +27,14 @@ use basalt_model::snapshot::{AnySnapshot, Stage};
 use basalt_model::{Cluster, ClusterState, Epoch, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::{OnPanic, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 
 use crate::{FetchOptions, Link, LocalLink, StreamFormat, Target};
 
 pub use estimate::StandbyCopy;
-pub use moment::Moment;
+pub use moment::TransferSnapshot;
 use request::VolumeRequest;
 pub use sender::{Freezer, VolumeSender};
 
@@ -63,7 +63,7 @@ pub struct Source {
     pub epoch: Epoch,
     pub selection: Selection,
     /// Whether this is a precopy round: the guest still runs, so more will change.
-    pub runs: bool,
+    pub is_guest_running: bool,
 }
 
 /// Transport for volumes of other members.
@@ -84,7 +84,7 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
 ///
 /// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
 /// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
-pub async fn bring(
+pub async fn copy_or_fetch(
     ctx: &Context,
     source: &Source,
     store: &Store,
@@ -95,20 +95,23 @@ pub async fn bring(
 ) -> Result<Attached, StepError> {
     let view = ctx.cluster.view();
     let record = view.pools.get(pool);
-    let _shown = ctx.pools.transfers.show(to.id, progress);
+    let _shown = ctx.pools.transfers.publish_progress(to.id, progress);
     let volume_request = VolumeRequest::new(source, to);
     let is_move = volume_request.target_epoch.is_some();
     if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
-        let at_once = record.is_some_and(|pool| pool.kind.copies_at_once()) || store.has_layers(source.volume).await;
-        let _held = ctx.volume_sender.hold(&volume_request, at_once).await?;
+        let at_once =
+            record.is_some_and(|pool| pool.kind.has_instant_clones()) || store.has_layers(source.volume).await;
+        let _held = ctx.volume_sender.lock_for_reading(&volume_request, at_once).await?;
         ctx.volume_sender.check_not_moving(source.volume)?;
         return ctx.volume_sender.copy_in_pool(store, source.volume, &source.selection, to, progress).await;
     }
     // A storage volume that moves on its own gets a new id.
-    if to.id == source.volume || view.volumes.get(&to.id).and_then(|new| new.copies()).is_some_and(|copy| copy.moves) {
+    if to.id == source.volume
+        || view.volumes.get(&to.id).and_then(|new| new.copy_source()).is_some_and(|copy| copy.moves)
+    {
         progress.mark_as_move();
     }
-    let destination = Destination { store, pool, to, refresh, way: StreamFormat::Any };
+    let destination = Destination { store, pool, to, refresh, format: StreamFormat::Any };
     Ok(fetch(ctx, source, destination, progress).await?)
 }
 
@@ -121,7 +124,7 @@ pub struct Destination<'a> {
     /// Whether the volume exists, and receives only the changes.
     pub refresh: bool,
     /// The accepted stream formats.
-    pub way: StreamFormat,
+    pub format: StreamFormat,
 }
 
 /// Fetches a volume, or its changes, in a session with its owner.
@@ -131,7 +134,7 @@ pub async fn fetch(
     destination: Destination<'_>,
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
-    let Destination { store, pool, to, refresh, way } = destination;
+    let Destination { store, pool, to, refresh, format: way } = destination;
     let link: Box<dyn Link> = if source.node == ctx.me {
         Box::new(LocalLink(ctx.volume_sender.sessions()))
     } else {
@@ -145,8 +148,8 @@ pub async fn fetch(
         rate: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
     };
     let scratch = ctx.volume_sender.scratch();
-    let place = format!("pool {pool}");
-    let target = Target { store, place: &place, to, refresh, scratch: &scratch, way };
+    let error_context = format!("pool {pool}");
+    let target = Target { store, error_context: &error_context, to, refresh, scratch: &scratch, format: way };
     crate::fetch(&*link, target, &options, progress).await
 }
 
@@ -156,29 +159,29 @@ pub fn clean_up(ctx: &Context) {
     let pools = ctx.pools.clone();
     let cluster = ctx.cluster.clone();
     let shutdown = ctx.supervisor.shutdown().clone();
-    ctx.supervisor.spawn("leftovers of transfers", OnExit::Log, async move {
+    ctx.supervisor.spawn("leftovers of transfers", OnPanic::Log, async move {
         let scratch = sender.scratch();
-        let mut noted = scratch.noted().await.unwrap_or_else(|error| {
+        let mut leftovers = scratch.list_recorded().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot scan for snapshots left by transfers");
             Vec::new()
         });
         loop {
             let mut in_use = Vec::new();
-            for (volume, snapshot) in noted {
+            for (volume, snapshot) in leftovers {
                 // The transfer may have resumed, and may take hours. Waiting for the lock would keep a guest from
                 // starting.
                 let Some(_held) = pools.lock(volume).try_write() else {
                     in_use.push((volume, snapshot));
                     continue;
                 };
-                let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
+                let open: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
                 let are_all_pools = open.len() == cluster.view().pools.len();
-                scratch.remove(volume, snapshot, &open, are_all_pools).await;
+                scratch.remove_leftover(volume, snapshot, &open, are_all_pools).await;
             }
             if in_use.is_empty() {
                 return;
             }
-            noted = in_use;
+            leftovers = in_use;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(CLEANUP_RETRY_INTERVAL) => {}
@@ -189,7 +192,10 @@ pub fn clean_up(ctx: &Context) {
 
 /// Returns the snapshots that are copied with a volume, oldest first; they keep their IDs. Those that a refresh would have replaced
 /// remain if the source is lost during it.
-pub fn snapshots(view: &ClusterState, id: VolumeId) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
+pub fn snapshots_to_copy(
+    view: &ClusterState,
+    id: VolumeId,
+) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
     let stays = |snapshot: &&AnySnapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
     view.snapshots_of_any(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::frame::{MAX_PAYLOAD, bad};
+use crate::frame::{MAX_PAYLOAD, invalid_frame_error};
 
 /// Maximum number of unacknowledged bytes.
 const WINDOW_SIZE: usize = 16 << 20;
@@ -29,17 +29,17 @@ pub(crate) struct Window {
 #[derive(Debug, Default)]
 struct State {
     /// Sent, or to be sent, and not confirmed yet.
-    kept: VecDeque<Bytes>,
+    unacknowledged: VecDeque<Bytes>,
     /// Sequence number of the first chunk in `kept`.
-    first: u64,
-    kept_bytes: usize,
+    first_number: u64,
+    unacknowledged_bytes: usize,
     /// Received, and not read yet.
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
     /// Number of chunks that have arrived.
-    received: u64,
+    received_count: u64,
     /// Number of chunks that have been read.
-    used: u64,
+    read_count: u64,
     /// Whether the application has finished writing.
     is_written: bool,
     /// Whether the application needs nothing more of the other end.
@@ -51,9 +51,9 @@ struct State {
 }
 
 /// What to send next.
-pub(crate) enum Due {
+pub(crate) enum NextFrame {
     Chunk(Bytes),
-    Seen(u64),
+    Acknowledgement(u64),
     Done,
     Nothing,
 }
@@ -66,7 +66,7 @@ impl Window {
         if state.is_over {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the transfer has ended")));
         }
-        if state.kept_bytes < WINDOW_SIZE {
+        if state.unacknowledged_bytes < WINDOW_SIZE {
             return Poll::Ready(Ok(()));
         }
         state.writer = Some(cx.waker().clone());
@@ -75,14 +75,14 @@ impl Window {
 
     pub(crate) fn push(&self, chunk: Bytes) {
         let mut state = self.state.lock();
-        state.kept_bytes += chunk.len();
-        state.kept.push_back(chunk);
+        state.unacknowledged_bytes += chunk.len();
+        state.unacknowledged.push_back(chunk);
         drop(state);
         self.changed.notify_one();
     }
 
     /// Records that the application has finished writing.
-    pub(crate) fn written(&self) {
+    pub(crate) fn finish_writing(&self) {
         self.state.lock().is_written = true;
     }
 
@@ -91,7 +91,7 @@ impl Window {
         let mut state = self.state.lock();
         if let Some(chunk) = state.queue.pop_front() {
             state.queued_bytes -= chunk.len();
-            state.used += 1;
+            state.read_count += 1;
             drop(state);
             self.changed.notify_one();
             return Poll::Ready(Some(chunk));
@@ -104,7 +104,7 @@ impl Window {
     }
 
     /// Records that the application needs nothing more. The connection then sends `Done`, and ends.
-    pub(crate) fn done(&self) {
+    pub(crate) fn mark_done(&self) {
         self.state.lock().is_done = true;
         self.changed.notify_one();
     }
@@ -120,7 +120,7 @@ impl Window {
     }
 
     /// Waits until both streams have ended.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn until_ended(&self) {
         loop {
             // Register before checking the flag, so that no notification is missed.
             let ended = self.ended.notified();
@@ -148,38 +148,40 @@ impl Window {
 
     /// Returns what to send next on a connection that has carried the chunks below `next`, and has acknowledged those
     /// below `reported`.
-    pub(crate) fn due(&self, next: u64, reported: u64) -> io::Result<Due> {
+    pub(crate) fn next_frame(&self, next: u64, reported: u64) -> io::Result<NextFrame> {
         let state = self.state.lock();
-        let place = next.checked_sub(state.first).ok_or_else(|| bad("acknowledges data that was never sent"))?;
-        let chunk = usize::try_from(place).ok().and_then(|place| state.kept.get(place));
+        let index = next
+            .checked_sub(state.first_number)
+            .ok_or_else(|| invalid_frame_error("acknowledges data that was never sent"))?;
+        let chunk = usize::try_from(index).ok().and_then(|index| state.unacknowledged.get(index));
         Ok(match chunk {
-            _ if state.used > reported => Due::Seen(state.used),
-            Some(chunk) => Due::Chunk(chunk.clone()),
-            None if state.is_done => Due::Done,
-            None => Due::Nothing,
+            _ if state.read_count > reported => NextFrame::Acknowledgement(state.read_count),
+            Some(chunk) => NextFrame::Chunk(chunk.clone()),
+            None if state.is_done => NextFrame::Done,
+            None => NextFrame::Nothing,
         })
     }
 
     /// Whether the chunk with this number can be sent next.
-    pub(crate) fn has(&self, next: u64) -> bool {
+    pub(crate) fn can_resume_at(&self, next: u64) -> bool {
         let state = self.state.lock();
-        (state.first..=state.first + state.kept.len() as u64).contains(&next)
+        (state.first_number..=state.first_number + state.unacknowledged.len() as u64).contains(&next)
     }
 
     /// Number of chunks that have arrived.
-    pub(crate) fn received(&self) -> u64 {
-        self.state.lock().received
+    pub(crate) fn received_count(&self) -> u64 {
+        self.state.lock().received_count
     }
 
     /// Number of chunks that the application has read.
-    pub(crate) fn used(&self) -> u64 {
-        self.state.lock().used
+    pub(crate) fn read_count(&self) -> u64 {
+        self.state.lock().read_count
     }
 
     /// A counter that grows with each chunk that is received here or acknowledged by the other end.
     pub(crate) fn position(&self) -> u64 {
         let state = self.state.lock();
-        state.first + state.received
+        state.first_number + state.received_count
     }
 
     /// Waits until the other end has owed a confirmation or an answer for `limit`, without any progress.
@@ -196,22 +198,22 @@ impl Window {
 
     fn waits_for_other_end(&self) -> bool {
         let state = self.state.lock();
-        !state.kept.is_empty() || state.reader.is_some()
+        !state.unacknowledged.is_empty() || state.reader.is_some()
     }
 
     /// Whether the application has finished writing, and the other end has acknowledged everything.
     pub(crate) fn is_delivered(&self) -> bool {
         let state = self.state.lock();
-        state.is_written && state.kept.is_empty()
+        state.is_written && state.unacknowledged.is_empty()
     }
 
     /// Takes a chunk from the connection.
     pub(crate) fn accept(&self, number: u64, chunk: Bytes) -> io::Result<()> {
         let mut state = self.state.lock();
-        if number != state.received || state.queued_bytes > WINDOW_SIZE + MAX_PAYLOAD {
-            return Err(bad("arrived out of order or too early"));
+        if number != state.received_count || state.queued_bytes > WINDOW_SIZE + MAX_PAYLOAD {
+            return Err(invalid_frame_error("arrived out of order or too early"));
         }
-        state.received += 1;
+        state.received_count += 1;
         state.queued_bytes += chunk.len();
         state.queue.push_back(chunk);
         let reader = state.reader.take();
@@ -221,12 +223,14 @@ impl Window {
     }
 
     /// Drops the chunks below `upto`, which the other end has acknowledged.
-    pub(crate) fn confirm(&self, upto: u64) -> io::Result<()> {
+    pub(crate) fn acknowledge(&self, upto: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        while state.first < upto {
-            let Some(chunk) = state.kept.pop_front() else { return Err(bad("acknowledges data that was never sent")) };
-            state.kept_bytes -= chunk.len();
-            state.first += 1;
+        while state.first_number < upto {
+            let Some(chunk) = state.unacknowledged.pop_front() else {
+                return Err(invalid_frame_error("acknowledges data that was never sent"));
+            };
+            state.unacknowledged_bytes -= chunk.len();
+            state.first_number += 1;
         }
         let writer = state.writer.take();
         drop(state);

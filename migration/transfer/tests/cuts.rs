@@ -15,7 +15,7 @@ use basalt_storage::fake::FakeStore;
 use basalt_storage::{
     Attached, Content, ErrorKind, Guid, NewVolume, Point, Progress, Selection, StorageHost, Store, open_pool,
 };
-use basalt_transfer::{Connection, Error, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
+use basalt_transfer::{Connection, Error, FetchOptions, Link, StreamFormat, Target, TemporarySnapshots, fetch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use uuid::Uuid;
@@ -29,7 +29,7 @@ const AT_ONCE: u64 = 8;
 /// A member with one pool.
 struct Member {
     store: Store,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
     dir: tempfile::TempDir,
 }
 
@@ -48,17 +48,17 @@ impl Member {
                 Store::new(Arc::new(FakeStore::new(kind, dir.path().join("fake"))))
             }
         };
-        Member { store, scratch: Scratch::new(dir.path().join("scratch")), dir }
+        Member { store, scratch: TemporarySnapshots::new(dir.path().join("scratch")), dir }
     }
 
     async fn receive(&self, link: &dyn Link, order: &Order, progress: &Progress) -> Result<Attached, Error> {
         let target = Target {
             store: &self.store,
-            place: "pool far",
+            error_context: "pool far",
             to: &order.to,
             refresh: order.refresh,
             scratch: &self.scratch,
-            way: StreamFormat::Any,
+            format: StreamFormat::Any,
         };
         fetch(link, target, &order.options, progress).await
     }

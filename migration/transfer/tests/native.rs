@@ -11,8 +11,8 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
-    VolumeExport, fetch,
+    Error, FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
+    VolumeExport, VolumeProvider, fetch,
 };
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -26,7 +26,7 @@ struct Exporter {
 }
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         *self.replaced.lock() = request.replaces.clone();
         Ok(VolumeExport {
@@ -34,7 +34,7 @@ impl Library for Exporter {
             freeze: Freeze::Always,
             rate: None,
             compress: false,
-            held: Box::new(()),
+            lock: Box::new(()),
         })
     }
 }
@@ -45,7 +45,7 @@ struct Bench {
     exporter: Arc<Exporter>,
     far: Store,
     link: LocalLink,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
     source: VolumeId,
     root: PathBuf,
     copy: VolumeId,
@@ -60,7 +60,7 @@ impl Bench {
         let made = NewVolume::custom(source, Epoch(1), Content::Files, None);
         let root = near.volumes.ensure(&made, Origin::Empty).await.unwrap().root().unwrap().path;
         let exporter = Arc::new(Exporter { store: near.clone(), replaced: Mutex::default() });
-        let scratch = Scratch::new(dir.path().join("scratch"));
+        let scratch = TemporarySnapshots::new(dir.path().join("scratch"));
         let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         Bench { near, exporter, far, link, scratch, source, root, copy, _dir: dir }
     }
@@ -71,10 +71,17 @@ impl Bench {
         std::fs::write(self.root.join("file"), state.to_string()).unwrap();
         self.near.snapshots.take(self.source, state).await.unwrap();
         let to = NewVolume::custom(self.copy, Epoch(epoch), Content::Files, None);
-        let to = NewVolume { replaces: true, follows: true, ..to };
+        let to = NewVolume { may_replace: true, is_replica: true, ..to };
         let selection = Selection { point: Point::Now, snapshots: vec![(state, state)] };
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
-        let target = Target { store: &self.far, place: "pool far", to: &to, refresh, scratch: &self.scratch, way };
+        let target = Target {
+            store: &self.far,
+            error_context: "pool far",
+            to: &to,
+            refresh,
+            scratch: &self.scratch,
+            format: way,
+        };
         let root = fetch(&self.link, target, &options, &Progress::new()).await?.root().unwrap();
         assert_eq!(std::fs::read_to_string(root.path.join("file")).unwrap(), state.to_string());
         Ok(())
@@ -88,7 +95,7 @@ async fn a_copy_that_was_compared_is_followed_by_streams_once_all_of_it_has_come
     bench.follow(1, true, StreamFormat::Native).await.unwrap();
     bench.follow(1, true, StreamFormat::Changes).await.unwrap();
     let unfit = bench.follow(1, true, StreamFormat::Native).await;
-    assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
+    assert!(matches!(unfit, Err(Error::IncompatibleStream)), "{unfit:?}");
     assert_eq!(bench.far.volumes.find(bench.copy).await.unwrap().unwrap().epoch, Epoch(1), "it is as it was");
     let states = bench.far.snapshots.guids(bench.copy).await.unwrap();
     bench.follow(2, false, StreamFormat::Native).await.unwrap();
@@ -105,6 +112,6 @@ async fn streams_need_a_state_that_both_have() {
         bench.near.snapshots.remove(bench.source, state).await.unwrap();
     }
     let unfit = bench.follow(1, true, StreamFormat::Native).await;
-    assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
+    assert!(matches!(unfit, Err(Error::IncompatibleStream)), "{unfit:?}");
     bench.follow(1, true, StreamFormat::Any).await.unwrap();
 }

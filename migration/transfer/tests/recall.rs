@@ -11,8 +11,8 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
-    VolumeExport, fetch,
+    Error, FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
+    VolumeExport, VolumeProvider, fetch,
 };
 use tokio::sync::{Mutex, Notify};
 use uuid::Uuid;
@@ -26,7 +26,7 @@ struct Exporter {
 }
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let held = self.held.clone().lock_owned().await;
         Ok(VolumeExport {
@@ -34,11 +34,11 @@ impl Library for Exporter {
             freeze: Freeze::Always,
             rate: None,
             compress: false,
-            held: Box::new(held),
+            lock: Box::new(held),
         })
     }
 
-    async fn recalled(&self, _: &Request) {
+    async fn until_recalled(&self, _: &Request) {
         self.needed.notified().await;
     }
 }
@@ -47,7 +47,7 @@ impl Library for Exporter {
 struct Bench {
     exporter: Arc<Exporter>,
     far: Store,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
     source: VolumeId,
     _dir: tempfile::TempDir,
 }
@@ -58,7 +58,7 @@ impl Bench {
         let store = |name: &str| Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join(name))));
         let near = store("near");
         let far = store("far");
-        let scratch = Scratch::new(dir.path().join("scratch"));
+        let scratch = TemporarySnapshots::new(dir.path().join("scratch"));
         let source = new_volume();
         let root = near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap();
         // More than what is sent without an answer.
@@ -75,7 +75,7 @@ impl Bench {
         let store = &self.far;
         let scratch = &self.scratch;
         let way = StreamFormat::Any;
-        let target = Target { store, place: "pool far", to, refresh: false, scratch, way };
+        let target = Target { store, error_context: "pool far", to, refresh: false, scratch, format: way };
         let selection = Selection::of(Point::Now);
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
         fetch(link, target, &options, progress).await
@@ -92,7 +92,7 @@ fn new_volume() -> NewVolume {
 }
 
 async fn begun(progress: &Progress) {
-    while progress.get().0 == 0 {
+    while progress.done_and_total().0 == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

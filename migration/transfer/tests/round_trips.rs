@@ -21,13 +21,13 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::{HostRunner, Shutdown, Supervisor, chain};
 use basalt_storage::delta::State;
-use basalt_storage::shift::Ids;
+use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{
     Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, TreeView, open_pool, remove_pool,
 };
 use basalt_transfer::{
-    FetchOptions, Freeze, Library, LocalLink, Refusal, Request, Scratch, Sessions, StreamFormat, Target, VolumeExport,
-    fetch,
+    FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
+    VolumeExport, VolumeProvider, fetch,
 };
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -104,10 +104,10 @@ async fn run(kind: PoolKind) {
 struct Exporter(Store, Freeze, Arc<tokio::sync::Mutex<()>>);
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let held = Box::new(self.2.clone().lock_owned().await);
-        Ok(VolumeExport { store: self.0.clone(), freeze: self.1, rate: None, compress: false, held })
+        Ok(VolumeExport { store: self.0.clone(), freeze: self.1, rate: None, compress: false, lock: held })
     }
 }
 
@@ -141,7 +141,7 @@ impl Case<'_> {
         let (content, size) = match self.data {
             Data::Sparse(Content::Block) => (Content::Block, Some(holes::size(self.kind))),
             Data::Sparse(_) | Data::Random(_) | Data::Deep | Data::Clones => {
-                (Content::Files, self.near.volumes.limits_files().then_some(64 << 20))
+                (Content::Files, self.near.volumes.can_limit_files().then_some(64 << 20))
             }
         };
         NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), content, size)
@@ -155,7 +155,7 @@ impl Case<'_> {
         let mut random = StdRng::seed_from_u64(seed);
         let source = NewVolume { id: self.source, size, ..self.volume() };
         let view = TreeView::of(&self.near.volumes.ensure(&source, Origin::Empty).await.unwrap());
-        let standby = NewVolume { follows: true, size, ..self.volume() };
+        let standby = NewVolume { is_replica: true, size, ..self.volume() };
         let compared = self.volume();
         // A stream that fails must not go unnoticed because trees are compared instead.
         let best = if self.kind == PoolKind::Btrfs { StreamFormat::Native } else { StreamFormat::Any };
@@ -174,7 +174,7 @@ impl Case<'_> {
             self.check("snapshot", self.near, source.id, Point::Snapshot(snapshot), number).await;
             self.transfer("standby copy", self.far, &standby, best).await;
             self.transfer("refresh", self.near, &compared, StreamFormat::Changes).await;
-            self.transfer("move", self.far, &NewVolume { idle: true, ..source }, best).await;
+            self.transfer("move", self.far, &NewVolume { is_idle: true, ..source }, best).await;
         }
         assert_eq!(self.far.snapshots.list(source.id).await.unwrap(), [], "the rounds of a move leave nothing");
         self.back_up().await;
@@ -218,13 +218,13 @@ impl Case<'_> {
             }
             _ => Freeze::Always,
         };
-        let scratch = Scratch::new(self.directory);
+        let scratch = TemporarySnapshots::new(self.directory);
         let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
         let link = LocalLink(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
         let snapshots = self.states.iter().filter(|_| !is_move).map(|(id, _)| (*id, *id)).collect();
         let selection = Selection { point: Point::Now, snapshots };
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch, selection, rate: None };
-        let target = Target { store, place: what, to, refresh: number > 0, scratch: &scratch, way };
+        let target = Target { store, error_context: what, to, refresh: number > 0, scratch: &scratch, format: way };
         let fetched = fetch(&link, target, &options, &Progress::new()).await;
         // The sender removes its snapshot afterwards.
         drop(exporter.2.lock().await);
@@ -237,12 +237,12 @@ impl Case<'_> {
         let progress = Progress::new();
         std::fs::create_dir_all(&path).unwrap();
         let key = Key::parse(&"a".repeat(64)).unwrap();
-        let repository = Repository::begin(Arc::new(Directory::new(path)), key).await.unwrap();
+        let repository = Repository::open_or_initialise(Arc::new(Directory::new(path)), key).await.unwrap();
         for (number, (snapshot, _)) in self.states.iter().enumerate() {
             let view = self.near.snapshots.view(self.source, Point::Snapshot(*snapshot)).await.unwrap();
             let series = self.source;
             let guid = (*snapshot).into();
-            let state = State { view: view.into(), live: false };
+            let state = State { view: view.into(), is_live: false };
             let at = Timestamp(1_704_067_200_000_000).plus_secs(number as u64);
             let source = Source { series, guid, at, state, subject: serde_json::Value::Null };
             let saved = repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
@@ -259,14 +259,22 @@ impl Case<'_> {
         let name = |number: usize| if number + 1 == STATES { String::new() } else { number.to_string() };
         let part =
             |number: usize| Part { point: Point::Snapshot(self.states[number].0), name: name(number), config: None };
-        let snapshot =
-            |number: usize| archive::Snapshot { name: name(number), id: self.states[number].0, ids: Ids::default() };
+        let snapshot = |number: usize| archive::Snapshot {
+            name: name(number),
+            id: self.states[number].0,
+            ids: ForeignIdMap::default(),
+        };
         let parts: Vec<Part> = (0..STATES).map(part).collect();
         let progress = Progress::new();
         let subject = if matches!(self.data, Data::Sparse(_)) { Subject::Volume } else { Subject::Container };
         let snapshots = (0..STATES - 1).map(snapshot).collect();
-        let contents =
-            archive::Contents { subject, snapshots, ids: Ids::default(), backend: "btrfs".into(), largest_disk: None };
+        let contents = archive::Contents {
+            subject,
+            snapshots,
+            ids: ForeignIdMap::default(),
+            backend: "btrfs".into(),
+            max_disk_bytes: None,
+        };
         let optimized = match self.data {
             Data::Random(_) | Data::Deep | Data::Clones => {
                 Streams::measure(self.near, self.source, &parts).await.unwrap()

@@ -10,105 +10,107 @@ use tokio::sync::watch;
 /// Last versions that this host has applied.
 #[derive(Debug, Default)]
 pub struct AppliedVersions {
-    networks: watch::Sender<(Version, Errors)>,
+    networks: watch::Sender<(Version, NetworkErrors)>,
     tunnels: watch::Sender<Version>,
     zones: watch::Sender<Version>,
 }
 
 /// Networks that could not be set up, each with the reason.
-type Errors = BTreeMap<NetworkName, String>;
+type NetworkErrors = BTreeMap<NetworkName, String>;
 
 impl AppliedVersions {
     /// Records a complete pass over the networks.
-    pub(super) fn networks_passed(&self, version: Version, errors: Errors) {
+    pub(super) fn record_networks_pass(&self, version: Version, errors: NetworkErrors) {
         self.networks.send_replace((version, errors));
-        self.tunnels_updated(version);
+        self.record_tunnels_updated(version);
     }
 
     /// Records that this host has tried to set up the tunnels to the members of `version`.
-    pub(super) fn tunnels_updated(&self, version: Version) {
+    pub(super) fn record_tunnels_updated(&self, version: Version) {
         // Two tasks update the tunnels, and the one with the older state may end later.
         self.tunnels.send_modify(|updated| *updated = version.max(*updated));
     }
 
     /// Records that the zones of `version` are served.
-    pub fn zones_written(&self, version: Version) {
+    pub fn record_zones_written(&self, version: Version) {
         self.zones.send_replace(version);
     }
 
     /// Waits for a pass over the networks that has seen `version`, and returns its errors.
-    pub async fn networks(&self, version: Version) -> BTreeMap<NetworkName, String> {
-        let mut passed = self.networks.subscribe();
+    pub async fn wait_for_networks(&self, version: Version) -> BTreeMap<NetworkName, String> {
+        let mut last_pass = self.networks.subscribe();
         // The sender lives as long as this value, so this cannot fail.
-        passed.wait_for(|(seen, _)| *seen >= version).await.map(|pass| pass.1.clone()).unwrap_or_default()
+        last_pass.wait_for(|(seen, _)| *seen >= version).await.map(|pass| pass.1.clone()).unwrap_or_default()
     }
 
     /// Waits until this host has tried to set up the tunnels to the members of `version`.
-    pub async fn tunnels(&self, version: Version) {
+    pub async fn wait_for_tunnels(&self, version: Version) {
         let _ = self.tunnels.subscribe().wait_for(|updated| *updated >= version).await;
     }
 
     /// Waits until the zones of `version` are served.
-    pub async fn zones(&self, version: Version) {
+    pub async fn wait_for_zones(&self, version: Version) {
         let _ = self.zones.subscribe().wait_for(|written| *written >= version).await;
     }
 }
 
 /// Running guests to which a configuration change may not have been applied yet.
 #[derive(Debug, Default)]
-pub(super) struct Guests(watch::Sender<Pending>);
+pub(super) struct PendingGuestUpdates(watch::Sender<PendingChanges>);
 
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingChanges {
     /// Version up to which changed guests are known.
-    seen: Version,
+    scanned_version: Version,
     /// For each guest, the state versions whose changes may not have been applied to it yet.
-    changed: BTreeMap<InstanceId, RangeInclusive<Version>>,
+    unapplied_versions: BTreeMap<InstanceId, RangeInclusive<Version>>,
 }
 
-impl Guests {
+impl PendingGuestUpdates {
     /// Records which instances have changed between two versions of the state. Call this before their tasks are woken.
-    pub(super) fn changed(&self, before: &StateView, now: &StateView, instances: &[InstanceId]) {
+    pub(super) fn record_changes(&self, before: &StateView, now: &StateView, instances: &[InstanceId]) {
         self.0.send_modify(|pending| {
             for id in instances {
                 if !now.instances.get(id).is_some_and(accepts_live_changes) {
                     // The guest is stopped or stopping, so its pending changes no longer need to be applied.
-                    pending.changed.remove(id);
+                    pending.unapplied_versions.remove(id);
                     continue;
                 }
-                let first = pending.changed.get(id).map_or(before.version.next(), |earlier| *earlier.start());
-                pending.changed.insert(*id, first..=now.version);
+                let first =
+                    pending.unapplied_versions.get(id).map_or(before.version.next(), |earlier| *earlier.start());
+                pending.unapplied_versions.insert(*id, first..=now.version);
             }
-            pending.seen = now.version;
+            pending.scanned_version = now.version;
         });
     }
 
     /// Records that `version` has been applied to a guest, or that the instance's task cannot apply more of it.
-    pub(super) fn done(&self, id: InstanceId, version: Version) {
+    pub(super) fn mark_applied(&self, id: InstanceId, version: Version) {
         self.0.send_if_modified(|pending| {
-            let done = pending.changed.get(&id).is_some_and(|changed| *changed.end() <= version);
-            done && pending.changed.remove(&id).is_some()
+            let is_applied = pending.unapplied_versions.get(&id).is_some_and(|changed| *changed.end() <= version);
+            is_applied && pending.unapplied_versions.remove(&id).is_some()
         });
     }
 
-    /// Waits until [`Self::done`] has been called for every guest that `version` changed.
-    pub(super) async fn follow(&self, version: Version) {
-        let follow = |pending: &Pending| {
-            pending.seen >= version && !pending.changed.values().any(|changed| changed.contains(&version))
+    /// Waits until [`Self::mark_applied`] has been called for every guest that `version` changed.
+    pub(super) async fn wait_until_applied(&self, version: Version) {
+        let is_applied = |pending: &PendingChanges| {
+            pending.scanned_version >= version
+                && !pending.unapplied_versions.values().any(|changed| changed.contains(&version))
         };
         // The sender lives as long as this value, so this cannot fail.
-        let _ = self.0.subscribe().wait_for(follow).await;
+        let _ = self.0.subscribe().wait_for(is_applied).await;
     }
 }
 
 /// Whether an instance has a running guest with no pending stop or restart, which could take arbitrarily long.
 fn accepts_live_changes(instance: &Instance) -> bool {
-    let stays = match instance.phase() {
+    let is_pausing_or_resuming = match instance.phase() {
         Some(Phase::Running) => instance.run.intent == Intent::Frozen,
         Some(Phase::Frozen) => matches!(instance.run.intent, Intent::Running | Intent::Frozen),
         Some(Phase::Stopped | Phase::Failed) | None => return false,
     };
-    stays || instance.settled()
+    is_pausing_or_resuming || instance.is_settled()
 }
 
 #[cfg(test)]
@@ -124,12 +126,12 @@ mod tests {
     #[test]
     fn tunnels_follow_the_latest_of_passes_and_updates() {
         let applied = AppliedVersions::default();
-        let is_reached = |version: u64| applied.tunnels(Version(version)).now_or_never().is_some();
+        let is_reached = |version: u64| applied.wait_for_tunnels(Version(version)).now_or_never().is_some();
         assert!(!is_reached(1));
-        applied.networks_passed(Version(3), Errors::new());
+        applied.record_networks_pass(Version(3), NetworkErrors::new());
         assert_eq!([3, 4].map(is_reached), [true, false]);
-        applied.tunnels_updated(Version(6));
-        applied.networks_passed(Version(5), Errors::new());
+        applied.record_tunnels_updated(Version(6));
+        applied.record_networks_pass(Version(5), NetworkErrors::new());
         assert_eq!([6, 7].map(is_reached), [true, false]);
     }
 
@@ -158,30 +160,30 @@ mod tests {
         }
         let state = Arc::new(state);
         let at = |version: u64| StateView::new(Version(version), Arc::clone(&state));
-        let guests = Guests::default();
-        let follow = |version: u64| guests.follow(Version(version)).now_or_never().is_some();
+        let guests = PendingGuestUpdates::default();
+        let follow = |version: u64| guests.wait_until_applied(Version(version)).now_or_never().is_some();
 
         assert!(!follow(3), "nobody has looked at it");
-        guests.changed(&at(1), &at(3), &[slow_id]);
-        guests.changed(&at(3), &at(5), &[quick_id, ending_id]);
+        guests.record_changes(&at(1), &at(3), &[slow_id]);
+        guests.record_changes(&at(3), &at(5), &[quick_id, ending_id]);
         assert_eq!([1, 2, 3, 4, 5, 6].map(follow), [true, false, false, false, false, false]);
-        guests.done(quick_id, Version(4));
+        guests.mark_applied(quick_id, Version(4));
         assert!(!follow(5), "the task has not seen the last change");
-        guests.done(quick_id, Version(5));
+        guests.mark_applied(quick_id, Version(5));
         assert_eq!([2, 3, 4, 5].map(follow), [false, false, true, true]);
         // Changed again before it follows.
-        guests.changed(&at(5), &at(6), &[slow_id]);
-        guests.done(slow_id, Version(3));
+        guests.record_changes(&at(5), &at(6), &[slow_id]);
+        guests.mark_applied(slow_id, Version(3));
         assert_eq!([2, 6].map(follow), [false, false]);
-        guests.done(slow_id, Version(6));
+        guests.mark_applied(slow_id, Version(6));
         assert_eq!([2, 6].map(follow), [true, true]);
         // Asked to end, or to start again, before it follows.
         for intent in [Intent::Stopped, Intent::Running] {
-            guests.changed(&at(6), &at(7), &[slow_id]);
+            guests.record_changes(&at(6), &at(7), &[slow_id]);
             assert!(!follow(7));
             let mut ending = ClusterState::clone(&state);
             ending.instances.get_mut(&slow_id).unwrap().run = Run { intent, request: 2, ..Run::stopped() };
-            guests.changed(&at(7), &StateView::new(Version(8), Arc::new(ending)), &[slow_id]);
+            guests.record_changes(&at(7), &StateView::new(Version(8), Arc::new(ending)), &[slow_id]);
             assert_eq!([7, 8].map(follow), [true, true], "{intent:?}");
         }
     }

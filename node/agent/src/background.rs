@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use basalt_migration::standby;
 use basalt_model::pool::Pool;
 use basalt_model::{PoolName, StateView};
-use basalt_net::confinement::Check;
+use basalt_net::confinement::CheckScope;
 use basalt_net::{NewAddresses, TableChanges};
-use basalt_runtime::{OnExit, host_info};
+use basalt_runtime::{OnPanic, host_info};
 use basalt_transfer::volume;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -25,9 +25,9 @@ const BRIDGE_UPDATE_PAUSE_PER_INSTANCE: Duration = Duration::from_micros(400);
 /// How long an instance waits for a pool that was just defined.
 const NEW_POOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks of a shared pool during an outage.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A shared pool whose check takes this long to fail is unresponsive. A faster failure needs an administrator.
-const STALLED_CHECK: Duration = Duration::from_secs(5);
+const STALLED_CHECK_THRESHOLD: Duration = Duration::from_secs(5);
 /// How long a pass over all pools waits for a pool that hangs.
 const POOL_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Same limit for the first pass after the host has booted: guests start in their configured order only from open
@@ -42,10 +42,10 @@ pub(super) struct BackgroundTasks {
     pools: Notify,
     networks: Notify,
     /// Notified of every change of the state.
-    guests: Notify,
+    bridge_guests: Notify,
     images: Notify,
     /// Never notified: only the timer triggers a full pass.
-    everything: Notify,
+    timer_only: Notify,
     /// Signals that a storage pool was checked.
     pool_checked: watch::Sender<()>,
 }
@@ -55,15 +55,15 @@ impl BackgroundTasks {
         BackgroundTasks {
             pools: Notify::new(),
             networks: Notify::new(),
-            guests: Notify::new(),
+            bridge_guests: Notify::new(),
             images: Notify::new(),
-            everything: Notify::new(),
+            timer_only: Notify::new(),
             pool_checked: watch::channel(()).0,
         }
     }
 
     /// Wakes the tasks for pools and networks, after a change of either or of objects that belong to them.
-    pub(super) fn host_changed(&self) {
+    pub(super) fn wake_pools_and_networks(&self) {
         self.pools.notify_one();
         self.networks.notify_one();
     }
@@ -73,113 +73,116 @@ impl BackgroundTasks {
     }
 
     /// Wakes the task that keeps the bridges' leases, names and tunnels current.
-    pub(super) fn state_changed(&self) {
-        self.guests.notify_one();
+    pub(super) fn wake_bridge_updates(&self) {
+        self.bridge_guests.notify_one();
     }
 
     /// Wakes the task for unused images, after images were removed from the replicated state.
-    pub(super) fn images_changed(&self) {
+    pub(super) fn wake_image_cleanup(&self) {
         self.images.notify_one();
     }
 
     /// Waits until this host has tried to open all pools of an instance.
     pub(super) async fn wait_for_shared_pools(&self, ctx: &Context, id: basalt_model::InstanceId) {
         let mut pool_checked = self.pool_checked.subscribe();
-        while unknown_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && pool_checked.changed().await.is_ok() {}
+        while find_untried_shared_pool(ctx, &ctx.cluster.view(), id).is_some() && pool_checked.changed().await.is_ok() {
+        }
     }
 
     /// Waits until the pool's state on this host is known, at most `NEW_POOL_TIMEOUT`: an instance may have arrived
     /// with its pool.
     pub(super) async fn wait_for_pool(&self, ctx: &Context, pool: &Pool) {
         let mut pool_checked = self.pool_checked.subscribe();
-        let known = async { while !ctx.pools.has_tried_to_open(pool) && pool_checked.changed().await.is_ok() {} };
-        if tokio::time::timeout(NEW_POOL_TIMEOUT, known).await.is_err() {
+        let open_attempt =
+            async { while !ctx.pools.has_tried_to_open(pool) && pool_checked.changed().await.is_ok() {} };
+        if tokio::time::timeout(NEW_POOL_TIMEOUT, open_attempt).await.is_err() {
             tracing::debug!(pool = %pool.name, "the storage pool is slow to open; continuing without it");
         }
     }
 }
 
 /// Returns a shared pool of an instance that this host has not tried to open yet.
-pub(super) fn unknown_shared_pool<'a>(
+pub(super) fn find_untried_shared_pool<'a>(
     ctx: &Context,
     view: &'a StateView,
     id: basalt_model::InstanceId,
 ) -> Option<&'a Pool> {
-    let mut unknown = view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.has_tried_to_open(pool));
+    let mut untried_pools =
+        view.pools.values().filter(|pool| pool.kind.is_shared() && !ctx.pools.has_tried_to_open(pool));
     let instance = view.instances.get(&id)?;
-    unknown.find(|pool| {
+    untried_pools.find(|pool| {
         view.pool_of(id.into()).is_some_and(|root| root == pool.name)
             || view.volumes_of(instance).iter().any(|volume| volume.pool == pool.name)
     })
 }
 
 /// Returns how long the agent's first pass over the pools may take.
-pub(super) fn first_time_limit() -> Duration {
+pub(super) fn first_pools_pass_timeout() -> Duration {
     if host_info::uptime() < BOOT_PERIOD { BOOT_POOL_CHECK_TIMEOUT } else { POOL_CHECK_TIMEOUT }
 }
 
 /// Starts the tasks; they end with the agent.
 pub(super) fn start(agent: &Arc<Agent>) {
-    repeat(
+    spawn_periodic_task(
         agent,
         "storage pools",
         |background| &background.pools,
         |agent| async move {
-            agent.pools_pass(&agent.ctx.cluster.view(), POOL_CHECK_TIMEOUT).await;
+            agent.check_pools(&agent.ctx.cluster.view(), POOL_CHECK_TIMEOUT).await;
         },
     );
-    repeat(
+    spawn_periodic_task(
         agent,
         "host networks",
         |background| &background.networks,
         |agent| async move {
-            agent.networks_pass(&agent.ctx.cluster.view()).await;
+            agent.reconcile_networks(&agent.ctx.cluster.view()).await;
         },
     );
-    repeat(
+    spawn_periodic_task(
         agent,
         "unused images",
         |background| &background.images,
         |agent| async move {
             agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
-            agent.ctx.images.evict(&*agent.ctx.cluster, &agent.ctx.pools).await;
+            agent.ctx.images.evict_uncharged(&*agent.ctx.cluster, &agent.ctx.pools).await;
         },
     );
-    repeat(
+    spawn_periodic_task(
         agent,
         "full pass",
-        |background| &background.everything,
+        |background| &background.timer_only,
         |agent| async move {
             agent.full_pass(&agent.ctx.cluster.view()).await;
         },
     );
-    repeat(
+    spawn_periodic_task(
         agent,
         "states for standby copies",
-        |background| &background.everything,
+        |background| &background.timer_only,
         |agent| async move {
             volume::standby::sweep(&agent.migration.transfers).await;
         },
     );
-    agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(agent.for_migration()));
-    if agent.ctx.host_network {
-        let serving = Arc::clone(agent);
-        agent.ctx.supervisor.spawn("name servers of projects", OnExit::Log, async move {
-            serving.ctx.networks.follow_names(&serving.ctx).await;
+    agent.ctx.supervisor.spawn("standby copies", OnPanic::Log, standby::run(agent.for_migration()));
+    if agent.ctx.manages_host_network {
+        let dns_agent = Arc::clone(agent);
+        agent.ctx.supervisor.spawn("name servers of projects", OnPanic::Log, async move {
+            dns_agent.ctx.networks.run_name_server_updates(&dns_agent.ctx).await;
         });
-        repeat(
+        spawn_periodic_task(
             agent,
             "guests of bridges",
-            |background| &background.guests,
+            |background| &background.bridge_guests,
             |agent| async move {
                 let version = agent.ctx.cluster.view().version;
-                if agent.ctx.networks.unknown_guests.check(&agent.ctx).await.is_ok() {
-                    agent.ctx.networks.confine_all(&agent.ctx, Check::Changes).await;
-                    agent.ctx.networks.follow(&agent.ctx).await;
+                if agent.ctx.networks.unknown_guests.require_none(&agent.ctx).await.is_ok() {
+                    agent.ctx.networks.confine_all(&agent.ctx, CheckScope::Changes).await;
+                    agent.ctx.networks.update_existing_bridges(&agent.ctx).await;
                 }
-                agent.ctx.networks.applied.tunnels_updated(version);
-                let count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
-                let pause = tokio::time::sleep(BRIDGE_UPDATE_PAUSE + BRIDGE_UPDATE_PAUSE_PER_INSTANCE * count);
+                agent.ctx.networks.applied_versions.record_tunnels_updated(version);
+                let instance_count = u32::try_from(agent.ctx.cluster.view().instances.len()).unwrap_or(u32::MAX);
+                let pause = tokio::time::sleep(BRIDGE_UPDATE_PAUSE + BRIDGE_UPDATE_PAUSE_PER_INSTANCE * instance_count);
                 tokio::select! {
                     () = agent.ctx.supervisor.shutdown().cancelled() => {}
                     () = pause => {}
@@ -192,31 +195,31 @@ pub(super) fn start(agent: &Arc<Agent>) {
 
 /// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have no NAT, and are unfiltered or disconnected.
 pub(super) async fn watch_firewall(agent: Arc<Agent>) {
-    let watched = async {
+    let watch_loop = async {
         let mut changes = TableChanges::watch()?;
-        agent.ctx.networks.upkeep.set_firewall_watched(true);
+        agent.ctx.networks.confinement_upkeep.set_firewall_watched(true);
         // For a reload while no agent was running.
         agent.ctx.networks.restore_tables().await;
         loop {
             let change = changes.next().await?;
-            agent.ctx.networks.upkeep.note_firewall_change(change);
+            agent.ctx.networks.confinement_upkeep.record_firewall_change(change);
             agent.ctx.networks.restore_tables().await;
             agent.background.networks.notify_one();
         }
     };
     let ended: std::io::Result<()> = tokio::select! {
         () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
-        ended = watched => ended,
+        ended = watch_loop => ended,
     };
     if let Err(error) = ended {
-        agent.ctx.networks.upkeep.set_firewall_watched(false);
+        agent.ctx.networks.confinement_upkeep.set_firewall_watched(false);
         tracing::warn!(%error, "cannot watch the firewall; changed tables are restored only by the next regular pass");
     }
 }
 
 /// Wakes the task for networks when the host gets an address: guests of restricted projects must not reach its subnet.
 pub(super) async fn watch_addresses(agent: Arc<Agent>) {
-    let watched = async {
+    let watch_loop = async {
         let mut addresses = NewAddresses::watch()?;
         loop {
             addresses.next().await?;
@@ -225,7 +228,7 @@ pub(super) async fn watch_addresses(agent: Arc<Agent>) {
     };
     let ended: std::io::Result<()> = tokio::select! {
         () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
-        ended = watched => ended,
+        ended = watch_loop => ended,
     };
     if let Err(error) = ended {
         tracing::warn!(%error, "cannot watch the host's addresses; new subnets are protected only by the next regular pass");
@@ -235,41 +238,41 @@ pub(super) async fn watch_addresses(agent: Arc<Agent>) {
 impl Agent {
     /// Checks each storage pool in its own task, and waits at most `time_limit` for the local ones. A check that hangs
     /// continues in its task; the pools are checked again when it ends.
-    pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
+    pub(super) async fn check_pools(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
         let checks = self.ctx.pools.names_to_reconcile(view).into_iter().filter_map(|name| {
-            let try_lock_pool = self.ctx.pools.try_lock_pool(&name)?;
+            let pool_lock = self.ctx.pools.try_lock_pool(&name)?;
             let agent = Arc::clone(self);
             let view = view.clone();
             if view.is_shared_pool(&name) {
-                self.ctx.supervisor.spawn("shared storage pool", OnExit::Log, async move {
-                    let checked = agent.check_shared_pool(&name).await;
-                    drop(try_lock_pool);
+                self.ctx.supervisor.spawn("shared storage pool", OnPanic::Log, async move {
+                    let checked_view = agent.check_shared_pool(&name).await;
+                    drop(pool_lock);
                     // A pass skips the pool while it is locked.
                     let definition = |view: &StateView| {
                         view.pools.get(&name).map(|pool| Pool { status: Default::default(), ..pool.clone() })
                     };
                     let now = agent.ctx.cluster.view();
                     let is_replaced =
-                        agent.ctx.pools.has_replaced_pool(&now, agent.ctx.me) && now.version != checked.version;
-                    if definition(&now) != definition(&checked) || is_replaced {
+                        agent.ctx.pools.has_replaced_pool(&now, agent.ctx.me) && now.version != checked_view.version;
+                    if definition(&now) != definition(&checked_view) || is_replaced {
                         agent.background.pools.notify_one();
                     }
                 });
                 return None;
             }
-            let (done, ended) = oneshot::channel();
-            self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
+            let (done_sender, done_receiver) = oneshot::channel();
+            self.ctx.supervisor.spawn("storage pool", OnPanic::Log, async move {
                 let ctx = &agent.ctx;
                 ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, &name).await;
-                drop(try_lock_pool);
+                drop(pool_lock);
                 agent.background.pool_checked.send_replace(());
-                if done.send(()).is_err() {
+                if done_sender.send(()).is_err() {
                     // The pass no longer waited for this check, and the pool's definition may have changed: check
                     // again.
                     agent.background.pools.notify_one();
                 }
             });
-            Some(ended)
+            Some(done_receiver)
         });
         let all = futures_util::future::join_all(checks);
         if tokio::time::timeout(time_limit, all).await.is_err() {
@@ -283,22 +286,22 @@ impl Agent {
         let ctx = &self.ctx;
         loop {
             let view = ctx.cluster.view();
-            let begun = Instant::now();
+            let started_at = Instant::now();
             ctx.pools.reconcile(&ctx.cluster, ctx.me, &view, name).await;
             self.background.pool_checked.send_replace(());
-            let is_stalled = begun.elapsed() > STALLED_CHECK && ctx.pools.get(name).is_err();
+            let is_stalled = started_at.elapsed() > STALLED_CHECK_THRESHOLD && ctx.pools.get(name).is_err();
             if !is_stalled && !ctx.pools.is_unresponsive(&ctx.cluster.view(), ctx.me, name) {
                 return view;
             }
             tokio::select! {
                 () = ctx.supervisor.shutdown().cancelled() => return view,
-                () = tokio::time::sleep(OUTAGE_PAUSE) => {}
+                () = tokio::time::sleep(OUTAGE_CHECK_INTERVAL) => {}
             }
         }
     }
 }
 
-fn repeat<W, F>(agent: &Arc<Agent>, name: &'static str, wake: fn(&BackgroundTasks) -> &Notify, work: W)
+fn spawn_periodic_task<W, F>(agent: &Arc<Agent>, name: &'static str, wake: fn(&BackgroundTasks) -> &Notify, work: W)
 where
     W: Fn(Arc<Agent>) -> F + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
@@ -306,7 +309,7 @@ where
     let supervisor = agent.ctx.supervisor.clone();
     let agent = Arc::clone(agent);
     let shutdown = supervisor.shutdown().clone();
-    supervisor.spawn(name, OnExit::Log, async move {
+    supervisor.spawn(name, OnPanic::Log, async move {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,

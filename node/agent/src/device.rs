@@ -25,7 +25,7 @@ pub(super) struct GuestDevices {
     pub(super) files: Vec<DeviceFile>,
     pub(super) proxies: Vec<Proxy>,
     /// Attached file system volumes.
-    pub(super) volumes: Vec<volume::Files>,
+    pub(super) volumes: Vec<volume::FilesystemVolume>,
     pub(super) missing: MissingDevices,
 }
 
@@ -33,29 +33,29 @@ pub(super) struct GuestDevices {
 pub(super) type MissingDevices = Vec<(String, StepError)>;
 
 /// Builds the devices of an instance. Containers and VMs share profiles, so a profile's device that the engine does not
-/// support is skipped, as in Incus; such a device of the instance itself is an error. If the instance `runs`, it keeps
+/// support is skipped, as in Incus; such a device of the instance itself is an error. A running instance keeps
 /// its interface names and its volumes in unresponsive pools.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     volatile_changes: &mut VolatileChanges<'_>,
-    runs: bool,
+    is_running: bool,
 ) -> Result<GuestDevices, StepError> {
-    let mut built = GuestDevices::default();
-    let directories = view.disk_paths(&instance.project);
-    let mounts = instance.spec.default_engine().abilities().contains(&Ability::Mounts);
+    let mut guest_devices = GuestDevices::default();
+    let allowed_directories = view.allowed_disk_paths(&instance.project);
+    let supports_mounts = instance.spec.default_engine().abilities().contains(&Ability::Mounts);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
-    if runs {
-        built.missing = nic::take_blocked(&mut devices, instance);
+    if is_running {
+        guest_devices.missing = nic::remove_name_conflicts(&mut devices, instance);
     }
-    let mut interfaces = nic::names(&devices, volatile_changes);
+    let mut interface_names = nic::assign_guest_names(&devices, volatile_changes);
     for (name, device) in devices {
-        let own = instance.spec.devices.contains_key(&name);
+        let is_instance_device = instance.spec.devices.contains_key(&name);
         let device = match device {
-            Device::Mount(mount) if !mounts => match disk::drive_with_path(&mount, own) {
+            Device::Mount(mount) if !supports_mounts => match disk::mount_as_drive(&mount, is_instance_device) {
                 Some(drive) => Device::Drive(drive),
-                None if own => {
+                None if is_instance_device => {
                     let allowed = check_vm_directories(view, &instance.project);
                     allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
                     Device::Mount(mount)
@@ -66,52 +66,54 @@ pub(super) async fn build(
             other => other,
         };
         if let Err(error) = device.check_engine(instance.spec.default_engine()) {
-            if own {
+            if is_instance_device {
                 return Err(StepError::Refused(format!("device {name}: {error}")));
             }
             tracing::warn!(instance = %instance.name, device = name, %error, "skipping a device from a profile");
             continue;
         }
         let added = match &device {
-            Device::Mount(mount) if mounts && disk::is_block_device(&mount.source).await => {
+            Device::Mount(mount) if supports_mounts && disk::is_block_device(&mount.source).await => {
                 Err(StepError::Refused(format!(
                     "device {name}: source: {} is a block device, which a container cannot mount: mount it on the host \
                      and use that directory, or pass it on as a device of type unix-block",
                     mount.source
                 )))
             }
-            Device::Mount(mount) => {
-                disk::mount(&name, mount, directories.as_deref()).map(|disk| built.disks.extend(disk))
-            }
+            Device::Mount(mount) => disk::build_mount(&name, mount, allowed_directories.as_deref())
+                .map(|disk| guest_devices.disks.extend(disk)),
             // The cloud-init drive needs values that are not recorded yet: see `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
             // The engine creates the guest agent's drive.
             Device::Drive(drive) if drive.is_for_agent() => Ok(()),
-            Device::Drive(drive) => {
-                disk::drive(&name, drive, directories.as_deref()).map(|disk| built.disks.extend(disk))
+            Device::Drive(drive) => disk::build_drive(&name, drive, allowed_directories.as_deref())
+                .map(|disk| guest_devices.disks.extend(disk)),
+            Device::Volume(disk) => {
+                volume::build(ctx, view, instance, &name, disk, is_running).await.map(|volume_disk| {
+                    let (disk, files) = volume_disk.unzip();
+                    guest_devices.disks.extend(disk);
+                    guest_devices.volumes.extend(files.flatten());
+                })
             }
-            Device::Volume(disk) => volume::build(ctx, view, instance, &name, disk, runs).await.map(|found| {
-                let (disk, files) = found.unzip();
-                built.disks.extend(disk);
-                built.volumes.extend(files.flatten());
-            }),
             Device::Nic(nic) => {
-                let inside = interfaces.remove(&name).unwrap_or_else(|| name.clone());
-                nic::build(ctx, view, &name, nic, inside, volatile_changes).await.map(|nic| built.nics.push(nic))
+                let name_in_guest = interface_names.remove(&name).unwrap_or_else(|| name.clone());
+                nic::build(ctx, view, &name, nic, name_in_guest, volatile_changes)
+                    .await
+                    .map(|nic| guest_devices.nics.push(nic))
             }
-            Device::Unix(file) => file::build(&name, file).map(|file| built.files.extend(file)),
+            Device::Unix(file) => file::build(&name, file).map(|file| guest_devices.files.extend(file)),
             // NAT proxies are rules in the host's firewall: see `network::proxies`.
             Device::Proxy(proxy) if proxy.nat => Ok(()),
             Device::Proxy(proxy) => {
-                built.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
+                guest_devices.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
                 Ok(())
             }
             // The root disk is a volume and part of the guest itself, as is a VM's hardware.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
-        built.missing.extend(added.err().map(|error| (name, error)));
+        guest_devices.missing.extend(added.err().map(|error| (name, error)));
     }
-    Ok(built)
+    Ok(guest_devices)
 }
 
 #[cfg(test)]
@@ -135,7 +137,7 @@ mod tests {
             let pool = Pool { kind: pool, ..testing::pool("p") };
             state.pools.insert(pool.name.clone(), pool);
             instance.spec.kind = kind;
-            assert_eq!(basalt_pools::layout::root(&state, &instance).unwrap().size, size);
+            assert_eq!(basalt_pools::layout::root_disk(&state, &instance).unwrap().size, size);
         }
     }
 }

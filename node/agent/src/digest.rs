@@ -6,7 +6,7 @@ use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase};
 use basalt_model::{Epoch, Generation, InstanceId, NodeId, StateView};
 
 use crate::instance::desired;
-use crate::volume::plan::{SnapshotRequest, requests};
+use crate::volume::plan::{SnapshotRequest, snapshot_requests};
 
 /// Digest of the desired state of each instance on one member. An instance needs a pass when its digest changes.
 #[derive(Debug)]
@@ -20,13 +20,13 @@ struct Digest {
     /// The owner's epoch.
     epoch: Epoch,
     /// Epoch of the destination of a move.
-    target: Option<Epoch>,
-    stage: Option<LiveStage>,
+    target_epoch: Option<Epoch>,
+    migration_stage: Option<LiveStage>,
     generation: Generation,
-    /// See [`desired::inherited`].
-    inherited: u64,
-    request: u64,
-    deleted: bool,
+    /// See [`desired::inherited_edit_counts`].
+    inherited_edits: u64,
+    request_number: u64,
+    is_deleted: bool,
     snapshots: Vec<SnapshotRequest>,
 }
 
@@ -34,51 +34,54 @@ impl Digest {
     fn of(view: &StateView, instance: &Instance) -> Self {
         Digest {
             epoch: instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch),
-            target: instance.placement.moving().map(|m| m.target_epoch),
-            stage: instance.placement.moving().and_then(Move::stage),
+            target_epoch: instance.placement.moving().map(|m| m.target_epoch),
+            migration_stage: instance.placement.moving().and_then(Move::stage),
             generation: instance.generation,
-            inherited: desired::inherited(view, instance),
-            request: instance.run.request,
-            deleted: instance.run.intent == Intent::Deleted,
-            snapshots: requests(view, instance.id.into()),
+            inherited_edits: desired::inherited_edit_counts(view, instance),
+            request_number: instance.run.request,
+            is_deleted: instance.run.intent == Intent::Deleted,
+            snapshots: snapshot_requests(view, instance.id.into()),
         }
     }
 }
 
 impl Digests {
     pub(super) fn of(view: &StateView, me: NodeId) -> Self {
-        Digests { me, by_instance: view.concerning(me).map(|i| (i.id, Digest::of(view, i))).collect() }
+        Digests { me, by_instance: view.instances_on_or_moving_to(me).map(|i| (i.id, Digest::of(view, i))).collect() }
     }
 
     /// Returns the instances that are new, changed or gone in `now`, the state after `before`.
-    pub(super) fn follow(&mut self, before: &StateView, now: &StateView) -> Vec<InstanceId> {
+    pub(super) fn update_and_list_changed(&mut self, before: &StateView, now: &StateView) -> Vec<InstanceId> {
         let changed = match now.instances.changed_since(&before.instances) {
-            Some(changed) => changed.into_iter().filter(|id| self.refresh(before, now, *id)).collect(),
+            Some(changed) => changed.into_iter().filter(|id| self.update_digest(before, now, *id)).collect(),
             None => {
                 let new = Digests::of(now, self.me);
-                let differing = self.differing(&new);
+                let differing = self.differing_instances(&new);
                 *self = new;
                 differing
             }
         };
-        debug_assert!(self.differing(&Digests::of(now, self.me)).is_empty(), "a change was missed: {changed:?}");
+        debug_assert!(
+            self.differing_instances(&Digests::of(now, self.me)).is_empty(),
+            "a change was missed: {changed:?}"
+        );
         changed
     }
 
     /// Updates the digest of one instance. Returns whether the instance needs a pass.
-    fn refresh(&mut self, before: &StateView, now: &StateView, id: InstanceId) -> bool {
+    fn update_digest(&mut self, before: &StateView, now: &StateView, id: InstanceId) -> bool {
         let Some(instance) = now.instances.get(&id).filter(|instance| instance.placement.concerns(self.me)) else {
             return self.by_instance.remove(&id).is_some();
         };
         let digest = Digest::of(now, instance);
-        let Some(mut held) = self.by_instance.insert(id, digest.clone()) else { return true };
-        if before.instances.get(&id).is_some_and(|old| is_idle_edit(old, instance)) {
-            held.generation = digest.generation;
+        let Some(mut old_digest) = self.by_instance.insert(id, digest.clone()) else { return true };
+        if before.instances.get(&id).is_some_and(|old| is_metadata_edit_while_stopped(old, instance)) {
+            old_digest.generation = digest.generation;
         }
-        held != digest
+        old_digest != digest
     }
 
-    fn differing(&self, now: &Digests) -> Vec<InstanceId> {
+    fn differing_instances(&self, now: &Digests) -> Vec<InstanceId> {
         let changed =
             now.by_instance.iter().filter(|(id, digest)| self.by_instance.get(*id) != Some(*digest)).map(|(id, _)| *id);
         let gone = self.by_instance.keys().filter(|id| !now.by_instance.contains_key(*id)).copied();
@@ -88,8 +91,8 @@ impl Digests {
 
 /// Whether only the description or the `user.*` keys of a stopped instance were edited. Its next start reads them. A running
 /// guest records the generation that it follows, so it needs a pass after any edit.
-fn is_idle_edit(old: &Instance, new: &Instance) -> bool {
-    let is_idle = new.run.intent == Intent::Stopped && new.settled() && new.phase() == Some(Phase::Stopped);
+fn is_metadata_edit_while_stopped(old: &Instance, new: &Instance) -> bool {
+    let is_idle = new.run.intent == Intent::Stopped && new.is_settled() && new.phase() == Some(Phase::Stopped);
     is_idle && old.name == new.name && old.spec != new.spec && old.spec.is_same_except_user_metadata(&new.spec)
 }
 
@@ -129,7 +132,7 @@ mod tests {
         if edits_profile {
             profile.generation = profile.generation.next();
         }
-        Digests::of(&before, ME).follow(&before, &view(&instance, &profile)) == [id]
+        Digests::of(&before, ME).update_and_list_changed(&before, &view(&instance, &profile)) == [id]
     }
 
     fn set(key: &str) -> impl Fn(&mut Instance) {

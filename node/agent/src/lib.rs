@@ -41,17 +41,17 @@ use basalt_driver::{Drivers, InstanceDriver};
 use basalt_migration::failover::fencing;
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::Guard;
-use basalt_migration::pause_lock::Paused;
+use basalt_migration::pause_lock::PauseLocks;
 use basalt_migration::source::vm;
 use basalt_migration::vm_transport::VmTransport;
 use basalt_model::network::Network;
 use basalt_model::pool::Pool;
 use basalt_model::{Cluster, InstanceId, NodeId, StateView, Version};
-use basalt_net::confinement::Check;
+use basalt_net::confinement::CheckScope;
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::clock::Clock;
-use basalt_runtime::{Backoff, OnExit, Supervisor};
+use basalt_runtime::{Backoff, OnPanic, Supervisor};
 use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::{VolumeSender, VolumeTransport};
 pub use instance::boot::HostBoot;
@@ -78,24 +78,24 @@ pub struct Context {
     pub overlay: Option<Arc<Overlay>>,
     pub images: Arc<ImageCache>,
     pub volume_sender: Arc<VolumeSender>,
-    pub transport: Arc<dyn VolumeTransport>,
-    pub vms: Arc<dyn VmTransport>,
+    pub volume_transport: Arc<dyn VolumeTransport>,
+    pub vm_transport: Arc<dyn VmTransport>,
     pub incoming_volumes: Arc<IncomingVolumes>,
     pub samples: Arc<Samples>,
     /// Lease deadlines of the guests that other members may take over.
     pub leases: Arc<Leases>,
-    pub paused: Arc<Paused>,
+    pub paused_guests: Arc<PauseLocks>,
     pub guard: Arc<Guard>,
     pub supervisor: Supervisor,
     pub clock: Clock,
     pub boot: HostBoot,
     pub metrics: AgentMetrics,
     /// The host's CPUs, for `limits.cpu` counts.
-    pub cpus: u32,
+    pub host_cpu_count: u32,
     /// The host's memory, for `limits.memory` shares.
-    pub memory: u64,
+    pub host_memory_bytes: u64,
     /// Whether instance tasks may touch the network (false with the fake driver).
-    pub host_network: bool,
+    pub manages_host_network: bool,
 }
 
 /// Agent of one node.
@@ -103,14 +103,14 @@ pub struct Context {
 pub struct Agent {
     ctx: Context,
     migration: basalt_migration::Context,
-    tasks: Tasks<InstanceId>,
-    volumes: custom_volume::Volumes,
+    instance_tasks: Tasks<InstanceId>,
+    volumes: custom_volume::CustomVolumes,
     id_maps: id_map::IdMaps,
     pending_starts: autostart::PendingStarts,
     root_sizes: instance::root_size::RootSizes,
-    restarts: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
-    guests: applied::Guests,
-    ends: broadcast::Sender<instance::end::End>,
+    restart_times: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
+    pending_updates: applied::PendingGuestUpdates,
+    guest_exits: broadcast::Sender<instance::end::GuestExit>,
     /// Limits how many instances are worked on at once.
     step_permits: Semaphore,
     /// Limits how many root volumes are made at once. Separate from `step_permits`, because a slow image must not
@@ -120,25 +120,25 @@ pub struct Agent {
     /// instances from starting.
     update_permits: Semaphore,
     background: background::BackgroundTasks,
-    meter: network::traffic::Meter,
+    traffic_meter: network::traffic::TrafficMeter,
 }
 
 impl Agent {
     /// Creates an agent that does nothing until [`Agent::run`].
     pub fn new(ctx: Context) -> Arc<Self> {
-        let concurrency = (ctx.cpus as usize * 4).clamp(4, 32);
+        let concurrency = (ctx.host_cpu_count as usize * 4).clamp(4, 32);
         let agent = Arc::new(Agent {
-            migration: migration::context(&ctx),
-            meter: network::traffic::Meter::open(ctx.boot.file.with_file_name("traffic.json")),
+            migration: migration::new_context(&ctx),
+            traffic_meter: network::traffic::TrafficMeter::open(ctx.boot.file.with_file_name("traffic.json")),
             ctx,
-            tasks: Tasks::default(),
-            volumes: custom_volume::Volumes::default(),
+            instance_tasks: Tasks::default(),
+            volumes: custom_volume::CustomVolumes::default(),
             id_maps: id_map::IdMaps::default(),
             pending_starts: autostart::PendingStarts::default(),
             root_sizes: instance::root_size::RootSizes::default(),
-            restarts: Mutex::default(),
-            guests: applied::Guests::default(),
-            ends: broadcast::Sender::new(1024),
+            restart_times: Mutex::default(),
+            pending_updates: applied::PendingGuestUpdates::default(),
+            guest_exits: broadcast::Sender::new(1024),
             step_permits: Semaphore::new(concurrency),
             creation_permits: Semaphore::new(concurrency),
             update_permits: Semaphore::new(concurrency),
@@ -151,80 +151,85 @@ impl Agent {
 
     /// Starts the task that passes this member's lease on to the guard process. [`Agent::run`] depends on it. On its own,
     /// it only keeps the guard from killing running guests while the lease is renewed.
-    pub fn follow_lease(self: &Arc<Self>) {
-        self.ctx.supervisor.spawn(instance::shutdown::LEASE_TASK, OnExit::Fatal, fencing::run(self.for_migration()));
+    pub fn spawn_lease_task(self: &Arc<Self>) {
+        self.ctx.supervisor.spawn(instance::shutdown::LEASE_TASK, OnPanic::Fatal, fencing::run(self.for_migration()));
     }
 
     /// Runs until shutdown.
     pub async fn run(self: Arc<Self>) {
-        let (wakes, mut woken) = mpsc::channel(1024);
+        let (wake_sender, mut wake_receiver) = mpsc::channel(1024);
         for driver in self.ctx.drivers.all() {
-            self.forward_driver_events(driver, wakes.clone());
+            self.forward_driver_events(driver, wake_sender.clone());
         }
         let shutdown = self.ctx.supervisor.shutdown().clone();
         if let Some(overlay) = self.ctx.overlay.clone()
-            && self.ctx.host_network
+            && self.ctx.manages_host_network
         {
-            let wakes = wakes.clone();
+            let wake_sender = wake_sender.clone();
             let shutdown = shutdown.clone();
-            let watching = async move { overlay.watch(wakes, shutdown).await };
-            self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
+            let watching = async move { overlay.watch_lost_ports(wake_sender, shutdown).await };
+            self.ctx.supervisor.spawn("switch ports", OnPanic::Log, watching);
         }
-        if self.ctx.host_network {
+        if self.ctx.manages_host_network {
             let watching = background::watch_firewall(Arc::clone(&self));
-            self.ctx.supervisor.spawn("changed firewall tables", OnExit::Log, watching);
-            self.ctx.supervisor.spawn("host addresses", OnExit::Log, background::watch_addresses(Arc::clone(&self)));
+            self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watching);
+            self.ctx.supervisor.spawn("host addresses", OnPanic::Log, background::watch_addresses(Arc::clone(&self)));
         }
         basalt_migration::pause::thaw_containers(&self.migration).await;
-        let Some(mut view) = self.catch_up().await else { return };
+        let Some(mut view) = self.wait_for_latest_state().await else { return };
         basalt_migration::pause::resume_all(&self.migration).await;
         vm::resume_all(&self.migration, &view).await;
         // Guests need open pools and existing networks to start. Those on shared pools wait for them on their own.
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = self.pools_pass(&view, background::first_time_limit()) => {}
+            () = self.check_pools(&view, background::first_pools_pass_timeout()) => {}
         }
         basalt_transfer::volume::clean_up(&self.migration.transfers);
-        self.networks_pass(&view).await;
-        let queue = autostart::queue(&self, &view).await;
-        self.ctx.supervisor.spawn("start after boot", OnExit::Log, autostart::run(Arc::clone(&self), queue));
+        self.reconcile_networks(&view).await;
+        let queue = autostart::build_queue(&self, &view).await;
+        self.ctx.supervisor.spawn("start after boot", OnPanic::Log, autostart::run(Arc::clone(&self), queue));
         self.migration.guarded.begin();
-        self.ctx.supervisor.spawn(instance::shutdown::REPORT_TASK, OnExit::Log, fencing::notify(self.for_migration()));
+        self.ctx.supervisor.spawn(
+            instance::shutdown::REPORT_TASK,
+            OnPanic::Log,
+            fencing::report_guarded_guests(self.for_migration()),
+        );
         // Their configuration may have changed while this program was down.
-        let all: Vec<InstanceId> = view.concerning(self.ctx.me).map(|instance| instance.id).collect();
-        self.guests.changed(&StateView::default(), &view, &all);
+        let local_instances: Vec<InstanceId> =
+            view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
+        self.pending_updates.record_changes(&StateView::default(), &view, &local_instances);
         self.full_pass(&view).await;
         background::start(&self);
         let mut digests = Digests::of(&view, self.ctx.me);
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                changed = self.ctx.cluster.changed_since(view.version) => {
-                    if host_objects_changed(&view, &changed) || self.ctx.pools.has_replaced_pool(&changed, self.ctx.me) {
-                        self.background.host_changed();
+                new_view = self.ctx.cluster.changed_since(view.version) => {
+                    if host_objects_changed(&view, &new_view) || self.ctx.pools.has_replaced_pool(&new_view, self.ctx.me) {
+                        self.background.wake_pools_and_networks();
                     }
-                    self.background.state_changed();
-                    self.ctx.images.release_registered(&changed);
-                    let removed = view.images.keys().any(|image| !changed.images.contains_key(image));
-                    let instances = digests.follow(&view, &changed);
-                    self.guests.changed(&view, &changed, &instances);
+                    self.background.wake_bridge_updates();
+                    self.ctx.images.release_registered(&new_view);
+                    let has_removed_images = view.images.keys().any(|image| !new_view.images.contains_key(image));
+                    let instances = digests.update_and_list_changed(&view, &new_view);
+                    self.pending_updates.record_changes(&view, &new_view, &instances);
                     for id in instances {
                         self.wake(id);
                     }
-                    self.volumes_changed(&view, &changed);
-                    view = changed;
-                    if removed {
-                        self.background.images_changed();
+                    self.handle_volume_changes(&view, &new_view);
+                    view = new_view;
+                    if has_removed_images {
+                        self.background.wake_image_cleanup();
                     }
                 }
-                Some(id) = woken.recv() => self.wake(id),
+                Some(id) = wake_receiver.recv() => self.wake(id),
             }
         }
     }
 
     /// Returns a state at least as new as the last one this agent acted on before it restarted. Acting on an older
     /// state would start instances that were stopped since, or recreate deleted ones. `None` at shutdown.
-    async fn catch_up(&self) -> Option<StateView> {
+    async fn wait_for_latest_state(&self) -> Option<StateView> {
         let shutdown = self.ctx.supervisor.shutdown();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
@@ -240,15 +245,15 @@ impl Agent {
     }
 
     /// Forwards a driver's events as wake-ups.
-    fn forward_driver_events(&self, driver: &Arc<dyn InstanceDriver>, wakes: mpsc::Sender<InstanceId>) {
-        let Some(mut events) = driver.events() else { return };
+    fn forward_driver_events(&self, driver: &Arc<dyn InstanceDriver>, wake_sender: mpsc::Sender<InstanceId>) {
+        let Some(mut events) = driver.take_events() else { return };
         let shutdown = self.ctx.supervisor.shutdown().clone();
-        self.ctx.supervisor.spawn("driver events", OnExit::Log, async move {
+        self.ctx.supervisor.spawn("driver events", OnPanic::Log, async move {
             loop {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
                     event = events.recv() => match event {
-                        Some(event) => { let _ = wakes.send(event.id).await; }
+                        Some(event) => { let _ = wake_sender.send(event.id).await; }
                         None => return,
                     },
                 }
@@ -258,25 +263,25 @@ impl Agent {
 
     /// Wakes the task of `id`; starts the task if there is none.
     pub(crate) fn wake(self: &Arc<Self>, id: InstanceId) {
-        if let Some(notify) = self.tasks.wake(id) {
-            self.ctx.supervisor.spawn("instance", OnExit::Log, task::run(Arc::clone(self), id, notify));
+        if let Some(notify) = self.instance_tasks.wake(id) {
+            self.ctx.supervisor.spawn("instance", OnPanic::Log, task::run(Arc::clone(self), id, notify));
         }
     }
 
     /// Waits until the changes of state `version` have been applied to the running guests here. Failures are recorded
     /// in the instances' reports.
-    pub async fn guests_follow(&self, version: Version) {
-        self.guests.follow(version).await;
+    pub async fn wait_for_guest_updates(&self, version: Version) {
+        self.pending_updates.wait_until_applied(version).await;
     }
 
     /// Checks that this host applies network changes. It does not while it runs guests that the cluster does not know.
-    pub async fn check_follows_networks(&self) -> Result<(), String> {
+    pub async fn check_applies_network_changes(&self) -> Result<(), String> {
         let unknown_guests = &self.ctx.networks.unknown_guests;
         // Before the first pass, guests can seem unknown only because the local state is not up to date.
-        if !unknown_guests.suspend_passes() {
+        if !unknown_guests.are_passes_suspended() {
             return Ok(());
         }
-        unknown_guests.check(&self.ctx).await.map_err(|error| error.to_string())
+        unknown_guests.require_none(&self.ctx).await.map_err(|error| error.to_string())
     }
 
     /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.
@@ -284,34 +289,34 @@ impl Agent {
     /// # Errors
     /// The check cannot be prepared.
     pub async fn check_dnsmasq(&self, network: &Network) -> Result<Option<String>, String> {
-        if self.ctx.host_network { self.ctx.networks.check_dnsmasq(&self.ctx, network).await } else { Ok(None) }
+        if self.ctx.manages_host_network { self.ctx.networks.check_dnsmasq(&self.ctx, network).await } else { Ok(None) }
     }
 
-    async fn networks_pass(&self, view: &StateView) {
+    async fn reconcile_networks(&self, view: &StateView) {
         let mut errors = BTreeMap::new();
-        if self.ctx.host_network {
-            if !self.ctx.networks.unknown_guests.allow_pass(&self.ctx).await {
+        if self.ctx.manages_host_network {
+            if !self.ctx.networks.unknown_guests.check_and_allow_pass(&self.ctx).await {
                 self.ctx.networks.restore_tables().await;
                 // A recovery creates the networks of these guests first, and must not wait for them.
-                self.ctx.networks.applied.networks_passed(view.version, errors);
+                self.ctx.networks.applied_versions.record_networks_pass(view.version, errors);
                 tokio::time::sleep(network::unknown_guests::CHECK_INTERVAL).await;
                 self.background.repeat_networks_pass();
                 return;
             }
             // First, so that a reloaded host firewall does not get its NAT back before its filters.
-            self.ctx.networks.confine_all(&self.ctx, Check::Everything).await;
-            errors = self.ctx.networks.pass(&self.ctx, view).await;
-            self.ctx.networks.confine_all(&self.ctx, Check::Changes).await;
+            self.ctx.networks.confine_all(&self.ctx, CheckScope::Everything).await;
+            errors = self.ctx.networks.reconcile_all(&self.ctx, view).await;
+            self.ctx.networks.confine_all(&self.ctx, CheckScope::Changes).await;
             if let Some(overlay) = &self.ctx.overlay {
-                overlay.pass(&self.ctx, view).await;
+                overlay.reconcile_host(&self.ctx, view).await;
             }
         }
-        self.ctx.networks.applied.networks_passed(view.version, errors);
+        self.ctx.networks.applied_versions.record_networks_pass(view.version, errors);
     }
 
     /// Subscribes to the guests that end without a request.
-    pub fn ends(&self) -> broadcast::Receiver<instance::end::End> {
-        self.ends.subscribe()
+    pub fn subscribe_to_guest_exits(&self) -> broadcast::Receiver<instance::end::GuestExit> {
+        self.guest_exits.subscribe()
     }
 
     /// Returns free bytes and size of each pool, as measured when the pool was last checked.
@@ -323,28 +328,28 @@ impl Agent {
     async fn full_pass(self: &Arc<Self>, view: &StateView) {
         let started = Instant::now();
         let mut ids: std::collections::BTreeSet<InstanceId> =
-            view.concerning(self.ctx.me).map(|instance| instance.id).collect();
-        let found = observe::everything_here(&self.ctx).await;
-        ids.extend(found.instances);
+            view.instances_on_or_moving_to(self.ctx.me).map(|instance| instance.id).collect();
+        let inventory = observe::list_host_inventory(&self.ctx).await;
+        ids.extend(inventory.instances);
         ids.extend(view.leftovers.iter().filter(|(_, (node, _))| *node == self.ctx.me).map(|(id, _)| *id));
         for id in ids {
             self.wake(id);
         }
-        basalt_migration::failover::preserve::resume(&self.migration, &found.volumes).await;
-        self.volumes_pass(found.volumes);
-        self.ctx.metrics.passes.inc();
+        basalt_migration::failover::preserve::register_unrecorded(&self.migration, &inventory.volumes).await;
+        self.wake_volumes_with_work(inventory.volumes);
+        self.ctx.metrics.full_passes.inc();
         self.ctx.metrics.pass_seconds.observe(started.elapsed().as_secs_f64());
     }
 
     /// Whether `boot.autorestart` may start the guest again: at most 10 times per minute.
-    fn restart_budget(&self, id: InstanceId) -> bool {
-        let restarts = self.restarts.lock();
+    fn has_restart_budget(&self, id: InstanceId) -> bool {
+        let restarts = self.restart_times.lock();
         let recent = |at: &&Instant| at.elapsed() < Duration::from_secs(60);
         restarts.get(&id).is_none_or(|times| times.iter().filter(recent).count() < 10)
     }
 
-    fn note_restart(&self, id: InstanceId) {
-        let mut restarts = self.restarts.lock();
+    fn record_restart(&self, id: InstanceId) {
+        let mut restarts = self.restart_times.lock();
         let times = restarts.entry(id).or_default();
         times.retain(|at| at.elapsed() < Duration::from_secs(60));
         times.push(Instant::now());
@@ -354,32 +359,34 @@ impl Agent {
 /// Whether pools, networks or objects that belong to networks differ, so that the host's side must be checked. The
 /// generation alone is not enough: an object that replaces another one of the same name starts with the same generation.
 fn host_objects_changed(old: &StateView, new: &StateView) -> bool {
-    let same_pool = |held: &Pool, pool: &Pool| {
-        held.name == pool.name
-            && (held.generation, held.kind) == (pool.generation, pool.kind)
-            && held.config == pool.config
-            && held.member_config == pool.member_config
+    let same_pool = |previous: &Pool, pool: &Pool| {
+        previous.name == pool.name
+            && (previous.generation, previous.kind) == (pool.generation, pool.kind)
+            && previous.config == pool.config
+            && previous.member_config == pool.member_config
     };
-    let same_network = |held: &Network, network: &Network| {
-        held.is(network)
-            && (held.number, held.generation) == (network.number, network.generation)
-            && held.forwards == network.forwards
+    let same_network = |previous: &Network, network: &Network| {
+        previous.is_same_network(network)
+            && (previous.number, previous.generation) == (network.number, network.generation)
+            && previous.forwards == network.forwards
     };
-    !(same(old.pools.values(), new.pools.values(), same_pool)
-        && same(old.networks.values(), new.networks.values(), same_network)
-        && same(old.acls.values(), new.acls.values(), |a, b| (a.number, a.generation) == (b.number, b.generation))
-        && same(old.address_sets.values(), new.address_sets.values(), |a, b| {
+    !(are_pairwise_equal(old.pools.values(), new.pools.values(), same_pool)
+        && are_pairwise_equal(old.networks.values(), new.networks.values(), same_network)
+        && are_pairwise_equal(old.acls.values(), new.acls.values(), |a, b| {
+            (a.number, a.generation) == (b.number, b.generation)
+        })
+        && are_pairwise_equal(old.address_sets.values(), new.address_sets.values(), |a, b| {
             (a.number, a.generation) == (b.number, b.generation)
         }))
 }
 
-/// Whether both have the same number of objects, and `alike` accepts each pair.
-fn same<'a, T: 'a>(
+/// Whether both have the same number of objects, and `is_equal` accepts each pair.
+fn are_pairwise_equal<'a, T: 'a>(
     mut old: impl Iterator<Item = &'a T>,
     mut new: impl Iterator<Item = &'a T>,
-    alike: impl Fn(&T, &T) -> bool,
+    is_equal: impl Fn(&T, &T) -> bool,
 ) -> bool {
-    old.all(|held| new.next().is_some_and(|now| alike(held, now))) && new.next().is_none()
+    old.all(|old_item| new.next().is_some_and(|new_item| is_equal(old_item, new_item))) && new.next().is_none()
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! Metrics of the agent.
 
-use basalt_runtime::metrics::{counter, seconds};
+use basalt_runtime::metrics::{counter, seconds_histogram};
 use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
 
 /// Counters of the agent.
 #[derive(Debug, Clone)]
 pub struct AgentMetrics {
-    pub passes: IntCounter,
+    pub full_passes: IntCounter,
     pub pass_seconds: Histogram,
     pub steps: IntCounter,
-    pub failures: IntCounter,
-    pub deferred: IntCounter,
-    pub orphans: IntCounter,
+    pub step_failures: IntCounter,
+    pub deferred_passes: IntCounter,
+    pub removed_orphans: IntCounter,
     pub denied_packets: IntCounterVec,
     pub migration: basalt_migration::metrics::Metrics,
 }
@@ -29,13 +29,20 @@ impl AgentMetrics {
         registry.register(Box::new(denied_packets.clone()))?;
         Ok(AgentMetrics {
             denied_packets,
-            passes: counter("basalt_agent_passes_total", "Full passes over this host.")?,
-            pass_seconds: seconds(registry, "basalt_agent_pass_seconds", "Duration of a full pass over this host.")?,
+            full_passes: counter("basalt_agent_passes_total", "Full passes over this host.")?,
+            pass_seconds: seconds_histogram(
+                registry,
+                "basalt_agent_pass_seconds",
+                "Duration of a full pass over this host.",
+            )?,
             steps: counter("basalt_agent_steps_total", "Steps executed on this host.")?,
-            deferred: counter("basalt_agent_deferred_total", "Passes deferred to a later retry.")?,
-            orphans: counter("basalt_agent_orphans_total", "Instances removed because they are not placed here.")?,
+            deferred_passes: counter("basalt_agent_deferred_total", "Passes deferred to a later retry.")?,
+            removed_orphans: counter(
+                "basalt_agent_orphans_total",
+                "Instances removed because they are not placed here.",
+            )?,
             migration: basalt_migration::metrics::Metrics::register(registry, failures.clone())?,
-            failures,
+            step_failures: failures,
         })
     }
 }

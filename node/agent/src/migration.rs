@@ -13,19 +13,19 @@ use basalt_storage::Draft;
 use basalt_transfer::volume;
 use tokio::sync::SemaphorePermit;
 
-use crate::instance::desired::desired;
+use crate::instance::desired::for_instance;
 use crate::instance::spec::{self, Purpose};
 use crate::{Agent, Context};
 
 impl Context {
     /// Returns the services that transfers of volumes use.
-    pub(crate) fn transfers(&self) -> volume::Context {
+    pub(crate) fn transfer_context(&self) -> volume::Context {
         volume::Context {
             me: self.me,
             cluster: self.cluster.clone(),
             pools: self.pools.clone(),
             volume_sender: self.volume_sender.clone(),
-            transport: self.transport.clone(),
+            transport: self.volume_transport.clone(),
             supervisor: self.supervisor.clone(),
             clock: self.clock.clone(),
         }
@@ -33,20 +33,20 @@ impl Context {
 }
 
 /// Returns the context of a member that takes part in no migration yet.
-pub(crate) fn context(ctx: &Context) -> basalt_migration::Context {
+pub(crate) fn new_context(ctx: &Context) -> basalt_migration::Context {
     basalt_migration::Context {
         me: ctx.me,
         cluster: ctx.cluster.clone(),
         drivers: ctx.drivers.clone(),
         pools: ctx.pools.clone(),
-        transfers: ctx.transfers(),
-        vms: ctx.vms.clone(),
+        transfers: ctx.transfer_context(),
+        vms: ctx.vm_transport.clone(),
         leases: ctx.leases.clone(),
         guard: ctx.guard.clone(),
         supervisor: ctx.supervisor.clone(),
         clock: ctx.clock.clone(),
         metrics: ctx.metrics.migration.clone(),
-        paused: ctx.paused.clone(),
+        paused: ctx.paused_guests.clone(),
         downtimes: Default::default(),
         outgoing_migrations: Default::default(),
         guarded: Default::default(),
@@ -70,7 +70,7 @@ impl volume::Freezer for Agent {
 
 #[async_trait]
 impl basalt_migration::Agent for Agent {
-    fn migration(&self) -> &basalt_migration::Context {
+    fn migration_context(&self) -> &basalt_migration::Context {
         &self.migration
     }
 
@@ -87,22 +87,23 @@ impl basalt_migration::Agent for Agent {
     }
 
     async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError> {
-        Ok(spec::vm_disk(&self.ctx, view, instance).await?.state)
+        Ok(spec::open_vm_disk(&self.ctx, view, instance).await?.state_directory)
     }
 
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError> {
         let ctx = &self.ctx;
-        let wanted = desired(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
-        if ctx.host_network {
-            ctx.networks.unknown_guests.check(ctx).await?;
-            ctx.networks.ready_for(ctx, view, instance).await?;
-            ctx.networks.admit(ctx, view, instance).await?;
+        let desired_state =
+            for_instance(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
+        if ctx.manages_host_network {
+            ctx.networks.unknown_guests.require_none(ctx).await?;
+            ctx.networks.prepare_for_instance(ctx, view, instance).await?;
+            ctx.networks.confine_instance(ctx, view, instance).await?;
             ctx.networks.apply_interface_rules(ctx, view, instance).await?;
         }
-        let spec = spec::build(&self, view, instance, &wanted, Purpose::Start).await?;
+        let spec = spec::build(&self, view, instance, &desired_state, Purpose::Start).await?;
         ctx.drivers.prepare(&spec).await?;
         if let Some(overlay) = &ctx.overlay {
-            overlay.bind(view, instance).await?;
+            overlay.bind_ports(view, instance).await?;
         }
         Ok(spec)
     }

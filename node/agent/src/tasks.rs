@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::{Agent, Context};
 
 /// How long a temporary problem may last before the user's request fails because of it.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 /// The tasks of all objects of one kind, by id.
 #[derive(Debug)]
@@ -50,13 +50,13 @@ impl<K: Ord + Copy> Tasks<K> {
 
     /// Removes the task's entry, unless the entry belongs to a newer task. Returns `false` if the task was woken since
     /// its last pass: then it must continue.
-    fn retire(&self, id: K, notify: &Arc<Notify>) -> bool {
+    fn try_retire(&self, id: K, notify: &Arc<Notify>) -> bool {
         // The lock keeps others from waking the task between the check and the removal.
         let mut tasks = self.0.lock();
         if notify.notified().now_or_never().is_some() {
             return false;
         }
-        if tasks.get(&id).is_some_and(|held| Arc::ptr_eq(held, notify)) {
+        if tasks.get(&id).is_some_and(|registered| Arc::ptr_eq(registered, notify)) {
             tasks.remove(&id);
         }
         true
@@ -74,9 +74,9 @@ where
     let shutdown = agent.ctx.supervisor.shutdown().clone();
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     // Start of the current temporary problem.
-    let mut waits_since = None;
+    let mut failing_since = None;
     // Each error is logged only once: after a boot it may persist until somebody mounts a disk.
-    let mut logged: Option<StepError> = None;
+    let mut last_logged_error: Option<StepError> = None;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -86,30 +86,30 @@ where
             if shutdown.is_cancelled() {
                 return;
             }
-            let may_retry = waits_since.is_none_or(|since: Instant| since.elapsed() < TIMEOUT);
+            let may_retry = failing_since.is_none_or(|since: Instant| since.elapsed() < RETRY_PERIOD);
             // Boxed, or each idle task would keep the space of a pass: about 9 kB.
             match Box::pin(pass(Arc::clone(&agent), id, may_retry)).await {
                 Pass::Again => {
-                    (waits_since, logged) = (None, None);
+                    (failing_since, last_logged_error) = (None, None);
                     backoff.reset();
                 }
                 Pass::Done => {
-                    (waits_since, logged) = (None, None);
+                    (failing_since, last_logged_error) = (None, None);
                     backoff.reset();
                     break;
                 }
                 Pass::Gone => {
-                    if tasks(&agent).retire(id, &notify) {
+                    if tasks(&agent).try_retire(id, &notify) {
                         return;
                     }
                 }
                 Pass::Later(why) => {
-                    if logged.as_ref() != Some(&why) {
+                    if last_logged_error.as_ref() != Some(&why) {
                         tracing::warn!(%id, %why, "currently not possible; trying again");
-                        logged = Some(why);
+                        last_logged_error = Some(why);
                     }
-                    waits_since.get_or_insert_with(Instant::now);
-                    agent.ctx.metrics.deferred.inc();
+                    failing_since.get_or_insert_with(Instant::now);
+                    agent.ctx.metrics.deferred_passes.inc();
                     tokio::select! {
                         () = shutdown.cancelled() => return,
                         () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -122,7 +122,7 @@ where
 }
 
 /// Proposes a command. A rejection because the state has moved on is not an error: the next pass makes a new plan.
-pub(super) async fn propose(ctx: &Context, command: Command) -> Result<(), StepError> {
+pub(super) async fn propose_ignoring_stale(ctx: &Context, command: Command) -> Result<(), StepError> {
     match ctx.cluster.propose(command).await {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
         Err(error) => Err(error.into()),

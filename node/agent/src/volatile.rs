@@ -8,12 +8,12 @@ use basalt_model::instance::Instance;
 #[derive(Debug)]
 pub(super) struct VolatileChanges<'a> {
     pub(super) instance: &'a Instance,
-    set: BTreeMap<String, Option<String>>,
+    changes: BTreeMap<String, Option<String>>,
 }
 
 impl<'a> VolatileChanges<'a> {
     pub(super) fn new(instance: &'a Instance) -> Self {
-        VolatileChanges { instance, set: BTreeMap::new() }
+        VolatileChanges { instance, changes: BTreeMap::new() }
     }
 
     /// Returns the instance's value, or generates a new one if it has none.
@@ -31,12 +31,12 @@ impl<'a> VolatileChanges<'a> {
     /// Replaces the instance's value.
     pub(super) fn set(&mut self, key: &str, value: String) {
         if self.instance.spec.config.get(key) != Some(&value) {
-            self.set.insert(key.to_owned(), Some(value));
+            self.changes.insert(key.to_owned(), Some(value));
         }
     }
 
     /// Returns the values to record.
     pub(super) fn into_changes(self) -> BTreeMap<String, Option<String>> {
-        self.set
+        self.changes
     }
 }

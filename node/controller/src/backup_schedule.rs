@@ -7,7 +7,7 @@
 //! due while its instance is migrating, or while the log accepts no requests. After an hour, that raises a
 //! warning.
 //!
-//! Restricted projects are backed up, too: see [`are_blocked`].
+//! Restricted projects are backed up, too: see [`are_backups_blocked`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_backup::leftovers::leftovers;
+use basalt_backup::leftovers::trial_cleanup_commands;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
@@ -25,8 +25,8 @@ use basalt_model::{
     restriction,
 };
 use basalt_runtime::clock::Clock;
-use basalt_scheduler::calendar::{self, MINUTE};
-use basalt_scheduler::snapshot_schedule::id;
+use basalt_scheduler::calendar::{self, MINUTE_MICROS};
+use basalt_scheduler::snapshot_schedule::snapshot_id;
 use tokio::sync::watch;
 
 use crate::network::Findings;
@@ -44,7 +44,7 @@ const LOOK_BACK_MINUTES: u64 = 7 * 24 * 60;
 const MAX_VERIFICATION_SECS: u64 = 7 * 86_400;
 
 /// A volume and its backup target.
-type Key = (VolumeId, BackupTargetName);
+type SeriesKey = (VolumeId, BackupTargetName);
 
 /// Requests scheduled backups, and deletes the leftovers of interrupted backup verifications.
 #[derive(Debug)]
@@ -56,14 +56,14 @@ pub struct BackupSchedule {
     /// Whether this member has just begun to lead.
     is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
-    postponed: BTreeMap<Key, u64>,
+    postponed: BTreeMap<SeriesKey, u64>,
     overdue: watch::Sender<Findings>,
 }
 
 impl BackupSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
-        let last_minute = clock.now().0 / MINUTE;
+        let last_minute = clock.now().0 / MINUTE_MICROS;
         BackupSchedule {
             cluster,
             clock,
@@ -75,16 +75,16 @@ impl BackupSchedule {
     }
 
     /// Returns the warnings about backups that have been postponed for too long.
-    pub fn overdue(&self) -> watch::Receiver<Findings> {
+    pub fn subscribe_overdue(&self) -> watch::Receiver<Findings> {
         self.overdue.subscribe()
     }
 
-    /// Requests the backups that fell due between minutes `first` and `now`, and those that were postponed.
-    pub async fn request_due(&mut self, view: &StateView, first: u64, now: u64) {
+    /// Requests the backups that fell due between minutes `first_minute` and `current_minute`, and those that were postponed.
+    pub async fn request_due(&mut self, view: &StateView, first_minute: u64, current_minute: u64) {
         let postponed = std::mem::take(&mut self.postponed);
-        let since = |key: &Key| postponed.get(key).copied().unwrap_or(first);
+        let since = |key: &SeriesKey| postponed.get(key).copied().unwrap_or(first_minute);
         let mut overdue = Findings::new();
-        for (key, begin) in due(view, since, now) {
+        for (key, begin) in due_backups(view, since, current_minute) {
             let why = match self.cluster.propose(Command::BackupTarget(begin)).await {
                 Ok(_) => continue,
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
@@ -102,7 +102,7 @@ impl BackupSchedule {
                 }
             };
             let since = since(&key);
-            if let Some(cause) = overdue_cause(view, &key, since, now) {
+            if let Some(cause) = overdue_cause(view, &key, since, current_minute) {
                 overdue.insert(cause, format!("The backup to {} is overdue: {why}", key.1));
             }
             self.postponed.insert(key, since);
@@ -113,17 +113,18 @@ impl BackupSchedule {
 
 #[async_trait]
 impl Controller for BackupSchedule {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         let now = self.clock.now();
-        let minute = now.0 / MINUTE;
+        let minute = now.0 / MINUTE_MICROS;
         if minute > self.last_minute {
             self.last_minute = minute;
             let first =
                 if std::mem::take(&mut self.is_new_leader) { minute.saturating_sub(LOOK_BACK_MINUTES) } else { minute };
             self.request_due(view, first, minute).await;
-            let is_abandoned =
-                |node, created_at: Timestamp| !view.online(node) || created_at.plus_secs(MAX_VERIFICATION_SECS) < now;
-            for command in leftovers(view, is_abandoned, now) {
+            let is_abandoned = |node, created_at: Timestamp| {
+                !view.is_online(node) || created_at.plus_secs(MAX_VERIFICATION_SECS) < now
+            };
+            for command in trial_cleanup_commands(view, is_abandoned, now) {
                 if let Err(error) = self.cluster.propose(command).await {
                     tracing::warn!(%error, "cannot delete the leftovers of a backup verification");
                 }
@@ -132,40 +133,40 @@ impl Controller for BackupSchedule {
         Wake::after(PERIOD)
     }
 
-    fn lead(&mut self, _: u64) {
+    fn on_leadership(&mut self, _: u64) {
         self.is_new_leader = true;
     }
 
-    fn follow(&mut self) {
-        let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
-        self.last_minute = self.last_minute.max(over);
+    fn reset_as_follower(&mut self) {
+        let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
+        self.last_minute = self.last_minute.max(finished_minute);
         self.postponed.clear();
         self.overdue.send_replace(Findings::new());
     }
 }
 
 /// Returns the backups to make that have fallen due until `now`. `since` returns the first minute that counts for each.
-fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, BackupTargetCommand)> {
+fn due_backups(view: &StateView, since: impl Fn(&SeriesKey) -> u64, now: u64) -> Vec<(SeriesKey, BackupTargetCommand)> {
     if view.backup_targets.is_empty() {
         return Vec::new();
     }
-    let wanted = |key: Key, schedule: Option<Schedule>| {
+    let command_if_due = |key: SeriesKey, schedule: Option<Schedule>| {
         let minutes = since(&key)..=now;
-        request(view, key, schedule, &minutes)
+        begin_command_if_due(view, key, schedule, &minutes)
     };
-    let allowed = view.ready_volumes().filter(|volume| !are_blocked(view, volume.project()));
+    let allowed = view.ready_volumes().filter(|volume| !are_backups_blocked(view, volume.project()));
     let due = allowed.filter_map(|volume| {
         let config = volume.config();
-        wanted((volume.id, instance::BACKUPS_TARGET.of(&config)?), instance::BACKUPS_SCHEDULE.of(&config))
+        command_if_due((volume.id, instance::BACKUPS_TARGET.of(&config)?), instance::BACKUPS_SCHEDULE.of(&config))
     });
     due.collect()
 }
 
 /// Returns the cause for a backup failure warning, if this backup was already due [`OVERDUE_MINUTES`] minutes ago.
-fn overdue_cause(view: &StateView, key: &Key, since: u64, now: u64) -> Option<Cause> {
+fn overdue_cause(view: &StateView, key: &SeriesKey, since: u64, now: u64) -> Option<Cause> {
     let volume = view.volume(key.0)?;
     let schedule = instance::BACKUPS_SCHEDULE.of(&volume.config());
-    request(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE_MINUTES)?))?;
+    begin_command_if_due(view, key.clone(), schedule, &(since..=now.checked_sub(OVERDUE_MINUTES)?))?;
     Some(Cause {
         kind: Kind::BackupFailure,
         project: Some(volume.project().clone()),
@@ -176,18 +177,18 @@ fn overdue_cause(view: &StateView, key: &Key, since: u64, now: u64) -> Option<Ca
 
 /// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup
 /// files, which users download: `restricted=true` alone must not end the protection of their data.
-pub(super) fn are_blocked(view: &StateView, name: &ProjectName) -> bool {
+pub(super) fn are_backups_blocked(view: &StateView, name: &ProjectName) -> bool {
     let key = &project::RESTRICTED_BACKUPS;
     view.projects.get(name).is_some_and(|found| key.text(&found.config).is_some() && restriction::blocks(found, key))
 }
 
 /// Returns the request for a backup, if one is due.
-fn request(
+fn begin_command_if_due(
     view: &StateView,
-    key: Key,
+    key: SeriesKey,
     schedule: Option<Schedule>,
     minutes: &RangeInclusive<u64>,
-) -> Option<(Key, BackupTargetCommand)> {
+) -> Option<(SeriesKey, BackupTargetCommand)> {
     let target = view.backup_targets.get(&key.1)?;
     let series = view.series.get(&key);
     if series.is_some_and(|one| one.current.is_some()) {
@@ -196,16 +197,16 @@ fn request(
     let first = *minutes.start();
     let now = *minutes.end();
     // Retention recognizes a scheduled backup by its time, which is an exact minute.
-    let at = Timestamp(now * MINUTE);
+    let at = Timestamp(now * MINUTE_MICROS);
     let last = series.and_then(|series| series.last.as_ref());
     let is_retry_due = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY_DELAY_SECS) <= at);
     let schedule = schedule.unwrap_or_else(|| target.schedule());
     let created_at = view.volume(key.0)?.created_at();
     // A volume has missed no backup that was due before it existed.
-    let since = first.max(last.map_or(created_at.0 / MINUTE, |last| last.at.0 / MINUTE + 1));
+    let since = first.max(last.map_or(created_at.0 / MINUTE_MICROS, |last| last.at.0 / MINUTE_MICROS + 1));
     let is_due = is_retry_due || calendar::last_due(&schedule, since..=now).is_some();
     let (volume, backup_target) = key.clone();
-    let id = id(format!("{volume}/{backup_target}"), at);
+    let id = snapshot_id(format!("{volume}/{backup_target}"), at);
     is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at }))
 }
 
@@ -241,7 +242,7 @@ mod tests {
 
     fn is_due_since(state: &ClusterState, first: u64, minute: u64) -> bool {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
-        let due = due(&view, |_| first, minute);
+        let due = due_backups(&view, |_| first, minute);
         assert!(due.iter().all(|(_, one)| matches!(one, BackupTargetCommand::Begin { .. })) && due.len() < 2);
         !due.is_empty()
     }
@@ -289,7 +290,7 @@ mod tests {
         let (mut state, volume) = state(&[("backups.target", "nas")]);
         let mut after = |current: Option<u128>, failed: Option<&str>, minute: u64| {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
-            let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE), failed: failed.map(Into::into) });
+            let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE_MICROS), failed: failed.map(Into::into) });
             let series = Series { current: current.map(id), last, ..Series::new(volume) };
             state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
@@ -305,7 +306,7 @@ mod tests {
         let (mut state, volume) = state(&[("backups.target", "nas")]);
         assert!(is_due_since(&state, 1, DAY + 500) && !is_due_since(&state, DAY + 1, DAY + 500));
         for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
-            let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE), failed: None };
+            let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE_MICROS), failed: None };
             let series = Series { last: Some(run), ..Series::new(volume) };
             state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
@@ -317,8 +318,10 @@ mod tests {
         const DAY: u64 = 24 * 60;
         let (mut state, id) = state(&[("backups.target", "nas")]);
         for (created, wanted) in [(DAY - 1, true), (DAY + 1, false)] {
-            let volume =
-                CustomVolume { created_at: Timestamp(created * MINUTE), ..state.volumes.get(&id).unwrap().clone() };
+            let volume = CustomVolume {
+                created_at: Timestamp(created * MINUTE_MICROS),
+                ..state.volumes.get(&id).unwrap().clone()
+            };
             state.volumes.insert(id, volume);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{created}");
         }
@@ -368,7 +371,7 @@ mod tests {
         schedule.request_due(&cluster.view(), 1, 1).await;
         assert!(cluster.view().series.is_empty());
         schedule.request_due(&cluster.view(), 2, 2).await;
-        let key: Key = (id.into(), BackupTargetName::new("nas").unwrap());
+        let key: SeriesKey = (id.into(), BackupTargetName::new("nas").unwrap());
         assert!(cluster.view().series.get(&key).is_some_and(|series| series.current.is_some()));
     }
 
@@ -376,7 +379,7 @@ mod tests {
     fn what_lost_members_tried_is_deleted() {
         let (state, volume) = state(&[("volatile.verifies", "3")]);
         let view = StateView::new(Version(1), Arc::new(state));
-        let of = |lost: u64| leftovers(&view, |member, _| member == NodeId(lost), Timestamp(1));
+        let of = |lost: u64| trial_cleanup_commands(&view, |member, _| member == NodeId(lost), Timestamp(1));
         assert_eq!(of(3), [Command::Volume(VolumeCommand::Delete { id: volume })]);
         assert!(of(2).is_empty());
     }

@@ -33,10 +33,10 @@ pub struct Evacuations {
 
 #[async_trait]
 impl Controller for Evacuations {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         if !has_evacuations(view) {
             // That check reads all members, which is too much for each commit of a large cluster.
-            return Wake::on_change(Duration::from_secs(2)).pausing(IDLE_PAUSE);
+            return Wake::on_change(Duration::from_secs(2)).with_minimum_delay(IDLE_PAUSE);
         }
         if knows_liveness(&self.heartbeats, view) {
             let now = self.clock.now();
@@ -49,7 +49,7 @@ impl Controller for Evacuations {
         Wake::on_change(Duration::from_secs(2))
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.destinations = Destinations::default();
     }
 }
@@ -61,11 +61,11 @@ fn has_evacuations(view: &StateView) -> bool {
 
 /// Proposes one command. Returns whether it was accepted.
 async fn propose(cluster: &dyn Cluster, view: &StateView, clock: &Clock, command: Command) -> bool {
-    let moves = match &command {
+    let moved_instance = match &command {
         Command::Instance(InstanceCommand::Move { id, .. } | InstanceCommand::MoveRunning { id, .. }) => Some(*id),
         _ => None,
     };
-    match (cluster.propose(command).await, moves) {
+    match (cluster.propose(command).await, moved_instance) {
         (Ok(_), _) => true,
         // A temporary obstacle or a lost race: the next pass sees the current state.
         (Err(ProposeError::Rejected(why @ (Rejected::Busy(_) | Rejected::Stale(_) | Rejected::Changed { .. }))), _) => {

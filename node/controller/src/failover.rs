@@ -38,7 +38,7 @@ use basalt_runtime::clock::Clock;
 
 use crate::health::Heartbeats;
 use crate::{Controller, Wake};
-use stranded::{Stranded, cause, keep_existing_message};
+use stranded::{Stranded, failover_cause, keep_existing_message};
 
 /// Interval between two checks of the leases.
 pub const PERIOD: Duration = Duration::from_millis(500);
@@ -70,12 +70,12 @@ pub trait StandbyAges: Send + Sync + std::fmt::Debug {
 
 #[async_trait]
 impl Controller for Failover {
-    async fn pass(&mut self, _: &StateView) -> Wake {
-        if self.begin().await {
+    async fn run_pass(&mut self, _: &StateView) -> Wake {
+        if self.begin_round_if_due().await {
             let view = self.cluster.view();
-            self.takeovers.follow(&view, &self.heartbeats);
-            let lost = self.lost(&view);
-            let stranded = stranded::unguarded(&view, self.clock.now());
+            self.takeovers.update_progress(&view, &self.heartbeats);
+            let lost = self.suspend_lost_members(&view);
+            let stranded = stranded::unguarded_warnings(&view, self.clock.now());
             let is_reported = || view.warnings.values().any(|reported| reported.cause.kind == Kind::Failover);
             if !lost.is_empty() || !stranded.is_empty() || is_reported() {
                 self.take_over(&view, &lost, stranded).await;
@@ -84,33 +84,33 @@ impl Controller for Failover {
         Wake::after(PERIOD)
     }
 
-    fn lead(&mut self, term: u64) {
+    fn on_leadership(&mut self, term: u64) {
         // Decisions of a round that it started earlier in this term may still be in flight.
         let number = if term == self.round.term { self.round.number } else { 0 };
         self.round = Round { term, number };
         self.has_begun = false;
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.leases.grants().end();
-        self.takeovers.forget();
+        self.takeovers.clear();
     }
 }
 
 /// Whether the leader moves the instance away from a lost owner.
 fn needs_failover(view: &StateView, instance: &Instance) -> bool {
     let Placement::On { node, .. } = instance.placement else { return false };
-    let is_fenced = view.is_fenced(node) && !view.successors_of(instance).is_empty();
-    (instance.is_to_run() && instance.is_guarded() || is_fenced)
+    let is_fenced = view.is_fenced(node) && !view.takeover_candidates(instance).is_empty();
+    (instance.should_run() && instance.is_guarded() || is_fenced)
         && instance.has_root_volume()
         && instance.run.intent != Intent::Deleted
 }
 
 impl Failover {
     /// Begins a failover round if due; leases are granted only afterwards. Returns whether decisions can be made.
-    pub async fn begin(&mut self) -> bool {
+    pub async fn begin_round_if_due(&mut self) -> bool {
         let term = self.round.term;
-        let due = self.leases.grants().due(term, Instant::now());
+        let due = self.leases.grants().length_to_record(term, Instant::now());
         if self.has_begun && due.is_none() {
             return true;
         }
@@ -139,12 +139,12 @@ impl Failover {
     }
 
     /// Returns the members whose instances others may take over now. They get no lease meanwhile.
-    fn lost(&self, view: &StateView) -> BTreeSet<NodeId> {
+    fn suspend_lost_members(&self, view: &StateView) -> BTreeSet<NodeId> {
         let now = Instant::now();
         // The leases come first: while all members have one, no instance is read.
         let expired = view.members.keys().copied().filter(|node| self.leases.grants().has_ended(*node, now));
         let owners = expired.filter(|node| view.assigned_to(*node).any(|instance| needs_failover(view, instance)));
-        owners.filter(|node| self.leases.grants().take(*node, now)).collect()
+        owners.filter(|node| self.leases.grants().close_if_ended(*node, now)).collect()
     }
 
     /// Proposes failovers for the instances of the `lost` members, and warns about those that stay down. `stranded` has
@@ -154,26 +154,26 @@ impl Failover {
         let instances: Vec<&Instance> =
             view.instances.values().filter(is_lost).filter(|i| needs_failover(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
-        self.attempts.follow_fences(view.failover.fenced.keys().copied().collect());
-        if self.attempts.rest(&ids, Instant::now()) {
-            return self.allow(lost, Version::default());
+        self.attempts.update_fenced_members(view.failover.fenced.keys().copied().collect());
+        if self.attempts.is_backing_off(&ids, Instant::now()) {
+            return self.allow_leases(lost, Version::default());
         }
-        let mut copies = self.copies(view, &instances).await;
+        let mut copies = self.find_copies(view, &instances).await;
         let mut too_old = Stranded::new();
         for instance in &instances {
             let reason = old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
-            too_old.extend(reason.map(|reason| (cause(instance), reason)));
+            too_old.extend(reason.map(|reason| (failover_cause(instance), reason)));
         }
-        self.attempts.prefer_others(&mut copies, Instant::now());
+        self.attempts.drop_failing_copies(&mut copies, Instant::now());
         let (decisions, others) = self.decide(view, &instances, &copies);
         stranded.extend(others);
         stranded.extend(too_old);
-        self.attempts.looked(ids, !decisions.is_empty(), Instant::now());
+        self.attempts.record_evaluation(ids, !decisions.is_empty(), Instant::now());
         let cluster = &self.cluster;
         let outcomes = decisions.into_iter().map(|(instance, to, decision)| async move {
             (instance, to, cluster.propose(Command::Failover(decision)).await)
         });
-        let mut is_known = true;
+        let mut are_outcomes_known = true;
         let mut version = Version::default();
         for (instance, to, outcome) in join_all(outcomes).await {
             let mut refused = None;
@@ -184,21 +184,21 @@ impl Failover {
                     self.takeovers.begin(instance, &self.heartbeats);
                 }
                 Err(ProposeError::Rejected(why)) => {
-                    stranded.insert(cause(instance), message(&why.to_string()));
+                    stranded.insert(failover_cause(instance), stranded_message(&why.to_string()));
                     refused = Some(why.to_string());
                 }
                 Err(error) => {
                     tracing::warn!(instance = %instance.name, %error, "cannot choose a failover target; trying again");
-                    is_known = false;
+                    are_outcomes_known = false;
                 }
             }
-            self.attempts.note(instance.id, to, refused, Instant::now());
+            self.attempts.record_attempt(instance.id, to, refused, Instant::now());
         }
-        self.has_begun = is_known;
-        if is_known {
-            self.allow(lost, version);
+        self.has_begun = are_outcomes_known;
+        if are_outcomes_known {
+            self.allow_leases(lost, version);
         }
-        self.warn(view, stranded).await;
+        self.update_warnings(view, stranded).await;
     }
 
     /// Returns how long the owner has not been heard, by this leader or an earlier one.
@@ -212,17 +212,17 @@ impl Failover {
     }
 
     /// Returns the members that have the data of the `lost` instances and their groups, with its age in seconds.
-    async fn copies(&self, view: &StateView, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
-        let are_shared = lost.iter().all(|lost| view.needs_no_copy(lost));
+    async fn find_copies(&self, view: &StateView, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+        let are_shared = lost.iter().all(|lost| view.has_only_shared_volumes(lost));
         let mut copies = if are_shared { BTreeMap::new() } else { self.standbys.copies().await };
         copies.extend(basalt_scheduler::shared_copies(view, lost));
         copies
     }
 
     /// Allows leases for the members again. `version` includes the decisions about their instances.
-    fn allow(&self, lost: &BTreeSet<NodeId>, version: Version) {
+    fn allow_leases(&self, lost: &BTreeSet<NodeId>, version: Version) {
         let mut grants = self.leases.grants();
-        lost.iter().for_each(|node| grants.allow(*node, version));
+        lost.iter().for_each(|node| grants.reopen(*node, version));
     }
 
     /// Returns the failover decisions, and the reasons for the instances that no member can take over.
@@ -238,20 +238,20 @@ impl Failover {
             // Skip the scheduler, which would sum up the resources of all other instances.
             return (decisions, stranded);
         }
-        for (id, successor) in basalt_scheduler::successors(view, &*self.heartbeats, lost, copies) {
+        for (id, successor) in basalt_scheduler::choose_successors(view, &*self.heartbeats, lost, copies) {
             let Some((instance, (_, epoch))) = view.instances.get(&id).and_then(|i| Some((i, i.placement.owner()?)))
             else {
                 continue;
             };
-            match (successor, self.attempts.last(id, Instant::now())) {
-                (Err(why), _) => drop(stranded.insert(cause(instance), message(&why))),
+            match (successor, self.attempts.recent_attempt(id, Instant::now())) {
+                (Err(why), _) => drop(stranded.insert(failover_cause(instance), stranded_message(&why))),
                 // Its last attempt was refused or aborted a moment ago.
-                (Ok(_), Some(tried)) => {
-                    let why = tried
-                        .refused
+                (Ok(_), Some(attempt)) => {
+                    let why = attempt
+                        .refusal
                         .clone()
                         .or_else(|| instance.pending.move_failed.as_ref().map(ToString::to_string));
-                    stranded.extend(why.map(|why| (cause(instance), message(&why))));
+                    stranded.extend(why.map(|why| (failover_cause(instance), stranded_message(&why))));
                 }
                 (Ok(to), None) => {
                     decisions.push((instance, to, FailoverCommand::TakeOver { id, epoch, to, round: self.round }));
@@ -262,11 +262,11 @@ impl Failover {
     }
 
     /// Brings the warnings in line with the instances that nobody can take over.
-    async fn warn(&self, view: &StateView, mut stranded: Stranded) {
+    async fn update_warnings(&self, view: &StateView, mut stranded: Stranded) {
         stranded.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
-        let fresh = || WarningId(uuid::Uuid::new_v4());
-        let ours = |cause: &Cause| cause.kind == Kind::Failover;
-        for command in warning::updates(view, &stranded, ours, self.clock.now(), fresh) {
+        let new_warning_id = || WarningId(uuid::Uuid::new_v4());
+        let is_own_cause = |cause: &Cause| cause.kind == Kind::Failover;
+        for command in warning::update_commands(view, &stranded, is_own_cause, self.clock.now(), new_warning_id) {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
             }
@@ -274,7 +274,7 @@ impl Failover {
     }
 }
 
-fn message(why: &str) -> String {
+fn stranded_message(why: &str) -> String {
     format!(
         "Its member is lost, and no other member can take over yet: {why}. Fix that, or bring the member back online"
     )
@@ -317,10 +317,10 @@ mod tests {
         };
         let mut begun = Vec::new();
         for length in [20, 5] {
-            leases.grants().follow(Duration::from_secs(length), Instant::now());
-            failover.follow();
-            failover.lead(7);
-            failover.pass(&cluster.view()).await;
+            leases.grants().set_length(Duration::from_secs(length), Instant::now());
+            failover.reset_as_follower();
+            failover.on_leadership(7);
+            failover.run_pass(&cluster.view()).await;
             begun.push((cluster.view().failover.round, cluster.view().failover.lease_ms));
         }
         assert_eq!(begun, [1, 2].map(|number| (Round { term: 7, number }, 20_000)));

@@ -58,14 +58,14 @@ pub struct Heartbeats(Mutex<Observations>);
 struct Observations {
     beats: BTreeMap<NodeId, (Instant, Load)>,
     /// When the leader began to expect heartbeats of each member: at the start of its term, or when the member joined.
-    expected: BTreeMap<NodeId, Instant>,
+    expected_since: BTreeMap<NodeId, Instant>,
     /// Since when calls to a port fail; `None` if the last one was answered.
-    calls: BTreeMap<(NodeId, Port), Option<Instant>>,
+    calls_failing_since: BTreeMap<(NodeId, Port), Option<Instant>>,
     /// Members whose program is below the feature level of the cluster.
     outdated: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
-    /// By how much the [`interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age of a load.
-    slack: Duration,
+    /// By how much the [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age of a load.
+    extra_interval: Duration,
 }
 
 impl Heartbeats {
@@ -75,9 +75,9 @@ impl Heartbeats {
     }
 
     /// Stores whether a call to a member was answered.
-    pub fn called(&self, node: NodeId, port: Port, answered: bool) {
-        let mut heard = self.0.lock();
-        let failing = heard.calls.entry((node, port)).or_default();
+    pub fn record_call(&self, node: NodeId, port: Port, answered: bool) {
+        let mut observations = self.0.lock();
+        let failing = observations.calls_failing_since.entry((node, port)).or_default();
         *failing = if answered { None } else { failing.or_else(|| Some(Instant::now())) };
     }
 
@@ -91,18 +91,18 @@ impl Heartbeats {
     }
 
     /// How long calls to a port have failed: zero if the last one was answered, `None` before the first one.
-    pub fn unanswered(&self, node: NodeId, port: Port) -> Option<Duration> {
-        let failing = *self.0.lock().calls.get(&(node, port))?;
+    pub fn call_failure_duration(&self, node: NodeId, port: Port) -> Option<Duration> {
+        let failing = *self.0.lock().calls_failing_since.get(&(node, port))?;
         Some(failing.map_or(Duration::ZERO, |since| since.elapsed()))
     }
 
     /// Whether the member has sent a heartbeat since this leadership began.
-    pub fn heard(&self, node: NodeId) -> bool {
+    pub fn has_heartbeat(&self, node: NodeId) -> bool {
         self.0.lock().beats.contains_key(&node)
     }
 
     /// Whether a heartbeat of the member has arrived after `time`.
-    pub fn heard_since(&self, node: NodeId, time: Instant) -> bool {
+    pub fn has_heartbeat_since(&self, node: NodeId, time: Instant) -> bool {
         self.0.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
     }
 
@@ -113,19 +113,19 @@ impl Heartbeats {
 
     /// Records whether this member leads. Heartbeats of an earlier leadership do not count in a new one.
     fn set_leading(&self, is_leading: bool) {
-        let mut heard = self.0.lock();
-        if is_leading && heard.leading_since.is_none() {
-            *heard = Observations { leading_since: Some(Instant::now()), ..Observations::default() };
+        let mut observations = self.0.lock();
+        if is_leading && observations.leading_since.is_none() {
+            *observations = Observations { leading_since: Some(Instant::now()), ..Observations::default() };
         } else if !is_leading {
-            heard.leading_since = None;
+            observations.leading_since = None;
         }
     }
 
     /// Time since the last heartbeat; without one, time since the first call for this member.
     pub(super) fn silence(&self, node: NodeId) -> Duration {
-        let mut heard = self.0.lock();
-        let since = *heard.expected.entry(node).or_insert_with(Instant::now);
-        heard.beats.get(&node).map_or(since, |(at, _)| *at).elapsed()
+        let mut observations = self.0.lock();
+        let since = *observations.expected_since.entry(node).or_insert_with(Instant::now);
+        observations.beats.get(&node).map_or(since, |(at, _)| *at).elapsed()
     }
 }
 
@@ -134,11 +134,13 @@ const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness for Heartbeats {
     fn load(&self, node: NodeId) -> Option<Load> {
-        let heard = self.0.lock();
-        match heard.beats.get(&node) {
-            Some((at, load)) => Some(Load { age: at.elapsed().saturating_sub(heard.slack), ..load.clone() }),
+        let observations = self.0.lock();
+        match observations.beats.get(&node) {
+            Some((at, load)) => {
+                Some(Load { age: at.elapsed().saturating_sub(observations.extra_interval), ..load.clone() })
+            }
             None => {
-                let silence = heard.expected.get(&node)?.elapsed();
+                let silence = observations.expected_since.get(&node)?.elapsed();
                 (silence > FIRST_HEARTBEAT_TIMEOUT).then(|| Load { age: silence * 2, ..Load::default() })
             }
         }
@@ -155,16 +157,16 @@ pub struct MemberHealth {
 
 #[async_trait]
 impl Controller for MemberHealth {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         self.heartbeats.set_leading(true);
-        self.heartbeats.0.lock().slack = interval(view) - HEARTBEAT_INTERVAL;
+        self.heartbeats.0.lock().extra_interval = heartbeat_interval(view) - HEARTBEAT_INTERVAL;
         self.update_health(view).await;
         self.update_warnings(view).await;
         self.remove_expired_tokens(view).await;
         Wake::after(PERIOD)
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.heartbeats.set_leading(false);
     }
 }
@@ -173,7 +175,7 @@ impl MemberHealth {
     async fn update_health(&self, view: &StateView) {
         for member in view.members.values() {
             let contact = self.contact(member.id);
-            let Some(health) = new_health(member, &contact, threshold(view), &self.clock) else { continue };
+            let Some(health) = new_health(member, &contact, offline_threshold(view), &self.clock) else { continue };
             tracing::info!(member = %member.name, ?health, ?contact, "health changed");
             let command = MemberCommand::SetHealth { id: member.id, health };
             if let Err(error) = self.cluster.propose(Command::Member(command)).await {
@@ -185,30 +187,31 @@ impl MemberHealth {
     fn contact(&self, node: NodeId) -> Contact {
         Contact {
             silence: self.heartbeats.silence(node),
-            heard: self.heartbeats.heard(node),
-            unanswered: Port::ALL.map(|port| self.heartbeats.unanswered(node, port)),
+            has_heartbeat: self.heartbeats.has_heartbeat(node),
+            call_failure_durations: Port::ALL.map(|port| self.heartbeats.call_failure_duration(node, port)),
         }
     }
 
     /// Warns of members whose heartbeats arrive, but which cannot be called, and of those that run an outdated release.
     async fn update_warnings(&self, view: &StateView) {
-        let Some(me) = view.members.get(&self.cluster.standing().me) else {
+        let Some(me) = view.members.get(&self.cluster.raft_status().me) else {
             return;
         };
-        let blocked = |member: &Member| {
+        let unreachable_warning = |member: &Member| {
             if self.heartbeats.0.lock().outdated.contains(&member.id) {
                 let message = format!(
                     "Member {} runs a release below the cluster's feature level {}, and is refused: upgrade it",
                     member.name, view.feature_level
                 );
-                return Some((member.unreachable(), message));
+                return Some((member.unreachable_warning_cause(), message));
             }
-            let message = describe_one_way_failure(me, member, &self.contact(member.id), threshold(view))?;
-            Some((member.unreachable(), message))
+            let message = describe_one_way_failure(me, member, &self.contact(member.id), offline_threshold(view))?;
+            Some((member.unreachable_warning_cause(), message))
         };
-        let found = view.members.values().filter_map(blocked).collect();
-        let fresh = || WarningId(uuid::Uuid::new_v4());
-        for command in warning::updates(view, &found, member::is_unreachable, self.clock.now(), fresh) {
+        let found = view.members.values().filter_map(unreachable_warning).collect();
+        let new_warning_id = || WarningId(uuid::Uuid::new_v4());
+        for command in warning::update_commands(view, &found, member::is_unreachable, self.clock.now(), new_warning_id)
+        {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
             }
@@ -225,9 +228,9 @@ impl MemberHealth {
                 tracing::debug!(%error, "cannot give an expiry to the tokens that have none yet");
             }
         }
-        let tokens = view.tokens.values().any(|token| token.expired(at));
+        let tokens = view.tokens.values().any(|token| token.has_expired(at));
         let tokens = tokens.then_some(Command::Identity(IdentityCommand::DropExpired { at }));
-        let logins = view.access.logins.any_expired(at).then_some(LoginCommand::DropExpired { at });
+        let logins = view.access.logins.has_expired_entries(at).then_some(LoginCommand::DropExpired { at });
         for command in tokens.into_iter().chain(logins.map(|logins| Command::Access(AccessCommand::Login(logins)))) {
             if let Err(error) = self.cluster.propose(command).await {
                 tracing::debug!(%error, "cannot remove expired tokens and logins yet");
@@ -237,13 +240,13 @@ impl MemberHealth {
 }
 
 /// How long a member may be silent before it counts as offline.
-pub fn threshold(view: &StateView) -> Duration {
+pub fn offline_threshold(view: &StateView) -> Duration {
     Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&view.config))
 }
 
 /// The interval between the heartbeats of a member that does not vote: a multiple of [`HEARTBEAT_INTERVAL`].
-pub fn interval(view: &StateView) -> Duration {
-    let longest = lease::rules::length(threshold(view)) / BEATS_PER_LEASE;
+pub fn heartbeat_interval(view: &StateView) -> Duration {
+    let longest = lease::rules::length(offline_threshold(view)) / BEATS_PER_LEASE;
     Duration::from_secs(longest.as_secs().min((view.members.len() / BEATS_PER_SECOND) as u64)).max(HEARTBEAT_INTERVAL)
 }
 
@@ -252,33 +255,36 @@ pub fn interval(view: &StateView) -> Duration {
 struct Contact {
     /// Time since the last heartbeat, and whether there was any.
     silence: Duration,
-    heard: bool,
-    /// See [`Heartbeats::unanswered`], in the order of [`Port::ALL`].
-    unanswered: [Option<Duration>; 2],
+    has_heartbeat: bool,
+    /// See [`Heartbeats::call_failure_duration`], in the order of [`Port::ALL`].
+    call_failure_durations: [Option<Duration>; 2],
 }
 
 /// Returns the health to record, if it changed. A member is online again only after a heartbeat within half the
 /// threshold, and an answer on its cluster port. Members do not use each other's API port.
 fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &Clock) -> Option<Health> {
-    let [unanswered, _] = contact.unanswered;
-    let quiet = if contact.silence > threshold { contact.silence } else { unanswered.unwrap_or_default() };
-    let lost = quiet > threshold;
-    let back = contact.heard && contact.silence < threshold / 2 && unanswered == Some(Duration::ZERO);
+    let [unanswered, _] = contact.call_failure_durations;
+    let outage = if contact.silence > threshold { contact.silence } else { unanswered.unwrap_or_default() };
+    let is_lost = outage > threshold;
+    let is_back = contact.has_heartbeat && contact.silence < threshold / 2 && unanswered == Some(Duration::ZERO);
     match member.health {
-        Health::Online if lost => {
-            let quiet = u64::try_from(quiet.as_micros()).unwrap_or(u64::MAX);
-            Some(Health::Offline { since: Timestamp(clock.now().0.saturating_sub(quiet)) })
+        Health::Online if is_lost => {
+            let outage = u64::try_from(outage.as_micros()).unwrap_or(u64::MAX);
+            Some(Health::Offline { since: Timestamp(clock.now().0.saturating_sub(outage)) })
         }
-        Health::Offline { .. } if back => Some(Health::Online),
+        Health::Offline { .. } if is_back => Some(Health::Online),
         Health::Online | Health::Offline { .. } => None,
     }
 }
 
 /// Describes the direction that fails, if only one does.
 fn describe_one_way_failure(me: &Member, member: &Member, contact: &Contact, threshold: Duration) -> Option<String> {
-    let blocked = Port::ALL.into_iter().zip(contact.unanswered).filter(|(_, time)| time.is_some_and(|t| t > threshold));
+    let blocked = Port::ALL
+        .into_iter()
+        .zip(contact.call_failure_durations)
+        .filter(|(_, time)| time.is_some_and(|t| t > threshold));
     let blocked: Vec<&str> = blocked.map(|(port, _)| port.address(member)).collect();
-    let is_one_way = !blocked.is_empty() && contact.heard && contact.silence <= threshold;
+    let is_one_way = !blocked.is_empty() && contact.has_heartbeat && contact.silence <= threshold;
     is_one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", me.name, blocked.join(" and ")))
 }
 
@@ -305,7 +311,8 @@ mod tests {
         const LIMIT: Duration = Duration::from_secs(20);
         let now = Duration::ZERO;
         let long = LIMIT * 2;
-        let contact = |silence, cluster, api| Contact { silence, heard: true, unanswered: [cluster, api] };
+        let contact =
+            |silence, cluster, api| Contact { silence, has_heartbeat: true, call_failure_durations: [cluster, api] };
         let me = testing::member(NodeId(1), "node1");
         let online = testing::member(NODE, "node2");
         let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..online.clone() };
@@ -334,7 +341,7 @@ mod tests {
     fn a_member_is_offline_since_its_last_heartbeat() {
         let clock = Clock::default();
         let silence = Duration::from_secs(30);
-        let contact = Contact { silence, heard: true, unanswered: [Some(silence * 2), None] };
+        let contact = Contact { silence, has_heartbeat: true, call_failure_durations: [Some(silence * 2), None] };
         let found = new_health(&testing::member(NODE, "node2"), &contact, silence / 2, &clock);
         let Some(Health::Offline { since }) = found else { panic!("{found:?}") };
         assert!(since.plus_secs(30) < clock.now() && since.plus_secs(60) > clock.now(), "{since:?}");
@@ -349,7 +356,10 @@ mod tests {
     #[test]
     fn the_interval_grows_with_the_cluster_as_far_as_the_lease_allows() {
         let sizes = [(3, "20"), (599, "20"), (600, "20"), (1000, "20"), (3000, "600"), (1000, "12"), (1000, "11")];
-        assert_eq!(sizes.map(|(members, limit)| interval(&cluster(members, limit)).as_secs()), [1, 1, 2, 3, 3, 2, 1]);
+        assert_eq!(
+            sizes.map(|(members, limit)| heartbeat_interval(&cluster(members, limit)).as_secs()),
+            [1, 1, 2, 3, 3, 2, 1]
+        );
     }
 
     #[tokio::test]
@@ -358,7 +368,7 @@ mod tests {
         let clock = Clock::default();
         let mut health = MemberHealth { cluster: LocalCluster::begun(testing::init()), heartbeats, clock };
         for (members, age) in [(3, 5), (1000, 3)] {
-            health.pass(&cluster(members, "20")).await;
+            health.run_pass(&cluster(members, "20")).await;
             health.heartbeats.0.lock().beats.insert(NODE, (Instant::now() - Duration::from_secs(5), Load::default()));
             assert_eq!(health.heartbeats.load(NODE).unwrap().age.as_secs(), age);
         }
@@ -369,9 +379,9 @@ mod tests {
         let heartbeats = Heartbeats::default();
         heartbeats.set_leading(true);
         heartbeats.record(NODE, Load::default());
-        assert!(heartbeats.heard(NODE));
+        assert!(heartbeats.has_heartbeat(NODE));
         heartbeats.set_leading(false);
         heartbeats.set_leading(true);
-        assert!(!heartbeats.heard(NODE));
+        assert!(!heartbeats.has_heartbeat(NODE));
     }
 }

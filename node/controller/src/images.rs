@@ -25,25 +25,25 @@ pub struct ImageUpdates {
     tasks: Arc<TaskContext>,
     clock: Clock,
     /// Start of the next update round.
-    next: Option<Instant>,
+    next_round_at: Option<Instant>,
     /// Images still to check in this round. Each pass checks one: this is not urgent, and leadership may end in
     /// between.
-    round: Vec<ImageKey>,
+    unchecked_images: Vec<ImageKey>,
 }
 
 impl ImageUpdates {
     /// Starts with a new round. Users see each check for a newer image as an operation of `tasks`.
     pub fn new(tasks: Arc<TaskContext>, clock: Clock) -> Self {
-        ImageUpdates { tasks, clock, next: None, round: Vec::new() }
+        ImageUpdates { tasks, clock, next_round_at: None, unchecked_images: Vec::new() }
     }
 
     /// Starts a round when one is due.
-    fn schedule(&mut self, view: &StateView) {
+    fn start_round_if_due(&mut self, view: &StateView) {
         let Some(interval) = interval(view) else { return };
         let now = Instant::now();
-        if now >= *self.next.get_or_insert_with(|| now + INITIAL_DELAY.min(interval)) {
-            self.next = Some(now + interval);
-            self.round =
+        if now >= *self.next_round_at.get_or_insert_with(|| now + INITIAL_DELAY.min(interval)) {
+            self.next_round_at = Some(now + interval);
+            self.unchecked_images =
                 view.images.values().filter(|i| i.auto_update && i.update_source.is_some()).map(Image::id).collect();
         }
     }
@@ -51,23 +51,23 @@ impl ImageUpdates {
 
 #[async_trait]
 impl Controller for ImageUpdates {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        if self.round.is_empty() {
-            expire(&self.tasks, view, self.clock.now()).await;
-            self.schedule(view);
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        if self.unchecked_images.is_empty() {
+            remove_expired_images(&self.tasks, view, self.clock.now()).await;
+            self.start_round_if_due(view);
         }
-        let Some(image) = self.round.pop() else { return Wake::after(PERIOD) };
+        let Some(image) = self.unchecked_images.pop() else { return Wake::after(PERIOD) };
         if view.images.contains_key(&image)
-            && let Err(error) = pull::refresh_image(&self.tasks, &image).await
+            && let Err(error) = pull::refresh_in_operation(&self.tasks, &image).await
         {
             tracing::warn!(%image, %error, "cannot check for a newer image");
         }
-        Wake::after(if self.round.is_empty() { PERIOD } else { Duration::ZERO })
+        Wake::after(if self.unchecked_images.is_empty() { PERIOD } else { Duration::ZERO })
     }
 
-    fn follow(&mut self) {
-        self.next = None;
-        self.round = Vec::new();
+    fn reset_as_follower(&mut self) {
+        self.next_round_at = None;
+        self.unchecked_images = Vec::new();
     }
 }
 
@@ -77,8 +77,8 @@ fn interval(view: &StateView) -> Option<Duration> {
     (hours > 0).then(|| Duration::from_secs(hours * 3600))
 }
 
-async fn expire(tasks: &TaskContext, view: &StateView, now: Timestamp) {
-    for (image, unused_since) in expired_images(view.images.values(), |image| expiry(view, image), now) {
+async fn remove_expired_images(tasks: &TaskContext, view: &StateView, now: Timestamp) {
+    for (image, unused_since) in expired_images(view.images.values(), |image| expiry_days(view, image), now) {
         tracing::info!(%image, "removing an unused cached image");
         let command = ImageCommand::Expire { image, unused_since };
         if let Err(error) = tasks.cluster.propose(Command::Image(command)).await {
@@ -88,7 +88,7 @@ async fn expire(tasks: &TaskContext, view: &StateView, now: Timestamp) {
 }
 
 /// Returns the days for which a cached image may be unused.
-fn expiry(state: &basalt_model::ClusterState, image: &Image) -> u64 {
+fn expiry_days(state: &basalt_model::ClusterState, image: &Image) -> u64 {
     let project = state.projects.get(&image.id().project);
     let own = project.and_then(|project| keys::project::IMAGES_REMOTE_CACHE_EXPIRY.of(&project.config));
     own.unwrap_or_else(|| keys::cluster::IMAGES_REMOTE_CACHE_EXPIRY.of(&state.config))
@@ -122,10 +122,10 @@ mod tests {
         let image = image("1", true, 0, 0);
         let mut project = testing::project(image.id().project.as_str());
         state.config = testing::map(&[("images.remote_cache_expiry", "3")]);
-        assert_eq!(expiry(&state, &image), 3);
+        assert_eq!(expiry_days(&state, &image), 3);
         project.config = testing::map(&[("images.remote_cache_expiry", "0")]);
         state.projects.insert(project.name.clone(), project);
-        assert_eq!(expiry(&state, &image), 0);
+        assert_eq!(expiry_days(&state, &image), 0);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Decisions that only the leader makes. Each controller is one file with one decision; [`run`] is the loop they share.
 //!
 //! ```text
-//! every member: not the leader --> follow() ... half a second ... again
-//! the leader:   linearizable read --> lead(term) --> pass(view) --> Wake --> change | event | timer --> pass(view) ...
-//!                                        '--- no longer leader in this term, or cut off: back to follow()
+//! every member: not the leader --> reset_as_follower() ... half a second ... again
+//! the leader:   linearizable read --> on_leadership(term) --> run_pass(view) --> Wake --> change | event | timer --> ...
+//!                                        '--- no longer leader in this term, or cut off: back to reset_as_follower()
 //! ```
 //!
 //! **Invariants.** Every controller runs on every member and acts only while that member leads. Two leaders acting at
@@ -46,52 +46,52 @@ const QUORUM_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 #[async_trait]
 pub trait Controller: Send + Sync {
     /// Compares `view` with the desired state, and proposes the missing changes. Returns when the next pass is due.
-    async fn pass(&mut self, view: &StateView) -> Wake;
+    async fn run_pass(&mut self, view: &StateView) -> Wake;
 
     /// Waits for an event other than a state change that should start the next pass. Cancel-safe.
-    async fn event(&self) {
+    async fn wait_for_event(&self) {
         std::future::pending().await
     }
 
     /// Called when this member starts to lead in `term`, after it has applied every decision of earlier leaders. One that
     /// was cut off for a while may start again in the same term.
-    fn lead(&mut self, _term: u64) {}
+    fn on_leadership(&mut self, _term: u64) {}
 
     /// Called when this member does not lead, leads in a new term, or is cut off: drops everything learned during one
     /// leadership. Called repeatedly on followers.
-    fn follow(&mut self) {}
+    fn reset_as_follower(&mut self) {}
 }
 
 /// When the next pass is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wake {
     /// Minimum delay: nothing wakes the controller earlier.
-    pause: Duration,
+    minimum_delay: Duration,
     /// Maximum time to wait for a change or an event after the pause.
-    within: Duration,
+    timeout: Duration,
     /// Last version whose changes the controller already knows; `None` for the version of the pass.
-    seen: Option<Version>,
+    seen_version: Option<Version>,
 }
 
 impl Wake {
     /// Wakes at the next state change, or after `within`.
     pub const fn on_change(within: Duration) -> Self {
-        Wake { pause: Duration::ZERO, within, seen: None }
+        Wake { minimum_delay: Duration::ZERO, timeout: within, seen_version: None }
     }
 
     /// Wakes after `pause`, whatever changes in the meantime.
     pub const fn after(pause: Duration) -> Self {
-        Wake { pause, within: Duration::ZERO, seen: None }
+        Wake { minimum_delay: pause, timeout: Duration::ZERO, seen_version: None }
     }
 
     /// Adds a minimum delay of `pause`.
-    pub const fn pausing(self, pause: Duration) -> Self {
-        Wake { pause, ..self }
+    pub const fn with_minimum_delay(self, pause: Duration) -> Self {
+        Wake { minimum_delay: pause, ..self }
     }
 
     /// Ignores changes up to `version`.
-    pub const fn since(self, version: Version) -> Self {
-        Wake { seen: Some(version), ..self }
+    pub const fn ignoring_up_to(self, version: Version) -> Self {
+        Wake { seen_version: Some(version), ..self }
     }
 }
 
@@ -105,12 +105,12 @@ pub async fn run(mut controller: impl Controller, cluster: Arc<dyn Cluster>, shu
 
 async fn follow_and_lead(controller: &mut dyn Controller, cluster: &dyn Cluster) {
     loop {
-        controller.follow();
-        match leading(cluster) {
+        controller.reset_as_follower();
+        match leadership_term(cluster) {
             // A new leader may not have applied the old leader's last decisions yet.
             Some(term) if cluster.linearizable().await.is_ok() => {
-                controller.lead(term);
-                lead(controller, cluster, term).await;
+                controller.on_leadership(term);
+                run_passes(controller, cluster, term).await;
             }
             Some(_) | None => tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL).await,
         }
@@ -118,19 +118,19 @@ async fn follow_and_lead(controller: &mut dyn Controller, cluster: &dyn Cluster)
 }
 
 /// Runs passes while this member leads in `term`.
-async fn lead(controller: &mut dyn Controller, cluster: &dyn Cluster, term: u64) {
-    while leading(cluster) == Some(term) {
+async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term: u64) {
+    while leadership_term(cluster) == Some(term) {
         let view = cluster.view();
         let pass = async {
-            let wake = controller.pass(&view).await;
+            let wake = controller.run_pass(&view).await;
             // Even a sleep of zero lasts until the timer's next millisecond, and every new instance would wait for that.
-            if !wake.pause.is_zero() {
-                tokio::time::sleep(wake.pause).await;
+            if !wake.minimum_delay.is_zero() {
+                tokio::time::sleep(wake.minimum_delay).await;
             }
             tokio::select! {
-                _ = cluster.changed_since(wake.seen.unwrap_or(view.version)) => {}
-                () = controller.event() => {}
-                () = tokio::time::sleep(wake.within) => {}
+                _ = cluster.changed_since(wake.seen_version.unwrap_or(view.version)) => {}
+                () = controller.wait_for_event() => {}
+                () = tokio::time::sleep(wake.timeout) => {}
             }
         };
         tokio::select! {
@@ -143,14 +143,14 @@ async fn lead(controller: &mut dyn Controller, cluster: &dyn Cluster, term: u64)
 }
 
 /// Returns the term in which this member leads. `None` also for a leader that has lost contact with the quorum.
-fn leading(cluster: &dyn Cluster) -> Option<u64> {
-    let standing = cluster.standing();
+fn leadership_term(cluster: &dyn Cluster) -> Option<u64> {
+    let standing = cluster.raft_status();
     let is_confirmed = !standing.stale || standing.last_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
     (is_confirmed && standing.leader == Some(standing.me)).then_some(standing.term)
 }
 
 async fn until_deposed(cluster: &dyn Cluster, term: u64) {
-    while leading(cluster) == Some(term) {
+    while leadership_term(cluster) == Some(term) {
         tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Metrics of the controllers.
 
-use basalt_runtime::metrics::{buckets, counter, seconds};
+use basalt_runtime::metrics::{counter, histogram_with_buckets, seconds_histogram};
 use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
 
 /// Counters of the leader's scheduler. Members that do not lead add nothing.
@@ -22,7 +22,7 @@ impl SchedulerMetrics {
         let counter = |name, help| counter(registry, name, help);
         Ok(SchedulerMetrics {
             passes: counter("basalt_scheduler_passes_total", "Passes with instances waiting for placement.")?,
-            pass_seconds: seconds(
+            pass_seconds: seconds_histogram(
                 registry,
                 "basalt_scheduler_pass_seconds",
                 "Duration of a scheduler pass, including its proposals.",
@@ -59,7 +59,7 @@ impl NetworkMetrics {
         let repairs = |fault: &str| repairs.get_metric_with_label_values(&[fault]);
         Ok(NetworkMetrics {
             passes: counter("basalt_network_passes_total", "Comparisons of logical networks with the database.")?,
-            pass_seconds: seconds(
+            pass_seconds: seconds_histogram(
                 registry,
                 "basalt_network_pass_seconds",
                 "Duration of a comparison of logical networks, including its transactions.",
@@ -104,15 +104,15 @@ impl FailoverMetrics {
                 "basalt_failover_takeovers_total",
                 "Instances failed over from lost members while this member was the leader.",
             )?,
-            downtime: buckets(
+            downtime: histogram_with_buckets(
                 registry,
                 "basalt_failover_downtime_seconds",
                 "Time from the last heartbeat of the lost member to the start of each such instance elsewhere.",
-                &DOWNTIMES,
+                &DOWNTIME_BUCKETS,
             )?,
         })
     }
 }
 
 /// Histogram buckets for the downtime of a failover in seconds. The lost member's lease lasts for up to 20 seconds.
-const DOWNTIMES: [f64; 9] = [5.0, 10.0, 15.0, 20.0, 25.0, 30.0, 45.0, 60.0, 300.0];
+const DOWNTIME_BUCKETS: [f64; 9] = [5.0, 10.0, 15.0, 20.0, 25.0, 30.0, 45.0, 60.0, 300.0];

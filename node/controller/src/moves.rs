@@ -9,7 +9,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, LiveStage};
 use basalt_model::port::Liveness;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView};
-use basalt_scheduler::{Choice, choice, move_request};
+use basalt_scheduler::{Choice, explained_choice, move_request};
 
 use crate::health::Heartbeats;
 use crate::{Controller, Wake};
@@ -18,20 +18,20 @@ use crate::{Controller, Wake};
 const TARGET_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// When each move began to wait for its target.
-type Waiting = BTreeMap<(InstanceId, Epoch), Instant>;
+type WaitStartTimes = BTreeMap<(InstanceId, Epoch), Instant>;
 
 /// Assigns and aborts moves.
 #[derive(Debug)]
 pub struct InstanceMoves {
     pub cluster: Arc<dyn Cluster>,
     pub heartbeats: Arc<Heartbeats>,
-    pub waiting: Waiting,
+    pub waiting: WaitStartTimes,
 }
 
 #[async_trait]
 impl Controller for InstanceMoves {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        for command in commands(view, &*self.heartbeats, &mut self.waiting, Instant::now()) {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        for command in move_commands(view, &*self.heartbeats, &mut self.waiting, Instant::now()) {
             match self.cluster.propose(Command::Instance(command)).await {
                 Ok(_) => {}
                 // Lost a race: the next pass sees the current state.
@@ -43,23 +43,31 @@ impl Controller for InstanceMoves {
         Wake::on_change(Duration::from_millis(if self.waiting.is_empty() { 2000 } else { 200 }))
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.waiting.clear();
     }
 }
 
-fn commands(view: &StateView, liveness: &dyn Liveness, waiting: &mut Waiting, now: Instant) -> Vec<InstanceCommand> {
+fn move_commands(
+    view: &StateView,
+    liveness: &dyn Liveness,
+    waiting: &mut WaitStartTimes,
+    now: Instant,
+) -> Vec<InstanceCommand> {
     let before = std::mem::take(waiting);
     let mut may_wait = |id, epoch| {
         let since = before.get(&(id, epoch)).copied().unwrap_or(now);
         waiting.insert((id, epoch), since);
         now.duration_since(since) < TARGET_TIMEOUT
     };
-    view.instances.unsettled().filter_map(|instance| next(view, liveness, instance, &mut may_wait)).collect()
+    view.instances
+        .unsettled()
+        .filter_map(|instance| next_move_command(view, liveness, instance, &mut may_wait))
+        .collect()
 }
 
 /// Returns the decision that a move needs now.
-fn next(
+fn next_move_command(
     view: &StateView,
     liveness: &dyn Liveness,
     instance: &Instance,
@@ -69,20 +77,20 @@ fn next(
     let id = instance.id;
     let target_epoch = moving.target_epoch;
     match moving.to {
-        None => match choice(view, liveness, &move_request(view, instance)?) {
+        None => match explained_choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::Choose { id, epoch: target_epoch, node, why }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
         },
         // The target may have received everything already. Then its report comes too late, and it deletes its copy.
-        Some(node) if !view.online(node) => {
+        Some(node) if !view.is_online(node) => {
             let name = view.members.get(&node).map(|m| m.name.to_string()).unwrap_or_default();
             let reason = format!("target member {name} is offline").into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         Some(_)
             if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
-                && !view.online(moving.from) =>
+                && !view.is_online(moving.from) =>
         {
             let reason = "its member went offline before sending the final changes".into();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
@@ -91,7 +99,7 @@ fn next(
         Some(_)
             if (instance.is_guarded() || view.is_fenced(moving.from))
                 && !matches!(moving.stage(), Some(LiveStage::Sent | LiveStage::Lost))
-                && !view.online(moving.from) =>
+                && !view.is_online(moving.from) =>
         {
             Some(InstanceCommand::AbortMove { id, target_epoch, reason: "its member is lost".into() })
         }
@@ -132,7 +140,7 @@ mod tests {
     fn a_running_instance_is_not_awaited_from_a_member_that_is_offline() {
         let is_aborted = |stage: Option<LiveStage>| {
             let view = moving(Health::Offline { since: Timestamp(1) }, Some(NodeId(2)), stage);
-            let commands = commands(&view, &Heartbeats::default(), &mut Waiting::new(), Instant::now());
+            let commands = move_commands(&view, &Heartbeats::default(), &mut WaitStartTimes::new(), Instant::now());
             matches!(commands[..], [InstanceCommand::AbortMove { .. }])
         };
         let unsent = [LiveStage::Copying, LiveStage::Stopping, LiveStage::Paused];
@@ -149,14 +157,14 @@ mod tests {
             }
         }
         let view = moving(Health::Online, None, None);
-        let mut waiting = Waiting::new();
+        let mut waiting = WaitStartTimes::new();
         let start = Instant::now();
-        assert!(commands(&view, &Silent, &mut waiting, start).is_empty());
-        assert!(commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT / 2).is_empty());
-        let late = commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT);
+        assert!(move_commands(&view, &Silent, &mut waiting, start).is_empty());
+        assert!(move_commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT / 2).is_empty());
+        let late = move_commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT);
         let [InstanceCommand::AbortMove { reason, .. }] = &late[..] else { panic!("{late:?}") };
         assert!(reason.to_string().contains("node2: silent for 5 s"), "{reason}");
-        commands(&moving(Health::Online, Some(NodeId(2)), None), &Silent, &mut waiting, start);
+        move_commands(&moving(Health::Online, Some(NodeId(2)), None), &Silent, &mut waiting, start);
         assert!(waiting.is_empty());
     }
 }

@@ -28,9 +28,9 @@ use basalt_model::warning::Cause;
 use basalt_model::{Cluster, Command, ProposeError, StateView};
 use tokio::sync::watch;
 
-pub use connection::{Connect, Connection};
-use work::Work;
-pub use written::{Refusals, Written};
+pub use connection::{ConnectionSettings, Connector};
+use work::NorthboundSynchronizer;
+pub use written::{Refusals, WrittenVersion};
 
 use crate::metrics::NetworkMetrics;
 use crate::{Controller, Wake};
@@ -48,16 +48,16 @@ pub struct LogicalNetworks {
     dependencies: Dependencies,
     /// The term in which this member leads; the database refuses a leader of an earlier one.
     term: u64,
-    work: Option<Work>,
+    synchronizer: Option<NorthboundSynchronizer>,
 }
 
 /// The database, and the consumers of results.
 #[derive(Debug)]
 struct Dependencies {
-    connect: Connect,
+    connect: Connector,
     metrics: NetworkMetrics,
     findings: watch::Sender<Findings>,
-    written: Arc<Written>,
+    written_version: Arc<WrittenVersion>,
 }
 
 impl LogicalNetworks {
@@ -65,15 +65,15 @@ impl LogicalNetworks {
     /// `written` the versions of the state that the database holds.
     pub fn new(
         cluster: Arc<dyn Cluster>,
-        connect: Connect,
+        connect: Connector,
         metrics: NetworkMetrics,
         findings: watch::Sender<Findings>,
-        written: Arc<Written>,
+        written: Arc<WrittenVersion>,
     ) -> Self {
         LogicalNetworks {
             cluster,
-            dependencies: Dependencies { connect, metrics, findings, written },
-            work: None,
+            dependencies: Dependencies { connect, metrics, findings, written_version: written },
+            synchronizer: None,
             term: 0,
         }
     }
@@ -81,38 +81,38 @@ impl LogicalNetworks {
 
 #[async_trait]
 impl Controller for LogicalNetworks {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        let work = self.work.get_or_insert_with(|| Work::new(view.cluster_id));
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        let work = self.synchronizer.get_or_insert_with(|| NorthboundSynchronizer::new(view.cluster_id));
         let mut view = view.clone();
-        if allocate(&*self.cluster, &view).await {
+        if allocate_addresses(&*self.cluster, &view).await {
             view = self.cluster.view();
         }
-        let pause = work.look(&self.dependencies, &view, self.term).await;
+        let pause = work.synchronize(&self.dependencies, &view, self.term).await;
         // Changes made close together are written together: each transaction costs northd some time.
-        Wake::on_change(PERIOD).pausing(pause).since(view.version)
+        Wake::on_change(PERIOD).with_minimum_delay(pause).ignoring_up_to(view.version)
     }
 
-    async fn event(&self) {
-        match &self.work {
+    async fn wait_for_event(&self) {
+        match &self.synchronizer {
             Some(work) => work.changed().await,
             None => std::future::pending().await,
         }
     }
 
-    fn lead(&mut self, term: u64) {
+    fn on_leadership(&mut self, term: u64) {
         self.term = term;
     }
 
-    fn follow(&mut self) {
-        self.work = None;
-        self.dependencies.written.forget();
+    fn reset_as_follower(&mut self) {
+        self.synchronizer = None;
+        self.dependencies.written_version.reset();
         self.dependencies.findings.send_if_modified(|found| !std::mem::take(found).is_empty());
     }
 }
 
 /// Proposes missing addresses; returns whether there were any.
-async fn allocate(cluster: &dyn Cluster, view: &StateView) -> bool {
-    let commands = address::wanted(view);
+async fn allocate_addresses(cluster: &dyn Cluster, view: &StateView) -> bool {
+    let commands = address::allocation_commands(view);
     let any = !commands.is_empty();
     for command in commands {
         match cluster.propose(Command::Network(command)).await {

@@ -37,7 +37,7 @@ pub struct InstancePlacement {
 
 #[async_trait]
 impl Controller for InstancePlacement {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         if !has_unplaced(view) {
             return Wake::on_change(Duration::from_secs(2));
         }
@@ -49,7 +49,7 @@ impl Controller for InstancePlacement {
         Wake::on_change(Duration::from_millis(200))
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.ledger = Ledger::default();
     }
 }
@@ -60,7 +60,7 @@ fn has_unplaced(view: &StateView) -> bool {
 
 /// Whether the leader knows which members are up: all have sent a heartbeat, or have had time to.
 pub(super) fn knows_liveness(heartbeats: &Heartbeats, view: &StateView) -> bool {
-    let all_heard = || view.members.keys().all(|node| !view.online(*node) || heartbeats.heard(*node));
+    let all_heard = || view.members.keys().all(|node| !view.is_online(*node) || heartbeats.has_heartbeat(*node));
     heartbeats.leading_for().is_some_and(|time| time > HEARTBEAT_WAIT || all_heard())
 }
 
@@ -68,11 +68,11 @@ pub(super) fn knows_liveness(heartbeats: &Heartbeats, view: &StateView) -> bool 
 /// back, and so are choices that were made without knowing the free space.
 fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
     let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH_SIZE);
-    let young =
+    let is_in_grace_period =
         |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(GRACE_PERIOD_SECS));
     decisions.retain(|decision| match decision {
-        Decision::Place { id, node, .. } => !(young(id) && is_space_unknown(view, heartbeats, *id, *node)),
-        Decision::Refuse { id, passing, .. } => !(*passing && young(id)),
+        Decision::Place { id, node, .. } => !(is_in_grace_period(id) && is_space_unknown(view, heartbeats, *id, *node)),
+        Decision::Refuse { id, passing, .. } => !(*passing && is_in_grace_period(id)),
     });
     decisions
 }
@@ -91,7 +91,7 @@ impl InstancePlacement {
         let metrics = &self.metrics;
         let cluster = &self.cluster;
         let outcomes = join_all(decisions.into_iter().map(|decision| async {
-            let (command, count) = match decision {
+            let (command, success_counter) = match decision {
                 Decision::Place { id, node, why } => {
                     (InstanceCommand::Choose { id, epoch: Epoch(1), node, why }, &metrics.placed)
                 }
@@ -100,7 +100,7 @@ impl InstancePlacement {
                 }
             };
             let outcome = cluster.propose(Command::Instance(command)).await;
-            if outcome.is_ok() { count } else { &metrics.failures }.inc();
+            if outcome.is_ok() { success_counter } else { &metrics.failures }.inc();
             outcome
         }))
         .await;

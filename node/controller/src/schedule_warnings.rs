@@ -13,13 +13,13 @@ use basalt_model::{NodeId, StateView, Timestamp};
 use basalt_scheduler::snapshot_name;
 use basalt_scheduler::snapshot_schedule::{are_allowed, is_active, is_at_limit};
 
-use crate::backup_schedule::are_blocked;
+use crate::backup_schedule::are_backups_blocked;
 
 /// Beginning of the message about a snapshot that has failed.
-const FAILED: &str = "The last snapshot has failed";
+const SNAPSHOT_FAILED_PREFIX: &str = "The last snapshot has failed";
 
 /// A volume that has a schedule or a backup target.
-struct Scheduled<'a> {
+struct ScheduledVolume<'a> {
     volume: Volume<'a>,
     owner: NodeId,
     config: Config,
@@ -30,32 +30,37 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
     let mut found = BTreeMap::new();
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     let open: BTreeMap<&Cause, &Warning> = open.map(|warning| (&warning.cause, warning)).collect();
-    for one in view.ready_volumes().filter_map(scheduled) {
-        let of_backups = one.cause("backups");
-        let of_snapshots = one.cause("snapshots");
-        if let Some(why) = one.backup_obstacle(view) {
-            found.insert(of_backups, format!("Scheduled backups are not created: {why}"));
+    for scheduled_volume in view.ready_volumes().filter_map(as_scheduled_volume) {
+        let backup_cause = scheduled_volume.cause("backups");
+        let snapshot_cause = scheduled_volume.cause("snapshots");
+        if let Some(why) = scheduled_volume.backup_obstacle(view) {
+            found.insert(backup_cause, format!("Scheduled backups are not created: {why}"));
         }
-        if SNAPSHOTS_SCHEDULE.of(&one.config).is_some_and(|schedule| schedule.has_times() || schedule.at_start) {
+        if SNAPSHOTS_SCHEDULE
+            .of(&scheduled_volume.config)
+            .is_some_and(|schedule| schedule.has_times() || schedule.at_start)
+        {
+            let reported = scheduled_volume
+                .snapshot_obstacle(view, at)
+                .map(|why| format!("Scheduled snapshots are not taken: {why}"));
             let reported =
-                one.snapshot_obstacle(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
-            let reported = reported.or_else(|| one.failed_snapshot(view, open.get(&of_snapshots).copied()));
-            found.extend(reported.map(|reported| (of_snapshots, reported)));
+                reported.or_else(|| scheduled_volume.failed_snapshot_message(view, open.get(&snapshot_cause).copied()));
+            found.extend(reported.map(|reported| (snapshot_cause, reported)));
         }
     }
     found
 }
 
-fn scheduled(volume: Volume<'_>) -> Option<Scheduled<'_>> {
+fn as_scheduled_volume(volume: Volume<'_>) -> Option<ScheduledVolume<'_>> {
     let keys = [BACKUPS_SCHEDULE.name(), BACKUPS_TARGET.name(), SNAPSHOTS_SCHEDULE.name()];
     let (owner, _) = volume.owner()?;
     if !keys.iter().any(|key| volume.config_value(key).is_some()) {
         return None;
     }
-    Some(Scheduled { volume, owner, config: volume.config() })
+    Some(ScheduledVolume { volume, owner, config: volume.config() })
 }
 
-impl Scheduled<'_> {
+impl ScheduledVolume<'_> {
     fn cause(&self, collection: &str) -> Cause {
         // Members may have volumes of the same name.
         let node = self.volume.instance().is_none().then_some(self.owner);
@@ -64,8 +69,8 @@ impl Scheduled<'_> {
         Cause { kind: Kind::BackupFailure, project, entity, node }
     }
 
-    fn offline(&self, view: &StateView) -> Option<String> {
-        let member = view.members.get(&self.owner).filter(|member| !view.online(member.id))?;
+    fn owner_offline_reason(&self, view: &StateView) -> Option<String> {
+        let member = view.members.get(&self.owner).filter(|member| !view.is_online(member.id))?;
         Some(format!("member {} is offline", member.name))
     }
 
@@ -74,7 +79,7 @@ impl Scheduled<'_> {
             let has_schedule = BACKUPS_SCHEDULE.of(&self.config).is_some_and(|schedule| schedule.has_times());
             return has_schedule.then(|| format!("{BACKUPS_TARGET} is not set: set it, or unset {BACKUPS_SCHEDULE}"));
         };
-        if are_blocked(view, self.volume.project()) {
+        if are_backups_blocked(view, self.volume.project()) {
             return Some(format!(
                 "project {} has {RESTRICTED_BACKUPS}=block: unset {BACKUPS_TARGET}, or {}",
                 self.volume.project(),
@@ -85,7 +90,7 @@ impl Scheduled<'_> {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }
         let is_waiting = view.series.get(&(self.volume.id, target)).is_some_and(|series| series.current.is_some());
-        if is_waiting { self.offline(view) } else { None }
+        if is_waiting { self.owner_offline_reason(view) } else { None }
     }
 
     fn snapshot_obstacle(&self, view: &StateView, at: Timestamp) -> Option<String> {
@@ -107,20 +112,20 @@ impl Scheduled<'_> {
         match (snapshot_name::name(self.volume, at), snapshot_name::expiry(self.volume, at)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
-            (Ok(_), Ok(_)) if is_active(self.volume) => self.offline(view),
+            (Ok(_), Ok(_)) if is_active(self.volume) => self.owner_offline_reason(view),
             (Ok(_), Ok(_)) => None,
         }
     }
 
     /// Reports a failed snapshot until a later one succeeds. Its record is removed after minutes: then only the `open`
     /// warning remains.
-    fn failed_snapshot(&self, view: &StateView, open: Option<&Warning>) -> Option<String> {
+    fn failed_snapshot_message(&self, view: &StateView, open: Option<&Warning>) -> Option<String> {
         let outcomes = view.snapshots_of_any(self.volume.id).filter_map(|one| match &one.stage {
             Stage::Ready => Some((one.created_at, None)),
-            Stage::Failed { reason } => Some((one.created_at, Some(format!("{FAILED}: {reason}")))),
+            Stage::Failed { reason } => Some((one.created_at, Some(format!("{SNAPSHOT_FAILED_PREFIX}: {reason}")))),
             Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => None,
         });
-        let reported = open.filter(|open| open.message.starts_with(FAILED));
+        let reported = open.filter(|open| open.message.starts_with(SNAPSHOT_FAILED_PREFIX));
         let reported = reported.map(|open| (open.last_seen, Some(open.message.clone())));
         outcomes.chain(reported).max_by_key(|(at, _)| *at)?.1
     }

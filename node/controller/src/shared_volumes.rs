@@ -21,8 +21,8 @@ pub struct SharedVolumes {
 
 #[async_trait]
 impl Controller for SharedVolumes {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        for command in view.volumes.values().filter_map(|volume| hand_over(view, volume)).collect::<Vec<_>>() {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        for command in view.volumes.values().filter_map(|volume| hand_over_command(view, volume)).collect::<Vec<_>>() {
             if let Err(error) = self.cluster.propose(Command::Volume(command)).await {
                 tracing::debug!(%error, "cannot hand over a shared volume yet");
             }
@@ -31,15 +31,16 @@ impl Controller for SharedVolumes {
     }
 }
 
-fn hand_over(view: &ClusterState, volume: &CustomVolume) -> Option<VolumeCommand> {
+fn hand_over_command(view: &ClusterState, volume: &CustomVolume) -> Option<VolumeCommand> {
     let pool = view.pools.get(&volume.pool).filter(|pool| pool.kind.is_shared())?;
-    let serves = |node: NodeId| view.online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
+    let is_active =
+        |node: NodeId| view.is_online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
     // Content that is still arriving is sent to its present holder.
-    let is_being_filled = volume.stage == Stage::Pending && view.online(volume.owner);
-    if serves(volume.owner) || is_being_filled || view.user_on_holder(volume).is_some() {
+    let is_being_filled = volume.stage == Stage::Pending && view.is_online(volume.owner);
+    if is_active(volume.owner) || is_being_filled || view.user_on_holder(volume).is_some() {
         return None;
     }
-    let others = view.members.keys().copied().filter(|node| serves(*node) && pool.is_ready_on(*node));
+    let others = view.members.keys().copied().filter(|node| is_active(*node) && pool.is_ready_on(*node));
     // Hash the volume's id with each member's, so that volumes are spread over the members.
     let to = others.max_by_key(|node| volume.id.0.as_u64_pair().1.wrapping_mul(2 * node.0 + 1))?;
     Some(VolumeCommand::Hand { id: volume.id, epoch: volume.epoch, to })

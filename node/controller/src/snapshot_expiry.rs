@@ -25,8 +25,8 @@ pub struct SnapshotExpiry {
 
 #[async_trait]
 impl Controller for SnapshotExpiry {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        for delete in due(view, self.clock.now()) {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        for delete in delete_commands(view, self.clock.now()) {
             match self.cluster.propose(delete).await {
                 Ok(_) => {}
                 // Already deleted, or in use: the next pass tries again.
@@ -43,14 +43,14 @@ impl Controller for SnapshotExpiry {
     }
 }
 
-fn due(view: &StateView, now: Timestamp) -> Vec<Command> {
+fn delete_commands(view: &StateView, now: Timestamp) -> Vec<Command> {
     let is_expired = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
         Stage::Ready => expires_at != Timestamp::NEVER && expires_at <= now,
         Stage::Failed { .. } => created_at.plus_secs(FAILURE_RETENTION_SECS) <= now,
         Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => false,
     };
     let snapshots = view.all_snapshots().filter(|s| is_expired(&s.stage, s.created_at, s.expires_at));
-    let snapshots = snapshots.filter_map(|s| Some(view.volume(s.volume)?.delete_snapshot(s.id)));
+    let snapshots = snapshots.filter_map(|s| Some(view.volume(s.volume)?.delete_snapshot_command(s.id)));
     let backups =
         view.backups.values().filter(|backup| is_expired(&backup.stage, backup.created_at, backup.expires_at));
     let backups = backups.map(|backup| BackupCommand::Delete { volume: backup.volume, id: backup.id });
@@ -134,7 +134,7 @@ mod tests {
                 | Command::Backup(BackupCommand::Delete { id, .. }) => id.0.as_u128(),
                 other => panic!("{other:?}"),
             };
-            due(&view, Timestamp(now)).into_iter().map(id).collect()
+            delete_commands(&view, Timestamp(now)).into_iter().map(id).collect()
         };
         assert_eq!(ids(1_000), Vec::<u128>::new());
         assert_eq!(ids(1_000_000_000), [2, 4, 7, 9, 10]);

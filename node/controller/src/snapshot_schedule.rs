@@ -12,8 +12,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::{Cluster, ProposeError, Rejected, StateView, Timestamp, VolumeId};
 use basalt_runtime::clock::Clock;
-use basalt_scheduler::calendar::MINUTE;
-use basalt_scheduler::snapshot_schedule::due;
+use basalt_scheduler::calendar::MINUTE_MICROS;
+use basalt_scheduler::snapshot_schedule::due_snapshots;
 
 use crate::{Controller, Wake};
 
@@ -34,13 +34,13 @@ pub struct SnapshotSchedule {
 impl SnapshotSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
-        let last_minute = clock.now().0 / MINUTE;
+        let last_minute = clock.now().0 / MINUTE_MICROS;
         SnapshotSchedule { cluster, clock, last_minute, postponed: BTreeSet::new() }
     }
 
     /// Requests the snapshots of the minute that begins at `at`, and those that were postponed.
     async fn request_due(&mut self, view: &StateView, at: Timestamp) {
-        for (volume, create) in due(view, at, &std::mem::take(&mut self.postponed)) {
+        for (volume, create) in due_snapshots(view, at, &std::mem::take(&mut self.postponed)) {
             match self.cluster.propose(create).await {
                 Ok(_) => {}
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
@@ -56,18 +56,18 @@ impl SnapshotSchedule {
 
 #[async_trait]
 impl Controller for SnapshotSchedule {
-    async fn pass(&mut self, view: &StateView) -> Wake {
-        let minute = self.clock.now().0 / MINUTE;
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
+        let minute = self.clock.now().0 / MINUTE_MICROS;
         if minute > self.last_minute {
             self.last_minute = minute;
-            self.request_due(view, Timestamp(minute * MINUTE)).await;
+            self.request_due(view, Timestamp(minute * MINUTE_MICROS)).await;
         }
         Wake::after(PERIOD)
     }
 
-    fn follow(&mut self) {
-        let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
-        self.last_minute = self.last_minute.max(over);
+    fn reset_as_follower(&mut self) {
+        let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
+        self.last_minute = self.last_minute.max(finished_minute);
         self.postponed.clear();
     }
 }
@@ -100,7 +100,7 @@ mod tests {
         cluster.fail_next(|_| true, ProposeError::Rejected(Rejected::Busy("it is being restored".into())));
         let mut schedule = SnapshotSchedule::new(cluster.clone(), Clock::default());
         for (minute, snapshots) in [(0, 0), (1, 1), (2, 1)] {
-            schedule.request_due(&cluster.view(), Timestamp((24 * 60 + minute) * MINUTE)).await;
+            schedule.request_due(&cluster.view(), Timestamp((24 * 60 + minute) * MINUTE_MICROS)).await;
             assert_eq!(cluster.view().snapshots_of_volume(id).count(), snapshots, "{minute}");
         }
     }
@@ -130,9 +130,9 @@ mod tests {
             state.members.insert(member.id, member);
         }
         let view = StateView::new(Version(1), Arc::new(state));
-        let day = 24 * 60 * MINUTE;
-        assert!(due(&view, Timestamp(day + MINUTE), &BTreeSet::new()).is_empty());
-        let due = due(&view, Timestamp(day), &BTreeSet::new());
+        let day = 24 * 60 * MINUTE_MICROS;
+        assert!(due_snapshots(&view, Timestamp(day + MINUTE_MICROS), &BTreeSet::new()).is_empty());
+        let due = due_snapshots(&view, Timestamp(day), &BTreeSet::new());
         let [(_, Command::Volume(VolumeCommand::AddSnapshot(snapshot)))] = &due[..] else { panic!("{due:?}") };
         assert_eq!((snapshot.name.as_str(), snapshot.expires_at), ("snap0", Timestamp(2 * day)));
         assert_eq!(snapshot.volume, testing::volume("default", "a").id);

@@ -34,7 +34,7 @@ pub struct StandbyCopies {
 
 #[async_trait]
 impl Controller for StandbyCopies {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         if knows_liveness(&self.heartbeats, view) {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
@@ -49,24 +49,24 @@ impl Controller for StandbyCopies {
 
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
     let mut commands = Vec::new();
-    let mut missing = BTreeMap::new();
+    let mut problems = BTreeMap::new();
     let reported: BTreeMap<&Cause, &str> =
         view.warnings.values().map(|reported| (&reported.cause, &*reported.message)).collect();
-    let mut begun = BTreeSet::new();
-    for plan in basalt_scheduler::standbys(view, heartbeats, clock.now()) {
+    let mut with_standby = BTreeSet::new();
+    for plan in basalt_scheduler::plan_standbys(view, heartbeats, clock.now()) {
         let Some(instance) = view.instances.get(&plan.id) else { continue };
         if let Some(why) = plan.refused {
-            let cause = cause(instance);
+            let cause = standby_cause(instance);
             let message = format!("It has fewer copies than replication.targets specifies: {why}");
             let message = match reported.get(&cause) {
                 // Keep the old message if only numbers differ, such as free space: they change all the time.
                 Some(known) if without_numbers(known).eq(without_numbers(&message)) => (*known).to_owned(),
                 Some(_) | None => message,
             };
-            missing.insert(cause, message);
+            problems.insert(cause, message);
         }
         if !plan.nodes.is_empty() {
-            begun.insert(plan.id);
+            with_standby.insert(plan.id);
         }
         if !plan.nodes.iter().copied().eq(view.standbys_of(plan.id)) {
             commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
@@ -74,21 +74,27 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     }
     let expects_failover = |i: &&Instance| i.has_root_volume() && view.wants_failover(i);
     for instance in view.instances.values().filter(expects_failover) {
-        let lacks_data = if begun.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
+        let lacks_data = if with_standby.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
         let lacks_voters = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
         if let Some(why) = lacks_data.or_else(lacks_voters) {
-            missing.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
+            problems
+                .entry(standby_cause(instance))
+                .or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
-    missing.extend(memory_shortage_warnings(view));
+    problems.extend(memory_shortage_warnings(view));
     let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
-    let ours = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
-    let fresh = || WarningId(uuid::Uuid::new_v4());
-    commands.extend(warning::updates(view, &missing, ours, clock.now(), fresh).into_iter().map(Command::Warning));
+    let is_own_cause = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
+    let new_warning_id = || WarningId(uuid::Uuid::new_v4());
+    commands.extend(
+        warning::update_commands(view, &problems, is_own_cause, clock.now(), new_warning_id)
+            .into_iter()
+            .map(Command::Warning),
+    );
     commands
 }
 
-fn cause(instance: &Instance) -> Cause {
+fn standby_cause(instance: &Instance) -> Cause {
     let kind = Kind::StandbyCopy;
     let project = Some(instance.project.clone());
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
@@ -110,7 +116,7 @@ fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<Cause, String> {
         );
         Some((Cause { kind, project: None, entity, node: None }, message))
     };
-    basalt_scheduler::shortages(view).into_iter().filter_map(warning).collect()
+    basalt_scheduler::memory_shortages(view).into_iter().filter_map(warning).collect()
 }
 
 /// Returns a text without its numbers.

@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{Applied, ClusterState, Command, NodeId, ProposeError, ReadError, Version};
 use basalt_runtime::spawn;
 use parking_lot::Mutex;
@@ -47,9 +47,9 @@ impl Cluster for Replica {
         self.view.subscribe().wait_for(|view| view.version > version).await.unwrap().clone()
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let term = self.leads.load(Ordering::SeqCst);
-        Standing {
+        RaftStatus {
             me: ME,
             leader: (term > 0).then_some(ME),
             term,
@@ -76,14 +76,14 @@ struct Recorder {
 
 #[async_trait]
 impl Controller for Recorder {
-    async fn pass(&mut self, _: &StateView) -> Wake {
+    async fn run_pass(&mut self, _: &StateView) -> Wake {
         self.in_a_row += 1;
         self.passes.lock().push((self.began.elapsed().as_millis(), self.in_a_row));
         tokio::time::sleep(self.length).await;
         self.wake
     }
 
-    fn follow(&mut self) {
+    fn reset_as_follower(&mut self) {
         self.in_a_row = 0;
     }
 }
@@ -159,7 +159,7 @@ async fn a_change_or_the_timer_starts_a_pass() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_does_not_end_a_pause() {
-    let bed = Bed::new(1, Wake::on_change(Duration::from_secs(10)).pausing(Duration::from_secs(1)), 0);
+    let bed = Bed::new(1, Wake::on_change(Duration::from_secs(10)).with_minimum_delay(Duration::from_secs(1)), 0);
     bed.until(300).await;
     bed.replica.change();
     bed.until(800).await;

@@ -30,20 +30,20 @@ pub struct ClusterWarnings {
 
 #[async_trait]
 impl Controller for ClusterWarnings {
-    async fn pass(&mut self, view: &StateView) -> Wake {
+    async fn run_pass(&mut self, view: &StateView) -> Wake {
         let at = self.clock.now();
-        let mut found = warning::causes(view, &self.cluster.standing().voters, at);
-        found.extend(schedule_warnings::causes(view, at));
+        let mut problems = warning::find_problems(view, &self.cluster.raft_status().voters, at);
+        problems.extend(schedule_warnings::causes(view, at));
         for (cause, message) in self.backups.borrow().iter() {
             // The last backup may have failed, too.
-            let both = found.get(cause).map(|failed| format!("{failed}; {message}"));
-            found.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
+            let both = problems.get(cause).map(|failed| format!("{failed}; {message}"));
+            problems.insert(cause.clone(), both.unwrap_or_else(|| message.clone()));
         }
-        found.extend(self.networks.borrow().clone());
+        problems.extend(self.networks.borrow().clone());
         // A removed member can no longer resolve its own warnings.
         let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
-        let ours = |cause: &Cause| !cause.reported_by_member() || removed(cause);
-        for command in warning::updates(view, &found, ours, at, || WarningId(uuid::Uuid::new_v4())) {
+        let is_own_cause = |cause: &Cause| !cause.has_own_reporter() || removed(cause);
+        for command in warning::update_commands(view, &problems, is_own_cause, at, || WarningId(uuid::Uuid::new_v4())) {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
                 break;

@@ -97,7 +97,7 @@ pub trait GuestFiles: Send + Sync {
 #[async_trait]
 pub trait Quiesced: Send {
     /// Thaws them. Returns whether they were still frozen.
-    async fn end(self: Box<Self>) -> bool;
+    async fn thaw(self: Box<Self>) -> bool;
 }
 
 /// The screens of running guests.
@@ -108,7 +108,7 @@ pub trait GuestScreen: Send + Sync {
     /// # Errors
     /// [`Error::NotRunning`] when the guest is not running, [`Error::Unsupported`] when its screen is not served; the text
     /// says how to change that.
-    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error>;
+    async fn screen_socket(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error>;
 
     /// Returns what the screen shows, as a PNG image.
     ///

@@ -19,17 +19,17 @@ pub struct Call {
     pub id: InstanceId,
     pub stream: UnixStream,
     /// Permit that limits the guest's concurrent connections. Dropping it lets the guest connect again.
-    pub place: OwnedSemaphorePermit,
+    pub connection_permit: OwnedSemaphorePermit,
 }
 
 /// Guests that can call their host.
 #[async_trait]
 pub trait GuestCalls: Send + Sync {
     /// The stream of calls, which can be taken once. Taking it makes guests that already run reach this process.
-    fn calls(&self) -> Option<mpsc::Receiver<Call>>;
+    fn take_calls(&self) -> Option<mpsc::Receiver<Call>>;
 
     /// Performs the connection's handshake, such as TLS. The guest can delay this indefinitely.
-    async fn greet(&self, _id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
+    async fn handshake(&self, _id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
         Ok(Box::new(stream))
     }
 

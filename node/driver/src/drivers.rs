@@ -33,19 +33,19 @@ impl Drivers {
     }
 
     /// Returns the driver that has the guest of an instance, or else the default one for its kind.
-    pub fn of(&self, instance: &Instance) -> Option<&Driver> {
+    pub fn for_instance(&self, instance: &Instance) -> Option<&Driver> {
         let default = instance.spec.default_engine();
-        self.alternatives(default).find(|driver| driver.has(instance.id)).or_else(|| self.0.get(&default))
+        self.alternatives(default).find(|driver| driver.has_guest(instance.id)).or_else(|| self.0.get(&default))
     }
 
     /// Returns the engine that keeps the hardware of an instance across starts, even while another engine has its guest.
-    pub fn hardware(&self, instance: &Instance) -> Option<&dyn Migratable> {
+    pub fn hardware_engine(&self, instance: &Instance) -> Option<&dyn Migratable> {
         self.0.get(&instance.spec.default_engine())?.migratable()
     }
 
     /// Returns the engine that has written the description of a VM. QEMU does not name itself there, because earlier
     /// releases must understand its descriptions.
-    pub fn describing(&self, description: &str) -> Option<&Driver> {
+    pub fn for_description(&self, description: &str) -> Option<&Driver> {
         let described: Value = serde_json::from_str(description).unwrap_or_default();
         self.all().find(|driver| described["engine"] == driver.engine().as_str()).or_else(|| self.0.get(&Engine::Qemu))
     }
@@ -58,19 +58,19 @@ impl Drivers {
     /// Assigns a guest to its configured engine, unless it is running. Returns the driver that then has the guest.
     async fn assign(&self, guest: &GuestSpec) -> Result<&Driver, Error> {
         let missing = || Error::Unsupported(format!("this member has no engine {}", guest.engine().as_str()));
-        let wanted = self.0.get(&guest.engine()).ok_or_else(missing)?;
-        let Some(other) = self.alternatives(guest.engine()).find(|other| other.has(guest.id)) else {
-            return Ok(wanted);
+        let configured = self.0.get(&guest.engine()).ok_or_else(missing)?;
+        let Some(other) = self.alternatives(guest.engine()).find(|other| other.has_guest(guest.id)) else {
+            return Ok(configured);
         };
         if let Some(found) = other.inspect(guest.id).await? {
             // The old engine keeps a running guest, and refuses an outdated epoch.
             if found.state != State::Stopped || found.epoch > guest.epoch {
                 return Ok(other);
             }
-            wanted.prepare(guest).await?;
+            configured.prepare(guest).await?;
         }
         other.destroy(guest.id).await?;
-        Ok(wanted)
+        Ok(configured)
     }
 
     /// See [`InstanceDriver::prepare`].
@@ -83,7 +83,7 @@ impl Drivers {
     pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
         for other in self.alternatives(guest.engine()) {
             if let Some(engine) = other.stateful()
-                && engine.saved(&guest.vm()?.state).await?.is_some()
+                && engine.saved_memory_name(&guest.vm()?.state_directory).await?.is_some()
             {
                 return Err(Error::Unsupported(format!(
                     "its memory was saved with {VM_ENGINE}={}: restore that setting, or discard the memory with \
@@ -105,18 +105,18 @@ impl Drivers {
     }
 
     /// Returns the name of the memory that any engine has saved in `directory`.
-    pub async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+    pub async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
         let mut found = None;
         for engine in self.all().filter_map(|driver| driver.stateful()) {
-            found = found.or(engine.saved(directory).await?);
+            found = found.or(engine.saved_memory_name(directory).await?);
         }
         Ok(found)
     }
 
     /// Deletes the saved memory of all engines.
-    pub async fn forget(&self, directory: &Path) -> Result<(), Error> {
+    pub async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error> {
         for engine in self.all().filter_map(|driver| driver.stateful()) {
-            engine.forget(directory).await?;
+            engine.delete_saved_memory(directory).await?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 
 /// The `doing` text of errors from a live update of a guest.
-pub const CHANGE: &str = "change the running instance";
+pub const LIVE_UPDATE_STEP: &str = "change the running instance";
 
 /// A failed driver operation, with the instance and the cause.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum Error {
 
 impl Error {
     /// Combines the failed changes of a running guest into one error. `None` if none failed.
-    pub fn of_changes(mut failed: Vec<Error>) -> Option<Error> {
+    pub fn from_failed_changes(mut failed: Vec<Error>) -> Option<Error> {
         if failed.len() < 2 { failed.pop() } else { Some(Error::Changes(failed)) }
     }
 
@@ -103,16 +103,15 @@ impl Error {
 /// Returns one problem for each failed change. At most the first one says what was being done.
 fn problems_of_changes(failed: &[Error]) -> Vec<Problem> {
     let problem = |error: &Error| match error {
-        Error::Step { doing: CHANGE, detail, .. } | Error::Deferred { doing: CHANGE, detail, .. } => {
-            Problem::new(error.problem_cause(), detail)
-        }
+        Error::Step { doing: LIVE_UPDATE_STEP, detail, .. }
+        | Error::Deferred { doing: LIVE_UPDATE_STEP, detail, .. } => Problem::new(error.problem_cause(), detail),
         other => Problem::new(other.problem_cause(), other.user_message()),
     };
     let mut problems: Vec<Problem> = failed.iter().map(problem).collect();
     if let Some(first) = problems.first_mut()
         && !failed.iter().any(Error::prevents_start)
     {
-        first.text = format!("could not {CHANGE}: {}", first.text);
+        first.text = format!("could not {LIVE_UPDATE_STEP}: {}", first.text);
     }
     problems
 }
@@ -125,9 +124,9 @@ mod tests {
     fn all_failed_changes_are_reported() {
         let id = InstanceId(uuid::Uuid::nil());
         let step = |doing, detail: &str| Error::Step { id, doing, detail: detail.into(), source: None };
-        let reported = |failed| Error::of_changes(failed).map(|error| error.user_message());
+        let reported = |failed| Error::from_failed_changes(failed).map(|error| error.user_message());
         assert_eq!(reported(Vec::new()), None);
-        let waits = || Error::Deferred { id, doing: CHANGE, detail: "device a: at its next start".into() };
+        let waits = || Error::Deferred { id, doing: LIVE_UPDATE_STEP, detail: "device a: at its next start".into() };
         assert_eq!(
             reported(vec![waits()]).unwrap(),
             "could not change the running instance: device a: at its next start"
@@ -136,7 +135,8 @@ mod tests {
         let expected =
             "could not change the running instance: could not apply limits.memory: no; device a: at its next start";
         assert_eq!(both, expected);
-        let refused = Error::of_changes(vec![waits(), Error::Unsupported("device b: no bridge".into())]).unwrap();
+        let refused =
+            Error::from_failed_changes(vec![waits(), Error::Unsupported("device b: no bridge".into())]).unwrap();
         assert!(refused.prevents_start() && !waits().prevents_start());
         let deferred = Problem::new(Cause::Deferred, "device a: at its next start");
         assert_eq!(refused.problems(), [deferred, Problem::other("device b: no bridge")]);

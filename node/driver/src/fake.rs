@@ -50,11 +50,11 @@ pub struct FakeDriver {
 impl FakeDriver {
     /// A container driver on `host`. Only the newest driver receives the host's events.
     pub fn new(host: Arc<FakeHost>) -> Self {
-        Self::of_engine(host, Engine::Lxc)
+        Self::for_engine(host, Engine::Lxc)
     }
 
     /// Like [`Self::new`], standing in for `engine`.
-    pub fn of_engine(host: Arc<FakeHost>, engine: Engine) -> Self {
+    pub fn for_engine(host: Arc<FakeHost>, engine: Engine) -> Self {
         let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         host.listen(sender);
         FakeDriver { host, engine, events: Mutex::new(Some(receiver)) }
@@ -66,25 +66,25 @@ impl FakeDriver {
     }
 
     /// Runs one operation: counts and delays it, and fails before or after `change` if so scripted.
-    async fn step<T>(
+    async fn run_operation<T>(
         &self,
         id: InstanceId,
         op: Op,
         change: impl FnOnce(&mut Option<Guest>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.begin(id, op).await?;
-        self.host.change(id, op, change)
+        self.begin_operation(id, op).await?;
+        self.host.change_guest(id, op, change)
     }
 
-    async fn begin(&self, id: InstanceId, op: Op) -> Result<(), Error> {
+    async fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
         let delay = self.host.delay(op);
         if delay > Duration::ZERO {
             tokio::time::sleep(delay).await;
         }
-        self.host.begin(id, op)
+        self.host.begin_operation(id, op)
     }
 
-    fn running(&self, id: InstanceId) -> Result<u32, Error> {
+    fn running_pid(&self, id: InstanceId) -> Result<u32, Error> {
         let guest = self.host.guest(id)?.ok_or(Error::NotFound { id })?;
         guest.pid.ok_or(Error::NotRunning { id })
     }
@@ -102,18 +102,18 @@ impl FakeDriver {
     }
 }
 
-fn update(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), Error> {
+fn apply_spec(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), Error> {
     let old = guest.get_or_insert_with(|| Guest::new(spec, boot));
     if old.epoch > spec.epoch {
         return Err(Error::Epoch { id: spec.id, found: old.epoch, given: spec.epoch });
     }
     old.epoch = spec.epoch;
-    old.generation = if spec.missing.is_empty() { spec.generation } else { Generation::default() };
+    old.generation = if spec.missing_devices.is_empty() { spec.generation } else { Generation::default() };
     old.name.clone_from(&spec.hostname);
     old.memory = spec.limits.memory;
-    old.directory = spec.vm().ok().map(|vm| vm.state.clone());
+    old.directory = spec.vm().ok().map(|vm| vm.state_directory.clone());
     // Drop the trailing `/` that an empty `within` adds: disks are files.
-    let source = |disk: &Disk| disk.source.join(&disk.within).components().collect();
+    let source = |disk: &Disk| disk.source.join(&disk.subpath).components().collect();
     old.disks = spec.disks.iter().map(|disk| (disk.device.clone(), source(disk))).collect();
     Ok(())
 }
@@ -124,7 +124,7 @@ impl InstanceDriver for FakeDriver {
         self.engine
     }
 
-    fn has(&self, id: InstanceId) -> bool {
+    fn has_guest(&self, id: InstanceId) -> bool {
         self.host.guest(id).is_ok_and(|guest| guest.is_some())
     }
 
@@ -141,21 +141,21 @@ impl InstanceDriver for FakeDriver {
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
-        let boot = self.host.boot()?;
+        let boot = self.host.boot_number()?;
         Ok(self.host.guest(id)?.map(|guest| guest.status(id, boot)))
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let boot = self.host.boot()?;
-        self.step(guest.id, Op::Prepare, |slot| update(slot, guest, boot)).await?;
-        guest.missing.values().next().map_or(Ok(()), |why| Err(Error::Unsupported(why.clone())))
+        let boot = self.host.boot_number()?;
+        self.run_operation(guest.id, Op::Prepare, |slot| apply_spec(slot, guest, boot)).await?;
+        guest.missing_devices.values().next().map_or(Ok(()), |why| Err(Error::Unsupported(why.clone())))
     }
 
     async fn start(&self, spec: &GuestSpec) -> Result<(), Error> {
         let id = spec.id;
-        let boot = self.host.boot()?;
+        let boot = self.host.boot_number()?;
         let pid = self.host.next_pid();
-        self.step(id, Op::Start, |slot| {
+        self.run_operation(id, Op::Start, |slot| {
             let guest = slot.as_mut().ok_or(Error::NotFound { id })?;
             if guest.epoch != spec.epoch {
                 return Err(Error::Epoch { id, found: guest.epoch, given: spec.epoch });
@@ -169,7 +169,7 @@ impl InstanceDriver for FakeDriver {
                     source: None,
                 }),
                 State::Stopped => {
-                    guest.begin(spec.start, boot, pid);
+                    guest.mark_started(spec.start, boot, pid);
                     guest.went_on = memory::take(id, guest)?;
                     Ok(())
                 }
@@ -182,19 +182,19 @@ impl InstanceDriver for FakeDriver {
         let ignores_stop = self.host.guest(id)?.is_some_and(|guest| guest.ignores_stop);
         if mode.force || !ignores_stop {
             return self
-                .step(id, Op::Stop, |slot| {
+                .run_operation(id, Op::Stop, |slot| {
                     if let Some(guest) = slot {
                         if !mode.force {
                             // A paused guest is thawed to stop cleanly.
                             memory::take(id, guest)?;
                         }
-                        guest.end();
+                        guest.mark_stopped();
                     }
                     Ok(())
                 })
                 .await;
         }
-        self.begin(id, Op::Stop).await?;
+        self.begin_operation(id, Op::Stop).await?;
         match mode.timeout_secs {
             None => self.wait_stopped(id).await,
             Some(secs) => tokio::time::timeout(Duration::from_secs(secs.into()), self.wait_stopped(id))
@@ -204,19 +204,19 @@ impl InstanceDriver for FakeDriver {
     }
 
     async fn pause(&self, id: InstanceId) -> Result<(), Error> {
-        self.step(id, Op::Pause, |slot| set(slot, id, State::Frozen)).await
+        self.run_operation(id, Op::Pause, |slot| set_run_state(slot, id, State::Frozen)).await
     }
 
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {
-        self.step(id, Op::Resume, |slot| {
-            set(slot, id, State::Running)?;
+        self.run_operation(id, Op::Resume, |slot| {
+            set_run_state(slot, id, State::Running)?;
             slot.as_ref().map_or(Ok(()), |guest| memory::take(id, guest).map(drop))
         })
         .await
     }
 
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
-        self.step(id, Op::Destroy, |slot| {
+        self.run_operation(id, Op::Destroy, |slot| {
             *slot = None;
             Ok(())
         })
@@ -224,8 +224,8 @@ impl InstanceDriver for FakeDriver {
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
-        self.begin(id, Op::Usage).await?;
-        let pid = self.running(id)?;
+        self.begin_operation(id, Op::Usage).await?;
+        let pid = self.running_pid(id)?;
         let limit = self.host.guest(id)?.and_then(|guest| guest.memory);
         Ok(Usage {
             cpu_ns: u64::from(pid) * 1_000_000,
@@ -238,11 +238,11 @@ impl InstanceDriver for FakeDriver {
     }
 
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
-        self.running(id)?;
+        self.running_pid(id)?;
         Ok(Links::Reported { links: Vec::new(), processes: 0, measured: None })
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
         self.events.lock().take()
     }
 
@@ -258,7 +258,7 @@ impl InstanceDriver for FakeDriver {
     }
 }
 
-fn set(slot: &mut Option<Guest>, id: InstanceId, state: State) -> Result<(), Error> {
+fn set_run_state(slot: &mut Option<Guest>, id: InstanceId, state: State) -> Result<(), Error> {
     let guest = slot.as_mut().ok_or(Error::NotFound { id })?;
     if guest.state == State::Stopped {
         return Err(Error::NotRunning { id });
@@ -270,8 +270,8 @@ fn set(slot: &mut Option<Guest>, id: InstanceId, state: State) -> Result<(), Err
 #[async_trait]
 impl GuestAccess for FakeDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.begin(id, Op::Exec).await?;
-        self.running(id)?;
+        self.begin_operation(id, Op::Exec).await?;
+        self.running_pid(id)?;
         if self.host.guest(id)?.is_some_and(|guest| guest.state == State::Frozen) {
             return Err(Error::Frozen { id });
         }
@@ -279,7 +279,7 @@ impl GuestAccess for FakeDriver {
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.running(id)?;
+        self.running_pid(id)?;
         // Stands in for a getty: echoes what is typed.
         let request = ExecRequest { command: vec!["cat".into()], terminal: Some((80, 24)), ..ExecRequest::default() };
         process::run(id, request)
@@ -293,7 +293,7 @@ impl GuestAccess for FakeDriver {
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        self.host.edit(id, |slot| {
+        self.host.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
             guest.cleared = guest.start;
             Ok(())

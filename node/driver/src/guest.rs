@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use basalt_model::cpu::Baseline;
 use basalt_model::device::{self, DiskIo, DiskLimits, FileKind, Ipvlan, MountOptions, NicBus, Passthrough, Vlans};
-use basalt_model::hardware::Nodes;
+use basalt_model::hardware::NumaNodes;
 use basalt_model::id_map::HostIds;
 use basalt_model::instance::Engine;
 use basalt_model::reason::Problem;
@@ -45,7 +45,7 @@ pub enum Attachment {
     /// A userspace switch.
     Userspace(SwitchPort),
     /// Not attached: the host end is left to the host's administrator.
-    Loose,
+    Unattached,
     /// No host end: an ipvlan interface with these IP addresses, which shares a host interface and its MAC address.
     /// Containers only.
     Ipvlan(Ipvlan, Vec<IpAddr>),
@@ -112,7 +112,7 @@ pub struct Disk {
     pub source: PathBuf,
     /// The directory or file below `source` that the guest sees; empty for all of it. Guests may write there, so the engine
     /// follows no link on the way, and enters no other file system.
-    pub within: PathBuf,
+    pub subpath: PathBuf,
     /// Where the guest sees the directory or file, as an absolute path. `None`: `source` is a block device or disk image, and
     /// the guest sees a disk.
     pub path: Option<String>,
@@ -196,7 +196,7 @@ impl Default for Syscalls {
 
 /// Low-level container settings that override Basalt's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LowLevel {
+pub struct LowLevelSettings {
     /// `raw.idmap`: host IDs that replace parts of [`Container::id_map`].
     pub host_ids: Vec<HostIds>,
     pub syscalls: Syscalls,
@@ -218,9 +218,9 @@ pub struct Container {
     pub nesting: bool,
     /// `environment.*`.
     pub environment: BTreeMap<String, String>,
-    pub low_level: LowLevel,
+    pub low_level: LowLevelSettings,
     /// `raw.lxc`: lines appended to the engine's config.
-    pub raw: Option<String>,
+    pub raw_lxc: Option<String>,
 }
 
 /// Firmware that boots a virtual machine.
@@ -236,7 +236,7 @@ pub enum FirmwareKind {
 
 /// Settings that only microVMs have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Micro {
+pub struct MicroVmSettings {
     /// `vm.kernel`: a file of the host, in place of the kernel on the root disk.
     pub kernel: Option<PathBuf>,
     /// `vm.initrd`: the initial RAM disk for that kernel.
@@ -256,7 +256,7 @@ pub struct Vm {
     /// The root disk: a raw file or a block device.
     pub disk: PathBuf,
     /// A directory on the instance's own volume for VM state: firmware variables, certificates.
-    pub state: PathBuf,
+    pub state_directory: PathBuf,
     pub firmware: FirmwareKind,
     /// Whether its operating system is Windows, which gets Hyper-V enlightenments.
     pub windows: bool,
@@ -281,7 +281,7 @@ pub struct Vm {
     /// The guest's address on vsock(7), unique on the host.
     pub vsock_id: u32,
     /// Rendered templates of the image, which the guest's agent installs at each start.
-    pub files: PathBuf,
+    pub rendered_templates: PathBuf,
     /// Disk limits, by device. The root disk is keyed as `root`, whatever its device name.
     pub disk_limits: BTreeMap<String, DiskLimits>,
     /// Non-default I/O settings of disks, by device. The root disk is keyed as `root`.
@@ -297,7 +297,7 @@ pub struct Vm {
     /// Whether it has an IOMMU of its own.
     pub iommu: bool,
     /// The NUMA nodes of the host that it is confined to.
-    pub nodes: Option<Nodes>,
+    pub numa_nodes: Option<NumaNodes>,
     /// The device that is its TPM, if it has one.
     pub tpm: Option<String>,
     /// Boot priorities by device, highest first. The root disk is keyed as `root`, and defaults to 0.
@@ -305,9 +305,9 @@ pub struct Vm {
     /// `hardware.version`: the VM keeps the hardware of its first start until this changes.
     pub hardware_version: Option<String>,
     /// `raw.qemu`: extra arguments for the engine.
-    pub raw: Option<String>,
+    pub raw_qemu: Option<String>,
     /// `Some` if it is a microVM.
-    pub micro: Option<Box<Micro>>,
+    pub micro: Option<Box<MicroVmSettings>>,
 }
 
 /// Settings of one kind of guest.
@@ -340,7 +340,7 @@ pub struct GuestSpec {
     pub proxies: Vec<Proxy>,
     /// Devices that this host cannot provide now, with the reasons; only for running containers. The container keeps
     /// these devices as they are, and `prepare` fails after it has applied everything else.
-    pub missing: BTreeMap<String, String>,
+    pub missing_devices: BTreeMap<String, String>,
     pub guest: Guest,
 }
 
@@ -395,7 +395,7 @@ pub struct GuestStatus {
     pub started_at: Option<Timestamp>,
     /// Whether a start is recorded for the host's current boot. If not, a stopped guest ended with the host: a power
     /// failure can also lose the record.
-    pub same_boot: bool,
+    pub started_in_this_boot: bool,
     /// Reason for an abnormal state: the engine failed, the engine paused the guest by itself, or the running guest's
     /// operating system crashed.
     pub failure: Option<Problem>,
@@ -412,13 +412,13 @@ pub enum Links {
         /// Number of processes; 0 if not reported.
         processes: u64,
         /// Metrics from the guest agent, if it reports any.
-        measured: Option<Measured>,
+        measured: Option<GuestMetrics>,
     },
 }
 
 /// Metrics that a guest agent measures inside its guest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Measured {
+pub struct GuestMetrics {
     /// CPU time in nanoseconds, by CPU number and the kernel's name for the mode (`user`, `steal`).
     pub cpu_ns: BTreeMap<(u32, &'static str), u64>,
     /// As in [`Usage`].

@@ -59,7 +59,7 @@ pub fn create_engine_directory(state_dir: &Path, engine: &str) -> Result<PathBuf
 }
 
 /// Ids of all instances with a runtime directory in `root`.
-pub fn instances(root: &Path) -> Result<Vec<InstanceId>, Error> {
+pub fn list_instance_ids(root: &Path) -> Result<Vec<InstanceId>, Error> {
     let failed = |error: io::Error| Error::Host(format!("cannot list {}: {error}", root.display()));
     let mut ids = Vec::<InstanceId>::new();
     for entry in fs::read_dir(root).map_err(failed)? {
@@ -86,7 +86,7 @@ pub fn check_cgroup_prefix(prefix: String) -> Result<String, Error> {
 }
 
 /// The host's memory in bytes; 0 if unknown.
-pub fn memory() -> u64 {
+pub fn total_memory_bytes() -> u64 {
     let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kib = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = kib.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
@@ -94,18 +94,18 @@ pub fn memory() -> u64 {
 }
 
 /// Stamps of all instances in `root`, sorted by id. Removes the leftovers of an interrupted prepare or destroy.
-pub fn stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
+pub fn list_stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
     let mut all = Vec::new();
-    for id in instances(root)? {
-        let directory = Directory::of(root, id);
-        match directory.stamp() {
+    for id in list_instance_ids(root)? {
+        let directory = Directory::for_instance(root, id);
+        match directory.read_stamp() {
             Ok(Some(stamp)) => all.push(stamp),
             Ok(None) => {
                 // Checked again under the lock: the instance may have been prepared meanwhile.
                 if let Some(_lock) = locks.try_lock(id)
-                    && matches!(directory.stamp(), Ok(None))
+                    && matches!(directory.read_stamp(), Ok(None))
                 {
-                    directory.remove().map_err(step(id, "remove the leftovers"))?;
+                    directory.remove().map_err(step_error(id, "remove the leftovers"))?;
                 }
             }
             // One damaged record must not hide all other guests; inspecting this instance reports the error.
@@ -119,7 +119,7 @@ pub fn stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
 }
 
 /// Returns the status of a guest for a list. One that cannot be inspected must not hide the others.
-pub fn listed(id: InstanceId, status: Result<GuestStatus, Error>) -> Option<GuestStatus> {
+pub fn status_or_log(id: InstanceId, status: Result<GuestStatus, Error>) -> Option<GuestStatus> {
     status
         .inspect_err(|error| tracing::error!(instance = %id, %error, "cannot inspect the guest; omitted from the list"))
         .ok()
@@ -138,7 +138,7 @@ where
 pub type InstanceLocks = KeyedLocks<InstanceId>;
 
 /// Maps an I/O error of one step to [`Error::Step`].
-pub fn step(id: InstanceId, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
+pub fn step_error(id: InstanceId, doing: &'static str) -> impl FnOnce(io::Error) -> Error {
     move |error| Error::Step { id, doing, detail: error.to_string(), source: Some(Box::new(error)) }
 }
 
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_host_has_memory() {
-        assert!(memory() > 1 << 20);
+        assert!(total_memory_bytes() > 1 << 20);
     }
 
     #[test]

@@ -38,11 +38,11 @@ pub use calls::{Call, GuestCalls};
 pub use drivers::Drivers;
 pub use error::Error;
 pub use guest::{
-    Attachment, Container, DeviceFile, Disk, DiskUsage, Event, FileSystemUsage, FirmwareKind, Guest, GuestSpec,
-    GuestStatus, IdMap, Limits, Link, Links, LowLevel, Measured, Medium, Micro, Nic, Probe, Proxy, RootFs, Routed,
-    State, SwitchPort, Syscalls, Traffic, Usage, Vm,
+    Attachment, Container, DeviceFile, Disk, DiskUsage, Event, FileSystemUsage, FirmwareKind, Guest, GuestMetrics,
+    GuestSpec, GuestStatus, IdMap, Limits, Link, Links, LowLevelSettings, Medium, MicroVmSettings, Nic, Probe, Proxy,
+    RootFs, Routed, State, SwitchPort, Syscalls, Traffic, Usage, Vm,
 };
-pub use migrate::{Lines, Migratable, Sending};
+pub use migrate::{Migratable, MigrationStreams, Sending};
 pub use remote_disk::{DiskClients, RemoteDisk};
 pub use stateful::Stateful;
 
@@ -60,7 +60,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     fn engine(&self) -> Engine;
 
     /// Whether the guest has a runtime directory of this engine. Only asked of engines that share a kind of guest.
-    fn has(&self, _id: InstanceId) -> bool {
+    fn has_guest(&self, _id: InstanceId) -> bool {
         false
     }
 
@@ -114,7 +114,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
 
     /// The stream of wake-ups, which can be taken once. An event says that an instance's state may have changed by
     /// itself.
-    fn events(&self) -> Option<mpsc::Receiver<Event>>;
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>>;
 
     /// Exec and console, if the engine supports them.
     fn access(&self) -> Option<&dyn GuestAccess>;

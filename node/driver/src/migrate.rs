@@ -3,20 +3,20 @@
 //! ```text
 //!   source                                    target
 //!   hardware  -- text ---------------------->  check_hardware   also of a guest that is stopped
-//!   describe  -- text ---------------------->  check
-//!   track, then each disk is copied
-//!                                              expect   makes the guest, which does not run
-//!   send      == Lines =====================>  receive
+//!   describe  -- text ---------------------->  check_description
+//!   track_writes, then each disk is copied
+//!                                              prepare_incoming   makes the guest, which does not run
+//!   send      == MigrationStreams ==========>  receive
 //!     copy_changes    of the disks, again and again while the guest runs
 //!     begin_memory    beside that
-//!     paused          little is left -------->  keep_packets
+//!     wait_until_paused   little is left ---->  buffer_packets
 //!     copy_changes    the last ones
 //!     finish  ------------------------------->  receive returns, with the guest paused
-//!                                              settle, resume
+//!                                              verify_and_flush, resume
 //! ```
-//! **Failure.** Until the guest is resumed on the target, [`Migratable::stay`] lets it continue on the source, even
+//! **Failure.** Until the guest is resumed on the target, [`Migratable::abort_migration`] lets it continue on the source, even
 //! after an agent restart, and so does [`resume`](crate::InstanceDriver::resume). For a guest that its user has paused,
-//! [`Migratable::stay_paused`] and [`pause`](crate::InstanceDriver::pause) take their places.
+//! [`Migratable::abort_migration_paused`] and [`pause`](crate::InstanceDriver::pause) take their places.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -29,7 +29,7 @@ use basalt_model::cpu::CpuModel;
 use crate::{ByteStream, Disk, Error, GuestSpec};
 
 /// Connections between the source and target engines.
-pub struct Lines {
+pub struct MigrationStreams {
     /// Transfers the memory.
     pub memory: Box<dyn ByteStream>,
     /// Transfer memory pages in parallel, if the engine [has channels](Migratable::has_channels).
@@ -42,7 +42,7 @@ pub struct Lines {
     pub volumes: Vec<(String, Box<dyn ByteStream>)>,
 }
 
-impl Debug for Lines {
+impl Debug for MigrationStreams {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str("Lines")
     }
@@ -51,7 +51,7 @@ impl Debug for Lines {
 /// Moves running guests.
 #[async_trait]
 pub trait Migratable: Send + Sync {
-    /// Whether this host can receive the described guest over [`Lines::channels`].
+    /// Whether this host can receive the described guest over [`MigrationStreams::channels`].
     async fn has_channels(&self, _description: &str) -> bool {
         false
     }
@@ -94,42 +94,47 @@ pub trait Migratable: Send + Sync {
     }
 
     /// Checks whether this host can run a guest that another one has described.
-    async fn check(&self, description: &str) -> Result<(), Error>;
+    async fn check_description(&self, description: &str) -> Result<(), Error>;
 
     /// Starts tracking writes to the guest's root disk, or to `volume`. Call this before each copy of the disk.
     ///
     /// # Errors
     /// The guest does not have the disk as configured: a device change has not been applied yet.
-    async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error>;
+    async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error>;
 
     /// Creates a guest from the source's description. It has copies of its disks, does not run, and waits for its
     /// memory.
-    async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
+    async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
 
     /// Receives the memory and the remaining disk changes of an expected guest. The guest stays paused.
-    async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error>;
+    async fn receive(&self, id: InstanceId, lines: MigrationStreams) -> Result<(), Error>;
 
     /// From now on, packets that logical networks send here are buffered until the guest resumes. Call this once the
     /// guest is paused on the source, even while [`receive`](Migratable::receive) runs: it has received all earlier
     /// packets.
-    async fn keep_packets(&self, id: InstanceId) -> Result<(), Error>;
+    async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Verifies that a received guest is complete, and flushes it to the host's disk. Idempotent.
-    async fn settle(&self, id: InstanceId) -> Result<(), Error>;
+    async fn verify_and_flush(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Connects a guest to the target. It keeps running, and may later be paused for about `pause` while the rest of
     /// its memory is sent.
-    async fn send(&self, id: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error>;
+    async fn send(
+        &self,
+        id: InstanceId,
+        lines: MigrationStreams,
+        pause: Option<Duration>,
+    ) -> Result<Box<dyn Sending>, Error>;
 
     /// Lets a guest continue on the source, at any stage of its migration. Does nothing to a guest that was not
     /// migrating.
-    async fn stay(&self, id: InstanceId) -> Result<(), Error>;
+    async fn abort_migration(&self, id: InstanceId) -> Result<(), Error>;
 
-    /// Like [`stay`](Migratable::stay), for a guest that was paused before its migration, and remains so.
-    async fn stay_paused(&self, id: InstanceId) -> Result<(), Error>;
+    /// Like [`abort_migration`](Migratable::stay), for a guest that was paused before its migration, and remains so.
+    async fn abort_migration_paused(&self, id: InstanceId) -> Result<(), Error>;
 }
 
-/// An outgoing guest. After an error, or if this is dropped, [`Migratable::stay`] lets it continue here.
+/// An outgoing guest. After an error, or if this is dropped, [`Migratable::abort_migration`] lets it continue here.
 #[async_trait]
 pub trait Sending: Send + Sync + Debug {
     /// Copies the disk changes since the last copy, at most `rate` bytes per second. The guest may run. Blocks that it
@@ -145,7 +150,7 @@ pub trait Sending: Send + Sync + Debug {
     /// # Errors
     /// For example, the guest dirties memory so fast that the downtime would exceed the requested `pause`. If none was
     /// requested, the engine raises the downtime limit instead.
-    async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error>;
+    async fn wait_until_paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error>;
 
     /// Sends the remaining state of a paused guest whose disk changes have all been copied. The guest stays paused.
     async fn finish(&self) -> Result<(), Error>;

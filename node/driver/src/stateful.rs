@@ -27,8 +27,8 @@ pub trait Stateful: Send + Sync {
     async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error>;
 
     /// The name of the saved memory in an engine's directory, if there is any. The next start uses it.
-    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error>;
+    async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error>;
 
     /// Deletes saved memory. Idempotent.
-    async fn forget(&self, directory: &Path) -> Result<(), Error>;
+    async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error>;
 }

@@ -61,7 +61,7 @@ pub fn spec(id: InstanceId, hostname: &str, guest: Guest) -> GuestSpec {
         disks: Vec::new(),
         device_files: Vec::new(),
         proxies: Vec::new(),
-        missing: Default::default(),
+        missing_devices: Default::default(),
         guest,
     }
 }
@@ -131,7 +131,7 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     guest.start = 1;
     driver.start(&guest).await.expect("start");
     let running = status(driver, id).await;
-    assert_eq!((running.state, running.start, running.same_boot), (State::Running, 1, true));
+    assert_eq!((running.state, running.start, running.started_in_this_boot), (State::Running, 1, true));
     let pid = running.pid.expect("a running guest has a pid");
     assert!(running.started_at.is_some());
     driver.start(&guest).await.expect("start again");
@@ -209,9 +209,10 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
 pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
     let id = guest.id;
     let name = Uuid::new_v4();
-    let directory = guest.vm().expect("it is a virtual machine").state.clone();
+    let directory = guest.vm().expect("it is a virtual machine").state_directory.clone();
     let memory = driver.stateful().expect("its memory can be saved");
-    let state = async || (status(driver, id).await.state, memory.saved(&directory).await.expect("look for memory"));
+    let state =
+        async || (status(driver, id).await.state, memory.saved_memory_name(&directory).await.expect("look for memory"));
     assert_eq!(state().await, (State::Running, None));
     assert!(matches!(memory.save(id, name, Some(1)).await, Err(Error::OverLimit(_))), "there is no room");
     assert_eq!(state().await, (State::Running, None), "it runs on");

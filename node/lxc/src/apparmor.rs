@@ -13,14 +13,14 @@ use tokio::sync::Mutex;
 use crate::seccomp;
 
 /// The name and the text of the shared profile.
-const SHARED: &str = "lxc-basalt-unprivileged";
-const TEXT: &str = include_str!("apparmor/shared.profile");
+const SHARED_PROFILE_NAME: &str = "lxc-basalt-unprivileged";
+const SHARED_PROFILE_TEXT: &str = include_str!("apparmor/shared.profile");
 /// LXC's abstraction file, which the shared profile includes.
-const BASE: &str = "/etc/apparmor.d/abstractions/lxc/container-base";
+const BASE_ABSTRACTION_PATH: &str = "/etc/apparmor.d/abstractions/lxc/container-base";
 /// Where the kernel lists the loaded profiles.
-const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
+const LOADED_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
 /// Complements the seccomp rule, which sees neither 32-bit programs nor io_uring.
-const NO_VSOCK: &str = "deny network vsock,";
+const DENY_VSOCK_RULE: &str = "deny network vsock,";
 
 /// Which profiles a host can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,16 +35,16 @@ pub(crate) enum Support {
 impl Support {
     /// Returns the support of a host that has AppArmor and its parser.
     pub(crate) fn with_parser() -> Self {
-        if fs::exists(BASE) { Support::Shared } else { Support::Generated }
+        if fs::exists(BASE_ABSTRACTION_PATH) { Support::Shared } else { Support::Generated }
     }
 
     /// Whether a container gets the shared profile. Privileged ones need their own label, nesting needs rules that
     /// depend on the version of LXC, and the raw keys may add rules.
-    pub(crate) fn shares(self, container: &Container) -> bool {
+    pub(crate) fn uses_shared_profile(self, container: &Container) -> bool {
         self == Support::Shared
             && !container.privileged
             && !container.nesting
-            && container.raw.is_none()
+            && container.raw_lxc.is_none()
             && container.low_level.apparmor.is_none()
             && seccomp::denies_vsock(&container.low_level)
     }
@@ -54,15 +54,15 @@ impl Support {
         if self == Support::None {
             return Vec::new();
         }
-        if self.shares(container) {
-            return vec![("lxc.apparmor.profile", SHARED)];
+        if self.uses_shared_profile(container) {
+            return vec![("lxc.apparmor.profile", SHARED_PROFILE_NAME)];
         }
         let mut settings = vec![("lxc.apparmor.profile", "generated")];
         if container.nesting || !container.privileged {
             settings.push(("lxc.apparmor.allow_nesting", "1"));
         }
-        let own = container.low_level.apparmor.iter().flat_map(|rules| rules.lines()).map(str::trim);
-        let rules = seccomp::denies_vsock(&container.low_level).then_some(NO_VSOCK).into_iter().chain(own);
+        let raw_rules = container.low_level.apparmor.iter().flat_map(|rules| rules.lines()).map(str::trim);
+        let rules = seccomp::denies_vsock(&container.low_level).then_some(DENY_VSOCK_RULE).into_iter().chain(raw_rules);
         settings.extend(rules.filter(|rule| !rule.is_empty()).map(|rule| ("lxc.apparmor.raw", rule)));
         settings
     }
@@ -72,27 +72,29 @@ impl Support {
 #[derive(Debug)]
 pub(crate) struct Loader {
     /// The kernel's list of profiles.
-    list: PathBuf,
+    loaded_profiles_path: PathBuf,
     /// Whether this process has loaded the profile. An earlier process may have loaded other rules under the same name.
     is_current: Mutex<bool>,
 }
 
 impl Loader {
     pub(crate) fn new() -> Self {
-        Loader { list: LOADED.into(), is_current: Mutex::new(false) }
+        Loader { loaded_profiles_path: LOADED_PROFILES_PATH.into(), is_current: Mutex::new(false) }
     }
 
     /// Makes sure that the kernel enforces the profile, which an administrator may have unloaded.
-    pub(crate) async fn ensure(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
+    pub(crate) async fn ensure_loaded(&self, runner: &dyn CommandRunner) -> Result<(), Error> {
         let mut is_current = self.is_current.lock().await;
-        let enforced = format!("{SHARED} (enforce)");
-        if *is_current && fs::read_to_string(&self.list).is_ok_and(|all| all.lines().any(|line| line == enforced)) {
+        let enforced = format!("{SHARED_PROFILE_NAME} (enforce)");
+        if *is_current
+            && fs::read_to_string(&self.loaded_profiles_path).is_ok_and(|all| all.lines().any(|line| line == enforced))
+        {
             return Ok(());
         }
-        if let Err(error) = runner.run(load()).await {
+        if let Err(error) = runner.run(load_profile_command()).await {
             let why = error.stderr().lines().last().map_or_else(|| error.to_string(), str::to_owned);
             return Err(Error::Host(format!(
-                "cannot load the AppArmor profile {SHARED}: {why}; check that securityfs is mounted at \
+                "cannot load the AppArmor profile {SHARED_PROFILE_NAME}: {why}; check that securityfs is mounted at \
                  /sys/kernel/security, and that the packages apparmor and liblxc-common are intact (dpkg --verify)"
             )));
         }
@@ -101,8 +103,8 @@ impl Loader {
     }
 }
 
-fn load() -> Invocation {
-    Invocation::new("apparmor_parser").args(["--replace", "--skip-cache"]).stdin(TEXT)
+fn load_profile_command() -> Invocation {
+    Invocation::new("apparmor_parser").args(["--replace", "--skip-cache"]).stdin(SHARED_PROFILE_TEXT)
 }
 
 #[cfg(test)]

@@ -16,28 +16,28 @@ use basalt_model::InstanceId;
 use basalt_model::keys::instance::{RAW_APPARMOR, SECURITY_SYSCALLS_DENY_DEFAULT};
 
 use crate::apparmor::Support;
-use crate::cgroup::{Group, Layout, Setting, Version, settings};
+use crate::cgroup::{Group, Layout, Setting, Version, start_settings};
 use crate::init::Init;
 use crate::proxy::Proxy;
 use crate::{device_file, links, lxcfs, reboot, seccomp};
-use ids::id_map;
+use ids::id_map_values;
 use mount::{disk_entry, file_entry, mount};
 use network::network;
 
 /// Host facts that the config depends on.
 #[derive(Debug, Clone)]
-pub(crate) struct Host {
-    pub(crate) layout: Layout,
+pub(crate) struct HostFacts {
+    pub(crate) cgroup_layout: Layout,
     pub(crate) apparmor: Support,
     /// Whether the kernel can filter system calls.
-    pub(crate) seccomp: bool,
+    pub(crate) has_seccomp: bool,
     /// Host devices that guests get if they exist: fuse, tun.
     pub(crate) devices: Vec<PathBuf>,
     /// Directory in which lxcfs has its files while it runs.
-    pub(crate) lxcfs: PathBuf,
+    pub(crate) lxcfs_directory: PathBuf,
 }
 
-impl Host {
+impl HostFacts {
     pub(crate) fn has_apparmor(&self) -> bool {
         self.apparmor != Support::None
     }
@@ -49,7 +49,7 @@ pub(crate) struct GuestContext<'a> {
     /// The guest's runtime directory.
     pub(crate) directory: &'a Path,
     /// The node's own cgroup prefix.
-    pub(crate) prefix: &'a str,
+    pub(crate) cgroup_prefix: &'a str,
     pub(crate) init: Init,
     /// Bridges that LXC cannot recognise, as `/sys` shows another network namespace than this process is in.
     pub(crate) hidden_bridges: BTreeSet<String>,
@@ -59,16 +59,16 @@ pub(crate) struct GuestContext<'a> {
 const DROPPED_CAPABILITIES: &str = "mac_admin mac_override sys_time sys_module sys_rawio";
 
 /// Comment line that precedes the lines of `raw.lxc`.
-pub(crate) const RAW: &str = "# raw.lxc";
+pub(crate) const RAW_LXC_MARKER: &str = "# raw.lxc";
 
 /// Before the lines for a device, a comment with this key has the device's name.
-pub(crate) const DEVICE: &str = "# device";
+pub(crate) const DEVICE_NAME_KEY: &str = "# device";
 
 /// Beginning of the line for a proxy, which is a comment to LXC. The name of the device follows.
-pub(crate) const PROXY: &str = "# proxy.";
+pub(crate) const PROXY_KEY_PREFIX: &str = "# proxy.";
 
 /// Devices that a privileged container may use. An unprivileged one cannot create any; these are mounted into its /dev.
-const DEVICES: [&str; 13] = [
+const DEFAULT_DEVICE_RULES: [&str; 13] = [
     "c *:* m",
     "b *:* m",
     "c 1:3 rwm",
@@ -85,11 +85,11 @@ const DEVICES: [&str; 13] = [
 ];
 
 /// The directory for the guest API, in the guest's runtime directory, and where the guest sees it.
-pub(crate) const API: &str = "api";
-const API_PLACES: [&str; 2] = ["dev/lxd", "dev/incus"];
+pub(crate) const API_DIRECTORY: &str = "api";
+const API_MOUNT_POINTS: [&str; 2] = ["dev/lxd", "dev/incus"];
 
 /// Mount option for an id-mapped mount: owners on disk appear as the same numeric IDs in the guest.
-pub(crate) const IDMAP: &str = "idmap=container";
+pub(crate) const IDMAP_OPTION: &str = "idmap=container";
 
 /// A rendered config, without the parts that the host or LXC cannot provide.
 #[derive(Debug, Default)]
@@ -103,48 +103,48 @@ pub(crate) struct Config {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Section {
     /// Settings that take effect only at a start.
-    Start,
+    StartOnly,
     Limits,
     /// The device of this name.
     Device(String),
 }
 
 /// Renders the whole file.
-pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &Host) -> Result<Config, Error> {
+pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostFacts) -> Result<Config, Error> {
     let mut out = Config::default();
     let container = guest.container()?;
-    out.add(Section::Start, |out| {
+    out.add(Section::StartOnly, |out| {
         check_confinement(guest, container, host)?;
-        base(out, guest, container, context)?;
-        isolation(out, container, context, host)?;
-        cgroups(out, guest, context)
+        add_base_settings(out, guest, container, context)?;
+        add_isolation(out, container, context, host)?;
+        add_cgroups_and_kernel_limits(out, guest, context)
     });
     if container.privileged {
-        out.add(Section::Start, |out| rules(out, host));
+        out.add(Section::StartOnly, |out| add_default_device_rules(out, host));
     }
-    let limits = settings(&guest.limits, &host.layout).unwrap_or_else(|error| {
+    let limits = start_settings(&guest.limits, &host.cgroup_layout).unwrap_or_else(|error| {
         out.refused.push((Section::Limits, Error::Host(error.to_string())));
         Vec::new()
     });
     for limit in limits.iter().filter(|limit| !limit.is_weight()) {
-        let key = format!("{}.{}", section(limit.version), limit.file);
+        let key = format!("{}.{}", cgroup_key_prefix(limit.version), limit.file);
         out.add(Section::Limits, |out| limit.value.lines().try_for_each(|line| out.set(&key, line)));
     }
-    devices(&mut out, guest, container, context, host);
-    out.add(Section::Limits, |out| weights(out, &limits, guest.id, context, host));
-    out.add(Section::Start, |out| environment(out, container));
-    if let Some(raw) = &container.raw {
+    add_devices(&mut out, guest, container, context, host);
+    out.add(Section::Limits, |out| add_weights_hook(out, &limits, guest.id, context, host));
+    out.add(Section::StartOnly, |out| add_environment(out, container));
+    if let Some(raw) = &container.raw_lxc {
         // Last, so that it overrides the rest. Set by the administrator, and checked by LXC itself.
-        out.text.push_str(&format!("{RAW}\n{}\n", raw.trim_end()));
+        out.text.push_str(&format!("{RAW_LXC_MARKER}\n{}\n", raw.trim_end()));
     }
     Ok(out)
 }
 
 /// Refuses a container that the host cannot confine as its configuration says.
-fn check_confinement(guest: &GuestSpec, container: &Container, host: &Host) -> Result<(), Error> {
+fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
     let rules = &container.low_level;
     let unfiltered = Syscalls::Deny { default: false, more: String::new() };
-    let why = if !host.seccomp && (rules.syscalls != unfiltered || rules.deny_compat) {
+    let why = if !host.has_seccomp && (rules.syscalls != unfiltered || rules.deny_compat) {
         format!(
             "this host cannot filter system calls: use a kernel with seccomp filters, or remove the syscall rules and \
              set {SECURITY_SYSCALLS_DENY_DEFAULT}=false"
@@ -164,17 +164,22 @@ fn check_confinement(guest: &GuestSpec, container: &Container, host: &Host) -> R
     Err(Error::Unsupported(why))
 }
 
-fn base(out: &mut Config, guest: &GuestSpec, container: &Container, context: &GuestContext<'_>) -> Result<(), Error> {
+fn add_base_settings(
+    out: &mut Config,
+    guest: &GuestSpec,
+    container: &Container,
+    context: &GuestContext<'_>,
+) -> Result<(), Error> {
     let file = |name: &str| context.directory.join(name).to_string_lossy().into_owned();
     out.text.push_str("# Written by Basalt before each start.\n");
     out.set("lxc.uts.name", &guest.hostname)?;
     out.set("lxc.arch", &guest.architecture)?;
     out.set("lxc.rootfs.path", &format!("dir:{}", container.root.path.to_string_lossy()))?;
     if container.id_map.is_some() && container.root.shifted.is_none() {
-        out.set("lxc.rootfs.options", IDMAP)?;
+        out.set("lxc.rootfs.options", IDMAP_OPTION)?;
     }
     out.set("lxc.signal.halt", context.init.halt_signal())?;
-    out.set("lxc.hook.post-stop", reboot::HOOK)?;
+    out.set("lxc.hook.post-stop", reboot::POST_STOP_HOOK)?;
     out.set("lxc.autodev", "1")?;
     out.set("lxc.tty.max", "0")?;
     out.set("lxc.pty.max", "1024")?;
@@ -184,10 +189,15 @@ fn base(out: &mut Config, guest: &GuestSpec, container: &Container, context: &Gu
     out.set("lxc.console.rotate", "1")
 }
 
-fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>, host: &Host) -> Result<(), Error> {
+fn add_isolation(
+    out: &mut Config,
+    container: &Container,
+    context: &GuestContext<'_>,
+    host: &HostFacts,
+) -> Result<(), Error> {
     match container.id_map {
         Some(map) => {
-            for line in id_map(map, &container.low_level.host_ids) {
+            for line in id_map_values(map, &container.low_level.host_ids) {
                 out.set("lxc.idmap", &line)?;
             }
         }
@@ -195,20 +205,20 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
         None => return Err(Error::Unsupported("an unprivileged container needs an id map".into())),
     }
     // In a privileged container, /proc and /sys control the host's kernel, so they are only partly writable.
-    let kernel = if container.privileged { "mixed" } else { "rw" };
-    out.set("lxc.mount.auto", &format!("proc:{kernel} sys:{kernel} cgroup:mixed"))?;
-    let own = lxcfs::files(&host.lxcfs);
-    if container.nesting || (!container.privileged && !own.is_empty()) {
+    let kernel_fs_mode = if container.privileged { "mixed" } else { "rw" };
+    out.set("lxc.mount.auto", &format!("proc:{kernel_fs_mode} sys:{kernel_fs_mode} cgroup:mixed"))?;
+    let lxcfs_files = lxcfs::files_to_mount(&host.lxcfs_directory);
+    if container.nesting || (!container.privileged && !lxcfs_files.is_empty()) {
         // An unprivileged container may mount proc or sysfs only if it already sees an uncovered instance of it.
         out.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")?;
         out.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")?;
     }
-    for file in own {
+    for file in lxcfs_files {
         // Optional: lxcfs may end before the guest starts.
-        out.set("lxc.mount.entry", &mount(&host.lxcfs.join(&file), &file, "bind,optional"))?;
+        out.set("lxc.mount.entry", &mount(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
     }
     out.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
-    if host.seccomp {
+    if host.has_seccomp {
         out.set("lxc.seccomp.profile", &context.directory.join("seccomp").to_string_lossy())?;
         // Without it, LXC silently skips the profile if it has inherited a filter, such as that of the agent's unit. The
         // key allows the guest nothing: filters add up.
@@ -217,8 +227,8 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
     host.apparmor.settings(container).into_iter().try_for_each(|(key, value)| out.set(key, value))
 }
 
-fn cgroups(out: &mut Config, guest: &GuestSpec, context: &GuestContext<'_>) -> Result<(), Error> {
-    let group = format!("{}/{}", context.prefix, guest.id);
+fn add_cgroups_and_kernel_limits(out: &mut Config, guest: &GuestSpec, context: &GuestContext<'_>) -> Result<(), Error> {
+    let group = format!("{}/{}", context.cgroup_prefix, guest.id);
     out.set("lxc.cgroup.dir.monitor", &format!("{group}/monitor"))?;
     out.set("lxc.cgroup.dir.container", &format!("{group}/payload"))?;
     out.set("lxc.cgroup.dir.monitor.pivot", &format!("{group}/pivot"))?;
@@ -232,77 +242,84 @@ fn cgroups(out: &mut Config, guest: &GuestSpec, context: &GuestContext<'_>) -> R
 }
 
 /// Adds the device cgroup rules that every privileged container has.
-fn rules(out: &mut Config, host: &Host) -> Result<(), Error> {
-    let section = rule_section(host);
+fn add_default_device_rules(out: &mut Config, host: &HostFacts) -> Result<(), Error> {
+    let section = device_rule_key_prefix(host);
     out.set(&format!("{section}.devices.deny"), "a")?;
-    DEVICES.iter().try_for_each(|device| out.set(&format!("{section}.devices.allow"), device))
+    DEFAULT_DEVICE_RULES.iter().try_for_each(|device| out.set(&format!("{section}.devices.allow"), device))
 }
 
 /// Returns the key prefix for device rules. Version 2 has no `devices` controller: LXC loads a BPF program instead.
-fn rule_section(host: &Host) -> &'static str {
-    section(host.layout.version("devices").unwrap_or(Version::V2))
+fn device_rule_key_prefix(host: &HostFacts) -> &'static str {
+    cgroup_key_prefix(host.cgroup_layout.version("devices").unwrap_or(Version::V2))
 }
 
 /// Adds the guest's devices other than its root disk. A device that fails does not affect the others.
-fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: &GuestContext<'_>, host: &Host) {
+fn add_devices(
+    out: &mut Config,
+    guest: &GuestSpec,
+    container: &Container,
+    context: &GuestContext<'_>,
+    host: &HostFacts,
+) {
     if guest.nics.is_empty() {
-        out.add(Section::Start, |out| out.set("lxc.net.0.type", "empty"));
+        out.add(Section::StartOnly, |out| out.set("lxc.net.0.type", "empty"));
     }
     for (n, nic) in guest.nics.iter().enumerate() {
         out.add_device(&nic.device, |out| network(out, n, nic, context));
     }
     for device in &host.devices {
         let entry = mount(device, &device.to_string_lossy(), "bind,create=file,optional");
-        out.add(Section::Start, |out| out.set("lxc.mount.entry", &entry));
+        out.add(Section::StartOnly, |out| out.set("lxc.mount.entry", &entry));
     }
-    for place in API_PLACES {
+    for mount_point in API_MOUNT_POINTS {
         // Optional: a missing API directory must not keep the container from starting.
-        let entry = mount(&context.directory.join(API), place, "bind,ro,create=dir,optional");
-        out.add(Section::Start, |out| out.set("lxc.mount.entry", &entry));
+        let entry = mount(&context.directory.join(API_DIRECTORY), mount_point, "bind,ro,create=dir,optional");
+        out.add(Section::StartOnly, |out| out.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();
     let root = &container.root.path;
     // Mount parents first: otherwise a disk could hide another one below its path.
-    disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::follow(root, Path::new(path))));
+    disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::resolve_in_root(root, Path::new(path))));
     for disk in disks {
         out.add_device(&disk.device, |out| out.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?));
     }
     for file in &guest.device_files {
         out.add_device(&file.device, |out| {
-            let source = device_file::path(context.directory, container, file)?;
+            let source = device_file::host_path(context.directory, container, file)?;
             out.set("lxc.mount.entry", &file_entry(guest, &source, file)?)
         });
         if container.privileged {
-            let key = format!("{}.devices.allow", rule_section(host));
-            out.add_device(&file.device, |out| out.set(&key, &device_file::rule(file)));
+            let key = format!("{}.devices.allow", device_rule_key_prefix(host));
+            out.add_device(&file.device, |out| out.set(&key, &device_file::cgroup_rule(file)));
         }
     }
     for proxy in &guest.proxies {
         out.add(Section::Device(proxy.device.clone()), |out| {
             let Proxy { device, settings } = Proxy::new(proxy)?;
-            out.set(&format!("{PROXY}{device}"), &settings)
+            out.set(&format!("{PROXY_KEY_PREFIX}{device}"), &settings)
         });
     }
-    let missing = guest.missing.iter().map(|(name, why)| (Section::Device(name.clone()), Error::Host(why.clone())));
+    let missing =
+        guest.missing_devices.iter().map(|(name, why)| (Section::Device(name.clone()), Error::Host(why.clone())));
     out.refused.extend(missing);
 }
 
 /// Adds a start hook that sets the weights on the instance's group, which LXC does not configure. It must follow the
 /// interfaces, because a hook before an interface is parsed as part of that interface.
-fn weights(
+fn add_weights_hook(
     out: &mut Config,
     limits: &[Setting],
     id: InstanceId,
     context: &GuestContext<'_>,
-    host: &Host,
+    host: &HostFacts,
 ) -> Result<(), Error> {
-    let group = Group::new(&host.layout, context.prefix, &id.to_string());
+    let group = Group::new(&host.cgroup_layout, context.cgroup_prefix, &id.to_string());
     let weights = limits.iter().filter(|limit| limit.is_weight());
     let commands = weights.filter_map(|weight| {
-        let path = group.file_of(weight)?;
+        let path = group.setting_path(weight)?;
         let file = path.display();
-        let set = format!("echo {} > {file}", weight.value);
-        Some(if weight.is_disk_weight() { format!("test ! -e {file} || {set}") } else { set })
+        let write_command = format!("echo {} > {file}", weight.value);
+        Some(if weight.is_disk_weight() { format!("test ! -e {file} || {write_command}") } else { write_command })
     });
     let commands: Vec<String> = commands.collect();
     match commands.is_empty() {
@@ -312,7 +329,7 @@ fn weights(
     }
 }
 
-fn environment(out: &mut Config, container: &Container) -> Result<(), Error> {
+fn add_environment(out: &mut Config, container: &Container) -> Result<(), Error> {
     for (key, value) in &container.environment {
         if key.is_empty() || key.contains('=') {
             return Err(Error::Unsupported(format!("environment.{key}: not a valid variable name")));
@@ -323,7 +340,7 @@ fn environment(out: &mut Config, container: &Container) -> Result<(), Error> {
     Ok(())
 }
 
-fn section(version: Version) -> &'static str {
+fn cgroup_key_prefix(version: Version) -> &'static str {
     match version {
         Version::V1 => "lxc.cgroup",
         Version::V2 => "lxc.cgroup2",
@@ -332,7 +349,7 @@ fn section(version: Version) -> &'static str {
 
 impl Config {
     /// Returns the text, or the first error if any part was omitted.
-    pub(crate) fn complete(self) -> Result<String, Error> {
+    pub(crate) fn into_text_if_complete(self) -> Result<String, Error> {
         match self.refused.into_iter().next() {
             Some((_, error)) => Err(error),
             None => Ok(self.text),
@@ -351,7 +368,7 @@ impl Config {
     /// Like [`Self::add`], preceded by a comment with the device's name.
     fn add_device(&mut self, name: &str, lines: impl FnOnce(&mut Self) -> Result<(), Error>) {
         self.add(Section::Device(name.to_owned()), |out| {
-            out.set(DEVICE, name)?;
+            out.set(DEVICE_NAME_KEY, name)?;
             lines(out)
         });
     }

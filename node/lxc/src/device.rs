@@ -16,12 +16,12 @@ use std::path::PathBuf;
 
 use nix::mount::MsFlags;
 
-use crate::config::IDMAP;
+use crate::config::IDMAP_OPTION;
 use crate::mount::Disk;
 use crate::proxy::Proxy;
 use crate::staged::{is_same_but_for_read_only, unescape};
-pub(crate) use change::{changes, target};
-pub(crate) use parts::{Entry, Parts, of_config};
+pub(crate) use change::{desired_except_failed, removed_and_added};
+pub(crate) use parts::{ConfigParts, DeviceEntry, parse_devices};
 
 /// A device with all its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,23 +30,23 @@ pub(crate) enum Device {
     /// A disk or a device file, which is bind-mounted like any other host file.
     Disk(Disk),
     /// A device cgroup rule of a privileged container.
-    Rule(String),
+    CgroupRule(String),
     Proxy(Proxy),
 }
 
 /// How an interface gets into the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Kind {
+pub(crate) enum InterfaceKind {
     /// One end of a veth pair. The other end stays on the host.
     #[default]
-    Pair,
+    Veth,
     /// A macvlan interface on a host interface.
     Macvlan,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Interface {
-    pub(crate) kind: Kind,
+    pub(crate) kind: InterfaceKind,
     /// Name of the host end; empty if there is none.
     pub(crate) host_name: String,
     /// Name inside the guest.
@@ -57,11 +57,11 @@ pub(crate) struct Interface {
     /// The bridge, the parent interface, or the physical interface.
     pub(crate) link: Option<String>,
     /// Shell command that connects it to a userspace switch.
-    pub(crate) hook: Option<String>,
+    pub(crate) switch_hook: Option<String>,
     /// Whether the host end is attached to no network.
-    pub(crate) loose: bool,
+    pub(crate) is_unattached: bool,
     /// Settings that only LXC can apply, when the guest starts, and undo when it stops.
-    pub(crate) at_start: Vec<String>,
+    pub(crate) start_only_settings: Vec<String>,
 }
 
 /// The setting of a physical interface that moves into the guest.
@@ -76,7 +76,7 @@ const PROPAGATIONS: [(&str, MsFlags); 4] = [
 
 /// Returns the flags for a propagation option, including the recursive forms with an `r` prefix. `None` for other mount
 /// options.
-fn propagation(option: &str) -> Option<MsFlags> {
+fn parse_propagation(option: &str) -> Option<MsFlags> {
     let flag = |option: &str| PROPAGATIONS.iter().find(|(word, _)| *word == option).map(|(_, flag)| *flag);
     flag(option).or_else(|| Some(flag(option.strip_prefix('r')?)? | MsFlags::MS_REC))
 }
@@ -91,24 +91,24 @@ impl Device {
                     && *one == Disk { source: one.source.clone(), ..other.clone() }
             }
             (Device::Disk(one), Device::Disk(other)) => one == other,
-            (Device::Rule(one), Device::Rule(other)) => one == other,
+            (Device::CgroupRule(one), Device::CgroupRule(other)) => one == other,
             (Device::Proxy(one), Device::Proxy(other)) => one == other,
-            (Device::Interface(_) | Device::Disk(_) | Device::Rule(_) | Device::Proxy(_), _) => false,
+            (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => false,
         }
     }
 
     /// Whether the device cannot be hot-plugged or unplugged.
-    pub(crate) fn waits_for_start(&self) -> bool {
-        matches!(self, Device::Interface(Interface { at_start, .. }) if !at_start.is_empty())
+    pub(crate) fn needs_restart(&self) -> bool {
+        matches!(self, Device::Interface(Interface { start_only_settings: at_start, .. }) if !at_start.is_empty())
     }
 
     /// Whether a guest cannot have both at once.
-    pub(crate) fn excludes(&self, other: &Device) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &Device) -> bool {
         match (self, other) {
-            (Device::Interface(one), Device::Interface(other)) => one.excludes(other),
+            (Device::Interface(one), Device::Interface(other)) => one.conflicts_with(other),
             (Device::Disk(one), Device::Disk(other)) => one.path == other.path,
             (Device::Proxy(one), Device::Proxy(other)) => one.device == other.device,
-            (Device::Interface(_) | Device::Disk(_) | Device::Rule(_) | Device::Proxy(_), _) => false,
+            (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => false,
         }
     }
 
@@ -121,25 +121,27 @@ impl Device {
             }
             // They may listen at the same address.
             (Device::Proxy(_), Device::Proxy(_)) => true,
-            (Device::Interface(_) | Device::Disk(_) | Device::Rule(_) | Device::Proxy(_), _) => self.excludes(new),
+            (Device::Interface(_) | Device::Disk(_) | Device::CgroupRule(_) | Device::Proxy(_), _) => {
+                self.conflicts_with(new)
+            }
         }
     }
 
     /// Returns the device's name or path inside the guest.
-    fn place(&self) -> Cow<'_, str> {
+    fn name_in_guest(&self) -> Cow<'_, str> {
         match self {
             Device::Interface(interface) => interface.name.as_str().into(),
             Device::Disk(disk) => disk.path.to_string_lossy(),
-            Device::Rule(rule) => rule.as_str().into(),
+            Device::CgroupRule(rule) => rule.as_str().into(),
             Device::Proxy(proxy) => proxy.device.as_str().into(),
         }
     }
 
     /// Where a disk is mounted.
-    pub(crate) fn path(&self) -> Option<&PathBuf> {
+    pub(crate) fn mount_point(&self) -> Option<&PathBuf> {
         match self {
             Device::Disk(disk) => Some(&disk.path),
-            Device::Interface(_) | Device::Rule(_) | Device::Proxy(_) => None,
+            Device::Interface(_) | Device::CgroupRule(_) | Device::Proxy(_) => None,
         }
     }
 }
@@ -151,8 +153,8 @@ impl Interface {
         match name {
             "empty" => None,
             "veth" => Some(new),
-            "macvlan" => Some(Interface { kind: Kind::Macvlan, ..new }),
-            other => Some(Interface { at_start: vec![format!("type = {other}")], ..new }),
+            "macvlan" => Some(Interface { kind: InterfaceKind::Macvlan, ..new }),
+            other => Some(Interface { start_only_settings: vec![format!("type = {other}")], ..new }),
         }
     }
 
@@ -160,24 +162,25 @@ impl Interface {
     /// hook on its switch. Both may change without a user's edit, and are guesses while the switch is unreachable, so
     /// differences in them wait for the next start.
     fn is_same(&self, other: &Interface) -> bool {
-        if self.link.is_some() || self.loose {
+        if self.link.is_some() || self.is_unattached {
             return self == other;
         }
-        let hook = self.hook.as_ref().and(other.hook.as_ref()).or(self.hook.as_ref());
-        *self == Interface { mtu: self.mtu.clone(), hook: hook.cloned(), ..other.clone() }
+        let hook = self.switch_hook.as_ref().and(other.switch_hook.as_ref()).or(self.switch_hook.as_ref());
+        *self == Interface { mtu: self.mtu.clone(), switch_hook: hook.cloned(), ..other.clone() }
     }
 
-    fn excludes(&self, other: &Interface) -> bool {
-        let is_pair = !self.host_name.is_empty() && self.host_name == other.host_name;
+    fn conflicts_with(&self, other: &Interface) -> bool {
+        let has_same_host_end = !self.host_name.is_empty() && self.host_name == other.host_name;
         // Two macvlan interfaces on the same parent cannot have the same MAC address.
-        let is_shared = [self, other].iter().all(|one| one.kind == Kind::Macvlan) && self.link == other.link;
-        self.name == other.name || is_pair || (is_shared && self.mac == other.mac)
+        let share_macvlan_parent =
+            [self, other].iter().all(|one| one.kind == InterfaceKind::Macvlan) && self.link == other.link;
+        self.name == other.name || has_same_host_end || (share_macvlan_parent && self.mac == other.mac)
     }
 
     /// Whether its link is a bridge.
     pub(crate) fn is_bridged(&self) -> bool {
-        let is_other = |setting: &String| setting.starts_with("type = ") || setting.starts_with("veth.mode");
-        self.kind == Kind::Pair && !self.at_start.iter().any(is_other)
+        let rules_out_bridge = |setting: &String| setting.starts_with("type = ") || setting.starts_with("veth.mode");
+        self.kind == InterfaceKind::Veth && !self.start_only_settings.iter().any(rules_out_bridge)
     }
 
     /// Returns the guest's addresses for which the host has proxy ARP/NDP entries on the link.
@@ -190,8 +193,8 @@ impl Interface {
             let address = value.split('/').next()?;
             address.parse::<IpAddr>().ok()
         };
-        if self.at_start.iter().any(|setting| setting == "l2proxy = 1") {
-            self.at_start.iter().filter_map(address).collect()
+        if self.start_only_settings.iter().any(|setting| setting == "l2proxy = 1") {
+            self.start_only_settings.iter().filter_map(address).collect()
         } else {
             Vec::new()
         }
@@ -199,15 +202,15 @@ impl Interface {
 
     /// Returns the mode of an ipvlan interface.
     pub(crate) fn ipvlan_mode(&self) -> Option<&str> {
-        self.at_start.iter().find_map(|setting| setting.strip_prefix("ipvlan.mode = "))
+        self.start_only_settings.iter().find_map(|setting| setting.strip_prefix("ipvlan.mode = "))
     }
 
     /// Whether this is the host's physical interface `link`, which returns to the host when the guest stops.
     pub(crate) fn is_physical(&self, link: &str) -> bool {
-        self.link.as_deref() == Some(link) && self.at_start.iter().any(|setting| setting == PHYSICAL_TYPE)
+        self.link.as_deref() == Some(link) && self.start_only_settings.iter().any(|setting| setting == PHYSICAL_TYPE)
     }
 
-    fn set(&mut self, key: &str, value: &str) {
+    fn parse_setting(&mut self, key: &str, value: &str) {
         let value = value.to_owned();
         match key {
             "veth.pair" => self.host_name = value,
@@ -220,15 +223,15 @@ impl Interface {
                 let bridge = value.split(' ').skip_while(|word| *word != "master").nth(1).map(str::to_owned);
                 self.link = bridge.or_else(|| self.link.take());
             }
-            "veth.mode" if value == "bridge" => self.loose = true,
+            "veth.mode" if value == "bridge" => self.is_unattached = true,
             "flags" | "macvlan.mode" => {}
-            other => self.at_start.push(format!("{other} = {value}")),
+            other => self.start_only_settings.push(format!("{other} = {value}")),
         }
     }
 }
 
 /// Returns the disk behind a mount entry. Other entries, of devices and file systems of the kernel, are not recursive.
-fn disk(entry: &str) -> Option<Disk> {
+fn parse_disk_entry(entry: &str) -> Option<Disk> {
     let mut fields = entry.split(' ');
     let source = fields.next()?;
     let path = fields.next()?;
@@ -238,8 +241,8 @@ fn disk(entry: &str) -> Option<Disk> {
         source: unescape(source).into(),
         path: format!("/{}", unescape(path)).into(),
         readonly: options.split(',').any(|option| option == "ro"),
-        propagation: options.split(',').find_map(propagation),
-        shift: options.split(',').any(|option| option == IDMAP),
+        propagation: options.split(',').find_map(parse_propagation),
+        is_id_mapped: options.split(',').any(|option| option == IDMAP_OPTION),
     })
 }
 

@@ -22,30 +22,30 @@ use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 use rustix::io::Errno;
 
 /// Returns the rule that lets a privileged container use the device.
-pub(crate) fn rule(file: &DeviceFile) -> String {
-    format!("{} {}:{} rwm", letter(file.kind), file.major, file.minor)
+pub(crate) fn cgroup_rule(file: &DeviceFile) -> String {
+    format!("{} {}:{} rwm", type_letter(file.kind), file.major, file.minor)
 }
 
 /// Returns the path of the file on the host. `directory` is the guest's runtime directory.
-pub(crate) fn path(directory: &Path, container: &Container, file: &DeviceFile) -> Result<PathBuf, Error> {
+pub(crate) fn host_path(directory: &Path, container: &Container, file: &DeviceFile) -> Result<PathBuf, Error> {
     let DeviceFile { major, minor, mode, .. } = file;
-    let (uid, gid) = owner(container, file)?;
-    Ok(directory.join("devices").join(format!("{}-{major}-{minor}-{uid}-{gid}-{mode:o}", letter(file.kind))))
+    let (uid, gid) = host_owner_ids(container, file)?;
+    Ok(directory.join("devices").join(format!("{}-{major}-{minor}-{uid}-{gid}-{mode:o}", type_letter(file.kind))))
 }
 
 /// Makes the files of a guest that are not there yet. Returns the devices for which that fails, with the reasons.
-pub(crate) fn make_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
-    let made = |file: &DeviceFile| -> Result<(), Error> {
+pub(crate) fn create_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
+    let create_one = |file: &DeviceFile| -> Result<(), Error> {
         let container = guest.container()?;
-        let path = path(directory, container, file)?;
-        let (uid, gid) = owner(container, file)?;
-        let made = make(&path, file, uid, gid, root_of(container));
-        made.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
+        let path = host_path(directory, container, file)?;
+        let (uid, gid) = host_owner_ids(container, file)?;
+        let create_one = create_device_node(&path, file, uid, gid, host_ids_of_root(container));
+        create_one.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
     };
-    guest.device_files.iter().filter_map(|file| Some((file.device.clone(), made(file).err()?))).collect()
+    guest.device_files.iter().filter_map(|file| Some((file.device.clone(), create_one(file).err()?))).collect()
 }
 
-fn letter(kind: FileKind) -> char {
+fn type_letter(kind: FileKind) -> char {
     match kind {
         FileKind::Character => 'c',
         FileKind::Block => 'b',
@@ -53,36 +53,42 @@ fn letter(kind: FileKind) -> char {
 }
 
 /// Returns the ids of the owner and group on the host.
-fn owner(container: &Container, file: &DeviceFile) -> Result<(u32, u32), Error> {
-    let found = |key: &str, kind: IdKind, id: u32| {
+fn host_owner_ids(container: &Container, file: &DeviceFile) -> Result<(u32, u32), Error> {
+    let map_id = |key: &str, kind: IdKind, id: u32| {
         let why = || format!("device {}: {key}: the container has no id {id}: see {SECURITY_IDMAP_SIZE}", file.device);
-        on_host(container, kind, id).ok_or_else(|| Error::Unsupported(why()))
+        to_host_id(container, kind, id).ok_or_else(|| Error::Unsupported(why()))
     };
-    Ok((found("uid", IdKind::User, file.uid)?, found("gid", IdKind::Group, file.gid)?))
+    Ok((map_id("uid", IdKind::User, file.uid)?, map_id("gid", IdKind::Group, file.gid)?))
 }
 
 /// Returns the ids on the host of the container's root, a user and a group.
-pub(crate) fn root_of(container: &Container) -> [Option<u32>; 2] {
-    [IdKind::User, IdKind::Group].map(|kind| on_host(container, kind, 0))
+pub(crate) fn host_ids_of_root(container: &Container) -> [Option<u32>; 2] {
+    [IdKind::User, IdKind::Group].map(|kind| to_host_id(container, kind, 0))
 }
 
 /// Returns the id on the host of a user or group of the container; `None` if the container has no such id.
-fn on_host(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
-    let Some(own) = container.id_map else { return Some(id) };
-    let is_it = |ids: &&HostIds| ids.kind == kind && (ids.guest..ids.guest + ids.count).contains(&id);
-    match container.low_level.host_ids.iter().find(is_it) {
+fn to_host_id(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
+    let Some(container_range) = container.id_map else { return Some(id) };
+    let contains_id = |ids: &&HostIds| ids.kind == kind && (ids.guest..ids.guest + ids.count).contains(&id);
+    match container.low_level.host_ids.iter().find(contains_id) {
         Some(ids) => Some(ids.host + (id - ids.guest)),
-        None => (id < own.size).then(|| own.base + id),
+        None => (id < container_range.size).then(|| container_range.base + id),
     }
 }
 
-fn make(path: &Path, file: &DeviceFile, uid: u32, gid: u32, root: [Option<u32>; 2]) -> io::Result<()> {
+fn create_device_node(
+    path: &Path,
+    file: &DeviceFile,
+    uid: u32,
+    gid: u32,
+    root_ids: [Option<u32>; 2],
+) -> io::Result<()> {
     block_in_place(|| {
         let directory = path.parent().unwrap_or(path);
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         // The container's root mounts the files at its start. No other host user may reach them, because their modes
         // are meant for the container's users.
-        lchown(directory, root[0], root[1])?;
+        lchown(directory, root_ids[0], root_ids[1])?;
         let kind = match file.kind {
             FileKind::Character => FileType::CharacterDevice,
             FileKind::Block => FileType::BlockDevice,

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::{
-    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, listed, stamps,
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, list_stamps, status_or_log,
 };
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestSpec, GuestStatus, InstanceDriver, Links, Probe, State, Usage,
@@ -33,17 +33,17 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::cgroup::Group;
-use crate::config::Host;
+use crate::config::HostFacts;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::record::{Directory, Stamp};
-use crate::sealed::SealedProgram;
+use crate::sealed::SealedCopyCache;
 use crate::watch::Watcher;
 use crate::{LxcOptions, apparmor, probe, staged};
 
-pub(crate) use basalt_driver::host::step;
-use change::is_changing;
-use discover::Discovered;
+pub(crate) use basalt_driver::host::step_error;
+use change::has_pending_change;
+use discover::GuestProcesses;
 
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
@@ -53,18 +53,18 @@ const EVENT_QUEUE_CAPACITY: usize = 1024;
 pub struct LxcDriver {
     /// `STATE/lxc`, as passed to LXC.
     pub(crate) lxc_path: PathBuf,
-    prefix: String,
+    cgroup_prefix: String,
     pub(crate) runner: Arc<dyn CommandRunner>,
-    host: Host,
+    host: HostFacts,
     apparmor: apparmor::Loader,
     pub(crate) programs: Programs,
-    pub(crate) sealed: SealedProgram,
-    boot: String,
+    pub(crate) sealed_attach_cache: SealedCopyCache,
+    boot_id: String,
     watcher: Watcher,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
-    proxy_faults: proxies::Faults,
-    sockets: Sockets,
+    proxy_faults: proxies::LoggedFaults,
+    guest_api_sockets: Sockets,
 }
 
 impl LxcDriver {
@@ -73,126 +73,129 @@ impl LxcDriver {
     pub fn new(options: LxcOptions) -> Result<Self, Error> {
         let LxcOptions { state_dir, cgroup_prefix, runner, supervisor } = options;
         let lxc_path = create_engine_directory(&state_dir, "lxc")?;
-        let host = probe::host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
-        if host.layout.is_empty() {
+        let host =
+            probe::read_host_facts().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
+        if host.cgroup_layout.is_empty() {
             return Err(Error::Host("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup".into()));
         }
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
         let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         Ok(LxcDriver {
             lxc_path,
-            prefix,
+            cgroup_prefix: prefix,
             watcher: Watcher::new(supervisor, sender),
             runner,
             host,
             apparmor: apparmor::Loader::new(),
             programs: Programs::of_host(),
-            sealed: SealedProgram::default(),
-            boot: boot_id()?,
+            sealed_attach_cache: SealedCopyCache::default(),
+            boot_id: boot_id()?,
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),
-            proxy_faults: proxies::Faults::default(),
-            sockets: Sockets::default(),
+            proxy_faults: proxies::LoggedFaults::default(),
+            guest_api_sockets: Sockets::default(),
         })
     }
 
     pub(crate) fn directory(&self, id: InstanceId) -> Directory {
-        Directory::of(&self.lxc_path, id)
+        Directory::for_instance(&self.lxc_path, id)
     }
 
-    fn group(&self, id: InstanceId) -> Group<'_> {
-        Group::new(&self.host.layout, &self.prefix, &id.to_string())
+    fn cgroup(&self, id: InstanceId) -> Group<'_> {
+        Group::new(&self.host.cgroup_layout, &self.cgroup_prefix, &id.to_string())
     }
 
-    fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.directory(id).stamp().map_err(step(id, "read the record"))
+    fn read_stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
+        self.directory(id).read_stamp().map_err(step_error(id, "read the record"))
     }
 
     /// The init of a running guest.
-    pub(crate) async fn running(&self, id: InstanceId) -> Result<Process, Error> {
-        let stamp = self.stamp(id)?.ok_or(Error::NotFound { id })?;
+    pub(crate) async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
+        let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         self.discover(&stamp, true).await?.init.ok_or(Error::NotRunning { id })
     }
 
     /// Fails if the guest is stopped or frozen: a process that enters a frozen guest would hang.
     pub(crate) async fn require_unfrozen(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        if self.group(id).frozen() {
+        self.require_running(id).await?;
+        if self.cgroup(id).is_frozen() {
             return Err(Error::Frozen { id });
         }
         Ok(())
     }
 
-    async fn status(&self, stamp: &Stamp, wait: bool) -> Result<GuestStatus, Error> {
-        let seen = self.discover(stamp, wait).await?;
-        let same_boot = seen.last.as_ref().is_some_and(|last| last.boot == self.boot);
-        let is_running = seen.is_running();
+    async fn status(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestStatus, Error> {
+        let processes = self.discover(stamp, wait_for_transition).await?;
+        let same_boot = processes.last_start.as_ref().is_some_and(|last_start| last_start.boot == self.boot_id);
+        let is_running = processes.is_running();
         let state = match () {
             () if !is_running => State::Stopped,
-            () if self.group(stamp.id).frozen() => State::Frozen,
+            () if self.cgroup(stamp.id).is_frozen() => State::Frozen,
             () => State::Running,
         };
         // A change that a crash interrupted must be repeated.
-        let is_changing = is_running && is_changing(&self.directory(stamp.id));
-        let has_ended = wait && !is_running;
+        let is_changing = is_running && has_pending_change(&self.directory(stamp.id));
+        let has_ended = wait_for_transition && !is_running;
         // A start is recorded with its monitor, unless it was a reboot that failed or the guest ended at once.
-        let has_failed = has_ended && same_boot && seen.last.as_ref().is_some_and(|last| last.monitor.is_none());
+        let has_failed = has_ended
+            && same_boot
+            && processes.last_start.as_ref().is_some_and(|last_start| last_start.monitor.is_none());
         Ok(GuestStatus {
             id: stamp.id,
             epoch: stamp.epoch,
             state,
-            start: seen.last.as_ref().map_or(0, |last| last.start),
+            start: processes.last_start.as_ref().map_or(0, |last_start| last_start.start),
             generation: if is_changing { Generation::default() } else { stamp.generation },
-            pid: seen.init.map(|init| init.pid),
-            started_at: seen.last.as_ref().map(|last| last.at),
-            same_boot,
+            pid: processes.init.map(|init| init.pid),
+            started_at: processes.last_start.as_ref().map(|last_start| last_start.at),
+            started_in_this_boot: same_boot,
             failure: if has_failed { self.logged_failure(stamp.id).map(Problem::other) } else { None },
         })
     }
 
     /// Cleans up after a guest has ended: waits for its monitor, then removes what the monitor left.
-    async fn clean_up(&self, stamp: &Stamp, seen: &Discovered) -> Result<(), Error> {
+    async fn clean_up(&self, stamp: &Stamp, processes: &GuestProcesses) -> Result<(), Error> {
         let id = stamp.id;
-        if let Some(monitor) = seen.monitor {
-            stop::wait_for_monitor(monitor).await.map_err(step(id, "wait for the monitor"))?;
+        if let Some(monitor) = processes.monitor {
+            stop::await_or_kill_monitor(monitor).await.map_err(step_error(id, "wait for the monitor"))?;
         }
-        self.end_proxies(id).await;
-        staged::remove_all(self.directory(id).path()).map_err(step(id, "remove the mounts on the host"))?;
-        let group = self.group(id);
+        self.stop_proxies(id).await;
+        staged::remove_all(self.directory(id).path()).map_err(step_error(id, "remove the mounts on the host"))?;
+        let group = self.cgroup(id);
         if group.exists() {
-            group.remove().await.map_err(step(id, "remove the cgroups"))?;
+            group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
-        stop::wait_for_links(&stamp.host_names).await.map_err(step(id, "wait for the network interfaces"))
+        stop::wait_for_links_gone(&stamp.host_names).await.map_err(step_error(id, "wait for the network interfaces"))
     }
 
     /// Kills the guest, even one that is rebooting and about to come back.
     async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         loop {
-            let seen = self.discover(stamp, true).await?;
-            self.kill_guest_once(stamp, &seen).await?;
+            let processes = self.discover(stamp, true).await?;
+            self.kill_guest_once(stamp, &processes).await?;
             if !self.is_starting(stamp.id)? {
                 return Ok(());
             }
         }
     }
 
-    async fn kill_guest_once(&self, stamp: &Stamp, seen: &Discovered) -> Result<(), Error> {
+    async fn kill_guest_once(&self, stamp: &Stamp, processes: &GuestProcesses) -> Result<(), Error> {
         let id = stamp.id;
-        if let Some(init) = seen.init {
-            init.kill().map_err(step(id, "kill"))?;
-            let group = self.group(id);
-            if group.frozen() {
+        if let Some(init) = processes.init {
+            init.kill().map_err(step_error(id, "kill"))?;
+            let group = self.cgroup(id);
+            if group.is_frozen() {
                 // On version 1 a frozen process cannot die. The group may already be gone if the guest was frozen only
                 // briefly.
-                match ignore_missing(group.freeze(false).await) {
+                match ignore_missing(group.set_frozen(false).await) {
                     // The kernel returns this if the group is removed while its file is open.
                     Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
-                    result => result.map_err(step(id, "thaw"))?,
+                    result => result.map_err(step_error(id, "thaw"))?,
                 }
             }
-            stop::wait_for_init(init).await.map_err(step(id, "kill"))?;
+            stop::wait_for_init_exit(init).await.map_err(step_error(id, "kill"))?;
         }
-        self.clean_up(stamp, seen).await
+        self.clean_up(stamp, processes).await
     }
 }
 
@@ -208,31 +211,31 @@ impl InstanceDriver for LxcDriver {
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
-        for stamp in stamps(&self.lxc_path, &self.locks)? {
-            all.extend(listed(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
+        for stamp in list_stamps(&self.lxc_path, &self.locks)? {
+            all.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
         Ok(all)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
-        let Some(stamp) = self.stamp(id)? else { return Ok(None) };
-        let found = self.status(&stamp, true).await?;
+        let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
+        let guest_status = self.status(&stamp, true).await?;
         // A start that failed early has created no cgroup, but may have created mounts.
-        let is_clean = || !self.group(id).exists() && !staged::has_any(self.directory(id).path());
-        if found.state != State::Stopped || is_clean() {
-            self.renew_lxcfs(&found).await;
-            self.renew_proxies(&found).await;
-            self.restore_neighbour_proxies(&found).await;
-            return Ok(Some(found));
+        let is_clean = || !self.cgroup(id).exists() && !staged::has_any(self.directory(id).path());
+        if guest_status.state != State::Stopped || is_clean() {
+            self.remount_stale_lxcfs(&guest_status).await;
+            self.restart_missing_proxies(&guest_status).await;
+            self.restore_neighbour_proxies(&guest_status).await;
+            return Ok(Some(guest_status));
         }
         if let Some(_lock) = self.locks.try_lock(id) {
             // The guest ended by itself, and its monitor cannot remove the group that it runs in.
-            let seen = self.discover(&stamp, true).await?;
-            if !seen.is_running() {
-                self.clean_up(&stamp, &seen).await?;
+            let processes = self.discover(&stamp, true).await?;
+            if !processes.is_running() {
+                self.clean_up(&stamp, &processes).await?;
             }
         }
-        Ok(Some(found))
+        Ok(Some(guest_status))
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
@@ -247,55 +250,55 @@ impl InstanceDriver for LxcDriver {
 
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        let Some(stamp) = self.stamp(id)? else { return Ok(()) };
-        let seen = self.discover(&stamp, true).await?;
-        if let Some(init) = seen.init
+        let Some(stamp) = self.read_stamp(id)? else { return Ok(()) };
+        let processes = self.discover(&stamp, true).await?;
+        if let Some(init) = processes.init
             && !mode.force
         {
-            let asked = async {
+            let clean_shutdown = async {
                 // A frozen guest would not react.
-                if self.group(id).frozen() {
-                    self.group(id).freeze(false).await.map_err(step(id, "thaw"))?;
+                if self.cgroup(id).is_frozen() {
+                    self.cgroup(id).set_frozen(false).await.map_err(step_error(id, "thaw"))?;
                 }
-                self.ask_to_stop(id, init).await
+                self.shut_down_cleanly(id, init).await
             };
-            await_shutdown(id, mode, asked).await?;
+            await_shutdown(id, mode, clean_shutdown).await?;
         }
         self.kill_guest(&stamp).await
     }
 
     async fn pause(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        self.group(id).freeze(true).await.map_err(step(id, "pause"))
+        self.require_running(id).await?;
+        self.cgroup(id).set_frozen(true).await.map_err(step_error(id, "pause"))
     }
 
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        self.group(id).freeze(false).await.map_err(step(id, "resume"))
+        self.require_running(id).await?;
+        self.cgroup(id).set_frozen(false).await.map_err(step_error(id, "resume"))
     }
 
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        if let Some(stamp) = self.stamp(id)? {
+        if let Some(stamp) = self.read_stamp(id)? {
             self.kill_guest(&stamp).await?;
         }
-        self.sockets.close(id);
-        files::remove_lock(&self.lxc_path, &id.to_string()).map_err(step(id, "remove the engine's lock"))?;
+        self.guest_api_sockets.close(id);
+        files::remove_lock(&self.lxc_path, &id.to_string()).map_err(step_error(id, "remove the engine's lock"))?;
         // The parent directories and parent cgroups stay, empty or not: another guest, of this node or of another one on
         // this host, may be about to start, and LXC fails if one disappears between two of its steps.
-        self.directory(id).remove().map_err(step(id, "remove the runtime directory"))
+        self.directory(id).remove().map_err(step_error(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
-        self.running(id).await?;
-        Ok(self.group(id).usage())
+        self.require_running(id).await?;
+        Ok(self.cgroup(id).usage())
     }
 
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
-        Ok(Links::Namespace(self.running(id).await?.pid))
+        Ok(Links::Namespace(self.require_running(id).await?.pid))
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
         self.events.lock().take()
     }
 

@@ -23,57 +23,62 @@ use nix::sys::termios::{OutputFlags, SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
-use crate::driver::{LxcDriver, step};
+use crate::driver::{LxcDriver, step_error};
 use crate::process::{PidFd, Process};
-use crate::sealed::{Sealed, lacks_host_root};
+use crate::sealed::{SealedCopy, lacks_host_root};
 use crate::seccomp;
-use detach::detach_after;
+use detach::detach_after_exit;
 
 /// Time limit from the start of LXC's program to the process inside the guest.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Size in bytes at which the log is emptied. Errors of failed commands go there, too.
-const MAX_ATTACH_LOG: u64 = 256 * 1024;
+const MAX_ATTACH_LOG_BYTES: u64 = 256 * 1024;
 /// Default working directory of root.
-const HOME: &str = "/root";
+const ROOT_HOME: &str = "/root";
 /// Changes the working directory, then becomes the command: LXC cannot do the former.
-const IN_DIRECTORY: &str = r#"cd -- "$1" && shift && exec "$@""#;
+const CHDIR_AND_EXEC_SCRIPT: &str = r#"cd -- "$1" && shift && exec "$@""#;
 
 #[async_trait]
 impl GuestAccess for LxcDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
         self.require_unfrozen(id).await?;
-        let copy = self.sealed_attach(id).await;
-        let invocation = self.attach(id, &request, copy.as_ref().map_or(&self.programs.attach, |copy| &copy.path))?;
-        let (io, stdio) = open(request.terminal).map_err(step(id, "create a terminal or pipes"))?;
-        let mut process = self.process(id, invocation, &io, stdio).await?;
-        process._program = copy;
-        process.wait_until_started(true).await.map_err(step(id, "enter"))?;
-        process.detach_at_end().map_err(step(id, "watch"))?;
+        let sealed_copy = self.sealed_attach(id).await;
+        let invocation = self.attach_command(
+            id,
+            &request,
+            sealed_copy.as_ref().map_or(&self.programs.attach, |sealed_copy| &sealed_copy.path),
+        )?;
+        let (io, stdio) =
+            open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
+        let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
+        process._program = sealed_copy;
+        process.wait_until_started(true).await.map_err(step_error(id, "enter"))?;
+        process.spawn_detacher().map_err(step_error(id, "watch"))?;
         Ok((io, Box::new(process)))
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.running(id).await?;
-        let (io, stdio) = open(Some((80, 24))).map_err(step(id, "make a terminal"))?;
+        self.require_running(id).await?;
+        let (io, stdio) = open_terminal_or_pipes(Some((80, 24))).map_err(step_error(id, "make a terminal"))?;
         let invocation = Invocation::new("setsid")
             .args(["--ctty", "--wait"])
             .arg(self.programs.console.to_string_lossy())
             .args(self.container_args(id))
             // The console itself, without an escape key: closing our end detaches.
             .args(["-t", "0", "-e", "-1", "-q"]);
-        let mut process = self.process(id, invocation, &io, stdio).await?;
-        process.wait_until_started(false).await.map_err(step(id, "attach to the console"))?;
+        let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
+        process.wait_until_started(false).await.map_err(step_error(id, "attach to the console"))?;
         Ok((io, Box::new(process)))
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        self.logs(id, &["console.log.1", "console.log"])
+        self.read_logs(id, &["console.log.1", "console.log"])
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
         let directory = self.directory(id);
-        if directory.stamp().map_err(step(id, "read the record"))?.is_none() {
+        if directory.read_stamp().map_err(step_error(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
         // The older half first: output printed meanwhile may survive, but cleared output must not come back.
@@ -82,14 +87,14 @@ impl GuestAccess for LxcDriver {
             match block_in_place(|| std::fs::OpenOptions::new().write(true).truncate(true).open(directory.file(name))) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(step(id, "clear the log")(error)),
+                Err(error) => return Err(step_error(id, "clear the log")(error)),
             }
         }
         Ok(())
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        self.logs(id, &["lxc.log", "attach.log"])
+        self.read_logs(id, &["lxc.log", "attach.log"])
     }
 }
 
@@ -98,9 +103,9 @@ impl LxcDriver {
         ["-P".to_owned(), self.lxc_path.to_string_lossy().into_owned(), "-n".to_owned(), id.to_string()]
     }
 
-    fn logs(&self, id: InstanceId, names: &[&str]) -> Result<Vec<u8>, Error> {
+    fn read_logs(&self, id: InstanceId, names: &[&str]) -> Result<Vec<u8>, Error> {
         let directory = self.directory(id);
-        if directory.stamp().map_err(step(id, "read the record"))?.is_none() {
+        if directory.read_stamp().map_err(step_error(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
         let mut all = Vec::new();
@@ -108,28 +113,28 @@ impl LxcDriver {
             match fs::read(directory.file(name)) {
                 Ok(bytes) => all.extend(bytes),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(step(id, "read the log")(error)),
+                Err(error) => return Err(step_error(id, "read the log")(error)),
             }
         }
         Ok(all)
     }
 
     /// Returns the copy of `lxc-attach` for this guest, if it can have one.
-    async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<Sealed>> {
+    async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<SealedCopy>> {
         fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
-        self.sealed.of(&self.programs.attach, &*self.runner).await
+        self.sealed_attach_cache.get_or_create(&self.programs.attach, &*self.runner).await
     }
 
-    fn attach(&self, id: InstanceId, request: &ExecRequest, program: &Path) -> Result<Invocation, Error> {
+    fn attach_command(&self, id: InstanceId, request: &ExecRequest, program: &Path) -> Result<Invocation, Error> {
         block_in_place(|| {
             if request.command.first().is_none_or(String::is_empty) {
                 return Err(Error::Unsupported("the command is empty".into()));
             }
             let log = self.directory(id).file("attach.log");
-            if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG) {
-                std::fs::File::create(&log).map_err(step(id, "empty the log"))?;
+            if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG_BYTES) {
+                std::fs::File::create(&log).map_err(step_error(id, "empty the log"))?;
             }
-            let engine = seccomp::engine(&self.directory(id), program);
+            let engine = seccomp::lxc_command(&self.directory(id), program);
             let mut invocation = match request.terminal {
                 // LXC copies only to and from its controlling terminal.
                 Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
@@ -137,7 +142,7 @@ impl LxcDriver {
             };
             // LXC keeps the working directory if the guest has one of the same name.
             invocation = invocation.directory(match request.cwd {
-                None if request.uid == 0 && Path::new(HOME).is_dir() => HOME,
+                None if request.uid == 0 && Path::new(ROOT_HOME).is_dir() => ROOT_HOME,
                 None | Some(_) => "/",
             });
             invocation = invocation.args(self.container_args(id)).args(["-q", "-o"]).arg(log.to_string_lossy());
@@ -152,31 +157,31 @@ impl LxcDriver {
             }
             invocation = invocation.arg("--");
             if let Some(cwd) = request.cwd.as_deref().filter(|cwd| !matches!(*cwd, "" | "/")) {
-                invocation = invocation.args(["/bin/sh", "-c", IN_DIRECTORY, "sh", cwd]);
+                invocation = invocation.args(["/bin/sh", "-c", CHDIR_AND_EXEC_SCRIPT, "sh", cwd]);
             }
             Ok(invocation.args(request.command.iter().cloned()))
         })
     }
 
     /// Starts one of LXC's programs.
-    async fn process(
+    async fn spawn_lxc_program(
         &self,
         id: InstanceId,
         invocation: Invocation,
         io: &GuestIo,
         stdio: [OwnedFd; 3],
     ) -> Result<LxcProcess, Error> {
-        let failed = |error: basalt_runtime::ExecError| Error::Step {
+        let attach_error = |error: basalt_runtime::ExecError| Error::Step {
             id,
             doing: "attach",
             detail: error.to_string(),
             source: Some(Box::new(error)),
         };
         let terminal = match io {
-            GuestIo::Terminal(master) => Some(master.try_clone().map_err(step(id, "duplicate the terminal"))?),
+            GuestIo::Terminal(master) => Some(master.try_clone().map_err(step_error(id, "duplicate the terminal"))?),
             GuestIo::Pipes { .. } => None,
         };
-        let attached = self.runner.attach(invocation, stdio).await.map_err(failed)?;
+        let attached = self.runner.attach(invocation, stdio).await.map_err(attach_error)?;
         let pid = attached.pid().unsigned_abs();
         let child = Process::find(pid);
         let (sender, code) = watch::channel(None);
@@ -189,12 +194,12 @@ impl LxcDriver {
         });
         Ok(LxcProcess {
             id,
-            pid,
+            child_pid: pid,
             child,
-            engine: None,
-            inner: None,
+            lxc_program: None,
+            guest_process: None,
             terminal,
-            code,
+            exit_code: code,
             _program: None,
             _detacher: None,
             _waiter: waiter,
@@ -213,14 +218,14 @@ struct LxcProcess {
     id: InstanceId,
     /// Our child; `None` if it ended at once.
     child: Option<Process>,
-    pid: u32,
+    child_pid: u32,
     /// LXC's program: our child or, with a terminal, the child of that one.
-    engine: Option<(Process, PidFd)>,
-    inner: Option<(Process, PidFd)>,
+    lxc_program: Option<(Process, PidFd)>,
+    guest_process: Option<(Process, PidFd)>,
     terminal: Option<OwnedFd>,
-    code: watch::Receiver<Option<Result<i32, String>>>,
+    exit_code: watch::Receiver<Option<Result<i32, String>>>,
     /// Kept open for `setsid` and `setarch`, which run it by its path.
-    _program: Option<Arc<Sealed>>,
+    _program: Option<Arc<SealedCopy>>,
     /// Terminates LXC's program soon after the process in the guest exits.
     _detacher: Option<Task<()>>,
     /// Kills our child and its group when dropped.
@@ -228,50 +233,53 @@ struct LxcProcess {
 }
 
 impl LxcProcess {
-    /// Waits until LXC's program runs and, with `inside`, until its process has become the command; or until the program
+    /// Waits until LXC's program runs and, if needed, until its child has become the command; or until the program
     /// has ended.
-    async fn wait_until_started(&mut self, inside: bool) -> io::Result<()> {
+    async fn wait_until_started(&mut self, needs_guest_process: bool) -> io::Result<()> {
         let Some(child) = self.child else { return Ok(()) };
         let deadline = Instant::now() + ENTER_TIMEOUT;
         let mut is_ready = false;
         loop {
             // LXC needs longer than this to start. Woken early by the exit code.
-            let _ = tokio::time::timeout(POLL_INTERVAL, self.code.wait_for(Option::is_some)).await;
-            if self.code.borrow().is_some() {
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.exit_code.wait_for(Option::is_some)).await;
+            if self.exit_code.borrow().is_some() {
                 return Ok(());
             }
-            if self.engine.is_none() {
+            if self.lxc_program.is_none() {
                 let engine = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
-                self.engine = with_pidfd(engine)?;
+                self.lxc_program = with_pidfd(engine)?;
             }
-            let is_late = Instant::now() > deadline;
-            if let Some((engine, _)) = &self.engine {
-                if inside && self.inner.is_none() {
+            let has_timed_out = Instant::now() > deadline;
+            if let Some((engine, _)) = &self.lxc_program {
+                if needs_guest_process && self.guest_process.is_none() {
                     let is_inside = |child: &Process| child.pid_namespace_depth() > engine.pid_namespace_depth();
-                    self.inner = with_pidfd(find_child(*engine, is_inside))?;
+                    self.guest_process = with_pidfd(find_child(*engine, is_inside))?;
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
-                let started = !inside || self.inner.is_some() || self.terminal.is_some() && engine.has_zombie_inside();
+                let has_started = !needs_guest_process
+                    || self.guest_process.is_some()
+                    || self.terminal.is_some() && engine.has_zombie_inside();
                 // Switch to raw mode as early as possible: earlier output gets extra carriage returns.
-                is_ready = is_ready || started && self.make_raw()?;
+                is_ready = is_ready || has_started && self.try_make_raw()?;
                 // If a signal ends the process while LXC sets it up, LXC exits with 1. A frozen guest may stay that way.
-                let is_early = !is_late && self.inner.as_ref().is_some_and(|(inner, _)| inner.is_before_exec());
-                if is_ready && !is_early {
+                let awaits_exec =
+                    !has_timed_out && self.guest_process.as_ref().is_some_and(|(inner, _)| inner.is_before_exec());
+                if is_ready && !awaits_exec {
                     return Ok(());
                 }
             }
-            if is_late {
+            if has_timed_out {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the engine did not start the process in time"));
             }
         }
     }
 
     /// With a terminal, terminates LXC's program soon after the process exits, even if background jobs still run.
-    fn detach_at_end(&mut self) -> io::Result<()> {
-        let (Some((engine, _)), Some(terminal)) = (&self.engine, &self.terminal) else { return Ok(()) };
-        let inner = self.inner.as_ref().map(|(inner, _)| *inner);
+    fn spawn_detacher(&mut self) -> io::Result<()> {
+        let (Some((engine, _)), Some(terminal)) = (&self.lxc_program, &self.terminal) else { return Ok(()) };
+        let inner = self.guest_process.as_ref().map(|(inner, _)| *inner);
         let id = self.id;
-        let detached = detach_after(inner, *engine, terminal.try_clone()?);
+        let detached = detach_after_exit(inner, *engine, terminal.try_clone()?);
         self._detacher = Some(spawn("lxc detach", async move {
             if let Err(error) = detached.await {
                 tracing::warn!(instance = %id, %error, "cannot detach from the terminal of a process that has ended");
@@ -282,7 +290,7 @@ impl LxcProcess {
 
     /// LXC makes our terminal almost raw, but still has it add a carriage return to each line. Once that has happened,
     /// turns it off. Returns whether the terminal is ready.
-    fn make_raw(&self) -> io::Result<bool> {
+    fn try_make_raw(&self) -> io::Result<bool> {
         let Some(terminal) = &self.terminal else { return Ok(true) };
         let mut settings = tcgetattr(terminal)?;
         if !settings.output_flags.contains(OutputFlags::OPOST) {
@@ -294,8 +302,8 @@ impl LxcProcess {
     }
 }
 
-fn find_child(of: Process, which: impl Fn(&Process) -> bool) -> Option<Process> {
-    of.children().into_iter().filter_map(Process::find).find(which)
+fn find_child(parent: Process, predicate: impl Fn(&Process) -> bool) -> Option<Process> {
+    parent.children().into_iter().filter_map(Process::find).find(predicate)
 }
 
 fn with_pidfd(process: Option<Process>) -> io::Result<Option<(Process, PidFd)>> {
@@ -306,22 +314,25 @@ fn with_pidfd(process: Option<Process>) -> io::Result<Option<(Process, PidFd)>> 
 #[async_trait]
 impl GuestProcess for LxcProcess {
     fn signal(&self, signal: i32) -> Result<(), Error> {
-        let known = Signal::from_named_raw(signal);
-        let signal = known.ok_or_else(|| Error::Unsupported(format!("signal {signal} cannot be sent")))?;
+        let named_signal = Signal::from_named_raw(signal);
+        let signal = named_signal.ok_or_else(|| Error::Unsupported(format!("signal {signal} cannot be sent")))?;
         // `None` if the process has ended.
-        self.inner.as_ref().map_or(Ok(()), |(_, handle)| handle.signal(signal)).map_err(step(self.id, "signal"))
+        self.guest_process
+            .as_ref()
+            .map_or(Ok(()), |(_, handle)| handle.signal(signal))
+            .map_err(step_error(self.id, "signal"))
     }
 
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
         let Some(terminal) = &self.terminal else { return Ok(()) };
         let size = rustix::termios::Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         let resized = rustix::termios::tcsetwinsize(terminal.as_fd(), size);
-        resized.map_err(io::Error::from).map_err(step(self.id, "resize"))
+        resized.map_err(io::Error::from).map_err(step_error(self.id, "resize"))
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
         let lost = || "the task waiting for it was lost".to_owned();
-        let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
+        let code = self.exit_code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
         code.unwrap_or_else(|| Err(lost())).map_err(|detail| Error::Step {
             id: self.id,
             doing: "wait for a process",
@@ -333,12 +344,12 @@ impl GuestProcess for LxcProcess {
 
 impl Drop for LxcProcess {
     fn drop(&mut self) {
-        if self.code.borrow().is_some() {
+        if self.exit_code.borrow().is_some() {
             return;
         }
-        if let Some((inner, _)) = &self.inner
-            && inner.alive()
-            && let Some(group) = inner.group().filter(|group| *group == inner.pid || *group == self.pid)
+        if let Some((inner, _)) = &self.guest_process
+            && inner.is_alive()
+            && let Some(group) = inner.group().filter(|group| *group == inner.pid || *group == self.child_pid)
         {
             // With a terminal the process leads its own group; with pipes it is in our child's. Kill the group here,
             // because the waiter task cannot find it once our child is dead.
@@ -347,7 +358,7 @@ impl Drop for LxcProcess {
                 tracing::debug!(instance = %self.id, %error, "cannot kill the process group");
             }
         }
-        for (_, handle) in self.inner.iter().chain(&self.engine) {
+        for (_, handle) in self.guest_process.iter().chain(&self.lxc_program) {
             if let Err(error) = handle.signal(Signal::KILL) {
                 tracing::warn!(instance = %self.id, %error, "cannot kill an abandoned process");
             }
@@ -356,8 +367,8 @@ impl Drop for LxcProcess {
 }
 
 /// Our ends, and the standard streams of the process.
-fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
-    if let Some((columns, rows)) = terminal {
+fn open_terminal_or_pipes(terminal_size: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
+    if let Some((columns, rows)) = terminal_size {
         let (master, slave) = basalt_driver::terminal::open(columns, rows)?;
         let mut raw = tcgetattr(&slave)?;
         cfmakeraw(&mut raw);

@@ -19,31 +19,31 @@ use tokio::sync::oneshot;
 use crate::process::Process;
 
 /// Does `work` in a thread of its own, which may enter a guest.
-pub(crate) async fn on_thread<T: Send + 'static>(
+pub(crate) async fn run_on_own_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (answer, reply) = oneshot::channel();
+    let (result_sender, result_receiver) = oneshot::channel();
     std::thread::Builder::new().name("mounts".to_owned()).spawn(move || {
         // The caller may be gone.
-        let _ = answer.send(work());
+        let _ = result_sender.send(work());
     })?;
-    reply.await.unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))
+    result_receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread panicked")))
 }
 
 /// The mount namespace of a guest, and its users and groups.
-pub(crate) struct Guest {
-    mounts: File,
-    pub(crate) users: HostIds,
-    pub(crate) groups: HostIds,
+pub(crate) struct GuestNamespaces {
+    mount_namespace: File,
+    pub(crate) uid_map: GuestIdMap,
+    pub(crate) gid_map: GuestIdMap,
 }
 
 /// ID map of a guest's users or groups: pairs of the first guest ID and the range of host IDs. The first pair begins
 /// with the guest's root.
-pub(crate) struct HostIds(Vec<(u32, Range<u32>)>);
+pub(crate) struct GuestIdMap(Vec<(u32, Range<u32>)>);
 
-impl HostIds {
+impl GuestIdMap {
     /// Reads `uid_map` or `gid_map`. There are several lines if the guest has ids of the host (`raw.idmap`).
-    fn read(init: Process, map: &str) -> io::Result<Self> {
+    fn read(init: Process, file_name: &str) -> io::Result<Self> {
         let range = |line: &str| {
             let mut fields = line.split_whitespace().map_while(|field| field.parse::<u32>().ok());
             let first = fields.next()?;
@@ -51,23 +51,23 @@ impl HostIds {
             let size = fields.next()?;
             Some((first, base..base.saturating_add(size)))
         };
-        let text = fs::read_to_string(format!("/proc/{}/{map}", init.pid))?;
-        Ok(HostIds(text.lines().filter_map(range).collect()))
+        let text = fs::read_to_string(format!("/proc/{}/{file_name}", init.pid))?;
+        Ok(GuestIdMap(text.lines().filter_map(range).collect()))
     }
 
     /// Whether an id of the host is one of the guest's.
-    pub(crate) fn has(&self, id: u32) -> bool {
+    pub(crate) fn contains_host_id(&self, id: u32) -> bool {
         self.0.iter().any(|(_, range)| range.contains(&id))
     }
 
     /// Returns `id` if it is one of the guest's, else that of its root.
-    fn nearest(&self, id: u32) -> u32 {
+    fn mapped_or_root(&self, id: u32) -> u32 {
         let root = self.0.first().map_or(id, |(_, range)| range.start);
-        if self.has(id) { id } else { root }
+        if self.contains_host_id(id) { id } else { root }
     }
 
     /// Returns the host's id for one of the guest. `None` if the guest has no such id.
-    pub(crate) fn of(&self, id: u32) -> Option<u32> {
+    pub(crate) fn to_host(&self, id: u32) -> Option<u32> {
         self.0.iter().find_map(|(first, range)| {
             let host = range.start.checked_add(id.checked_sub(*first)?)?;
             range.contains(&host).then_some(host)
@@ -75,44 +75,50 @@ impl HostIds {
     }
 }
 
-impl Guest {
+impl GuestNamespaces {
     pub(crate) fn open(init: Process) -> io::Result<Self> {
         let mounts = File::open(format!("/proc/{}/ns/mnt", init.pid))?;
-        let users = HostIds::read(init, "uid_map")?;
-        let groups = HostIds::read(init, "gid_map")?;
-        match init.alive() {
-            true => Ok(Guest { mounts, users, groups }),
+        let users = GuestIdMap::read(init, "uid_map")?;
+        let groups = GuestIdMap::read(init, "gid_map")?;
+        match init.is_alive() {
+            true => Ok(GuestNamespaces { mount_namespace: mounts, uid_map: users, gid_map: groups }),
             // The pid may already belong to another process.
             false => Err(io::Error::new(io::ErrorKind::NotFound, "the guest has ended")),
         }
     }
 
     /// Moves this thread into the guest's mount namespace.
-    pub(crate) fn enter(&self) -> io::Result<()> {
+    pub(crate) fn enter_mount_namespace(&self) -> io::Result<()> {
         rustix::thread::set_thread_groups(&[])?;
-        Ok(setns(&self.mounts, CloneFlags::CLONE_NEWNS)?)
+        Ok(setns(&self.mount_namespace, CloneFlags::CLONE_NEWNS)?)
     }
 
     /// Runs `work` with the file system IDs of the owner of `directory`, or of the guest's root if the owner is not in
     /// the guest's ID map. The host's root is unmapped on an id-mapped mount, and has too many rights: the guest may
     /// have replaced the directory with a link to a host directory that it may only read.
-    pub(crate) fn as_owner<T>(&self, directory: &Path, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.as_owner_of(&fs::metadata(directory)?, work)
+    pub(crate) fn run_as_directory_owner<T>(
+        &self,
+        directory: &Path,
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.run_as_owner_of(&fs::metadata(directory)?, work)
     }
 
-    /// Like [`Guest::as_owner`], for the last component of `path`. If the guest owns the parent directory, its mode is
+    /// Like [`GuestNamespaces::run_as_directory_owner`], for the last component of `path`. If the guest owns the parent directory, its mode is
     /// overridden, as for the guest's root. `work` gets the open directory, which the guest cannot replace, and must
     /// not follow links.
-    pub(crate) fn in_parent<T>(
+    pub(crate) fn run_in_parent_directory<T>(
         &self,
         path: &Path,
         work: impl FnOnce(&File, &OsStr) -> rustix::io::Result<T>,
     ) -> io::Result<T> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         let directory = File::from(open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?);
-        let found = directory.metadata()?;
-        self.as_owner_of(&found, || {
-            if self.users.has(found.uid()) && self.groups.has(found.gid()) {
+        let owner_metadata = directory.metadata()?;
+        self.run_as_owner_of(&owner_metadata, || {
+            if self.uid_map.contains_host_id(owner_metadata.uid())
+                && self.gid_map.contains_host_id(owner_metadata.gid())
+            {
                 // The kernel drops this capability at each change to a non-root user.
                 let mut sets = capabilities(None)?;
                 sets.effective |= sets.permitted & CapabilitySet::DAC_OVERRIDE;
@@ -122,13 +128,13 @@ impl Guest {
         })
     }
 
-    fn as_owner_of<T>(&self, found: &Metadata, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        setfsgid(Gid::from_raw(self.groups.nearest(found.gid())));
-        setfsuid(Uid::from_raw(self.users.nearest(found.uid())));
-        let done = work();
+    fn run_as_owner_of<T>(&self, owner_metadata: &Metadata, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        setfsgid(Gid::from_raw(self.gid_map.mapped_or_root(owner_metadata.gid())));
+        setfsuid(Uid::from_raw(self.uid_map.mapped_or_root(owner_metadata.uid())));
+        let result = work();
         setfsuid(Uid::from_raw(0));
         setfsgid(Gid::from_raw(0));
-        done
+        result
     }
 }
 
@@ -138,10 +144,13 @@ mod tests {
 
     #[test]
     fn a_user_of_the_host_can_be_one_of_the_guest() {
-        let ids = HostIds(vec![(0, 1_000_000..1_001_000), (1000, 1000..1001), (1001, 1_001_001..1_065_536)]);
-        assert_eq!([0, 1000, 1_000_007, 1_001_001].map(|id| ids.nearest(id)), [1_000_000, 1000, 1_000_007, 1_001_001]);
-        assert!(ids.has(1000) && !ids.has(0), "the host's root is none of them");
+        let ids = GuestIdMap(vec![(0, 1_000_000..1_001_000), (1000, 1000..1001), (1001, 1_001_001..1_065_536)]);
+        assert_eq!(
+            [0, 1000, 1_000_007, 1_001_001].map(|id| ids.mapped_or_root(id)),
+            [1_000_000, 1000, 1_000_007, 1_001_001]
+        );
+        assert!(ids.contains_host_id(1000) && !ids.contains_host_id(0), "the host's root is none of them");
         let hosts = [Some(1_000_000), Some(1000), Some(1_001_001), Some(1_065_535), None];
-        assert_eq!([0, 1000, 1001, 65_535, 65_536].map(|id| ids.of(id)), hosts);
+        assert_eq!([0, 1000, 1001, 65_535, 65_536].map(|id| ids.to_host(id)), hosts);
     }
 }

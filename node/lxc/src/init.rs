@@ -18,7 +18,7 @@ pub(crate) enum Init {
 
 impl Init {
     /// The kind of init, by the file name of its program.
-    pub(crate) fn named(program: &str) -> Self {
+    pub(crate) fn from_program_name(program: &str) -> Self {
         match program {
             "systemd" => Init::Systemd,
             "busybox" | "busybox.static" => Init::Busybox,
@@ -27,8 +27,8 @@ impl Init {
     }
 
     /// The kind of `/sbin/init` under `root`. Links are followed as the guest would, never out of its root.
-    pub(crate) fn of_root(root: &Path) -> Self {
-        resolve(root).map_or(Init::Other, |program| Init::named(&program))
+    pub(crate) fn detect_in_root(root: &Path) -> Self {
+        resolve_init_program(root).map_or(Init::Other, |program| Init::from_program_name(&program))
     }
 
     /// LXC's name for the signal that shuts it down.
@@ -42,7 +42,7 @@ impl Init {
 }
 
 /// Name of the file that `/sbin/init` resolves to; the file itself is not read.
-fn resolve(root: &Path) -> Option<String> {
+fn resolve_init_program(root: &Path) -> Option<String> {
     block_in_place(|| {
         let root = File::open(root).ok()?;
         let how = OpenHow::new()
@@ -64,19 +64,19 @@ mod tests {
     fn links_are_followed_inside_the_root_only() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
-        assert_eq!(Init::of_root(root.path()), Init::Other);
+        assert_eq!(Init::detect_in_root(root.path()), Init::Other);
         std::fs::create_dir_all(at("usr/sbin")).unwrap();
         std::fs::create_dir_all(at("usr/lib/systemd")).unwrap();
         std::fs::write(at("usr/lib/systemd/systemd"), "").unwrap();
         symlink("usr/sbin", at("sbin")).unwrap();
         symlink("/usr/lib/systemd/systemd", at("usr/sbin/init")).unwrap();
-        assert_eq!(Init::of_root(root.path()), Init::Systemd);
+        assert_eq!(Init::detect_in_root(root.path()), Init::Systemd);
         std::fs::remove_file(at("usr/sbin/init")).unwrap();
         // The host's busybox, not the guest's: there is none in the guest.
         symlink("../../../../../../../../bin/busybox", at("usr/sbin/init")).unwrap();
-        assert_eq!(Init::of_root(root.path()), Init::Other);
+        assert_eq!(Init::detect_in_root(root.path()), Init::Other);
         std::fs::create_dir_all(at("bin")).unwrap();
         std::fs::write(at("bin/busybox"), "").unwrap();
-        assert_eq!(Init::of_root(root.path()), Init::Busybox);
+        assert_eq!(Init::detect_in_root(root.path()), Init::Busybox);
     }
 }

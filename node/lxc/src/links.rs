@@ -11,44 +11,44 @@ use basalt_runtime::fs;
 const MAX_LINKS: usize = 40;
 
 /// Directories that are mounted at runtime, so their content is not on the root disk.
-const MOUNTED: [&str; 3] = ["/dev", "/proc", "/sys"];
+const RUNTIME_MOUNT_POINTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
 /// Follows the links in an absolute path of a guest with this root, as the guest would. What does not exist stays as it
 /// is, and so does a path with too many links.
-pub(crate) fn follow(root: &Path, path: &Path) -> PathBuf {
-    let mut found = PathBuf::from("/");
-    let mut ahead = parts(path);
-    let mut links = 0;
-    while let Some(part) = ahead.pop() {
+pub(crate) fn resolve_in_root(root: &Path, path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::from("/");
+    let mut remaining = reversed_components(path);
+    let mut link_count = 0;
+    while let Some(part) = remaining.pop() {
         if part == ".." {
-            found.pop();
+            resolved.pop();
             continue;
         }
-        let next = found.join(&part);
-        match target(root, &next) {
-            None => found = next,
-            Some(_) if links == MAX_LINKS => return path.to_owned(),
+        let next = resolved.join(&part);
+        match link_target(root, &next) {
+            None => resolved = next,
+            Some(_) if link_count == MAX_LINKS => return path.to_owned(),
             Some(target) => {
-                links += 1;
+                link_count += 1;
                 if target.is_absolute() {
-                    found = PathBuf::from("/");
+                    resolved = PathBuf::from("/");
                 }
-                ahead.extend(parts(&target));
+                remaining.extend(reversed_components(&target));
             }
         }
     }
-    found
+    resolved
 }
 
 /// Returns the parts of a path, the last one first.
-fn parts(path: &Path) -> Vec<OsString> {
+fn reversed_components(path: &Path) -> Vec<OsString> {
     let parts = path.components().filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
     parts.rev().map(|part| part.as_os_str().to_owned()).collect()
 }
 
 /// Returns where `path` leads if it is a link.
-fn target(root: &Path, path: &Path) -> Option<PathBuf> {
-    if MOUNTED.iter().any(|directory| path.starts_with(directory)) {
+fn link_target(root: &Path, path: &Path) -> Option<PathBuf> {
+    if RUNTIME_MOUNT_POINTS.iter().any(|directory| path.starts_with(directory)) {
         return None;
     }
     fs::read_link(root.join(path.strip_prefix("/").ok()?)).ok()
@@ -87,7 +87,7 @@ mod tests {
             ("/dev/shm/app", "/dev/shm/app"),
             ("/loop/app", "/loop/app"),
         ] {
-            assert_eq!(follow(root.path(), Path::new(path)), Path::new(expected), "{path}");
+            assert_eq!(resolve_in_root(root.path(), Path::new(path)), Path::new(expected), "{path}");
         }
     }
 }

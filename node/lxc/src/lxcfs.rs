@@ -4,7 +4,7 @@ use std::path::Path;
 
 use basalt_runtime::fs;
 
-const PROC: [&str; 8] = [
+const PROC_FILES: [&str; 8] = [
     "proc/cpuinfo",
     "proc/diskstats",
     "proc/loadavg",
@@ -14,25 +14,25 @@ const PROC: [&str; 8] = [
     "proc/swaps",
     "proc/uptime",
 ];
-const CPUS: &str = "sys/devices/system/cpu";
+const CPU_DIRECTORY: &str = "sys/devices/system/cpu";
 
 /// Whether an lxcfs runs that has its files in `directory`.
-pub(crate) fn runs(directory: &Path) -> bool {
+pub(crate) fn is_running(directory: &Path) -> bool {
     fs::is_dir(directory.join("proc"))
 }
 
 /// Whether lxcfs has a file for containers at this path.
-pub(crate) fn is_file(path: &str) -> bool {
-    PROC.contains(&path) || path.starts_with(CPUS)
+pub(crate) fn provides_file(path: &str) -> bool {
+    PROC_FILES.contains(&path) || path.starts_with(CPU_DIRECTORY)
 }
 
 /// Files and directories that a container gets, by their paths both in `directory` and in the container; none if no lxcfs runs.
-pub(crate) fn files(directory: &Path) -> Vec<String> {
-    if !runs(directory) {
+pub(crate) fn files_to_mount(directory: &Path) -> Vec<String> {
+    if !is_running(directory) {
         return Vec::new();
     }
     // Some releases have the whole directory of the CPUs, others only one of its files.
-    let has_all = fs::exists(directory.join(CPUS).join("uevent"));
-    let cpus = if has_all { CPUS.to_owned() } else { format!("{CPUS}/online") };
-    PROC.map(str::to_owned).into_iter().chain([cpus]).collect()
+    let has_cpu_directory = fs::exists(directory.join(CPU_DIRECTORY).join("uevent"));
+    let cpus = if has_cpu_directory { CPU_DIRECTORY.to_owned() } else { format!("{CPU_DIRECTORY}/online") };
+    PROC_FILES.map(str::to_owned).into_iter().chain([cpus]).collect()
 }

@@ -34,6 +34,6 @@ mod tests {
         runner.on(&["modprobe", "no-such-a"], Answer::ok("")).on(&["modprobe", "no-such-b"], Answer::fail(1, why));
         let error = load(&runner, &["no-such-a".to_owned(), "no-such-b".to_owned()]).await.unwrap_err().to_string();
         assert!(error.contains("linux.kernel_modules: cannot load no-such-b: ") && error.ends_with(why), "{error}");
-        assert_eq!(runner.unused(), Vec::<Vec<String>>::new());
+        assert_eq!(runner.unused_rules(), Vec::<Vec<String>>::new());
     }
 }

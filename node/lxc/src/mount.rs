@@ -19,8 +19,8 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
-use crate::guest::{Guest, on_thread};
-use crate::mount_attributes::{add_flags, translate_owners};
+use crate::guest::{GuestNamespaces, run_on_own_thread};
+use crate::mount_attributes::{add_flags, make_id_mapped};
 use crate::mount_points::CreatedMountPoints;
 use crate::process::Process;
 
@@ -37,39 +37,39 @@ pub(crate) struct Disk {
     /// Mount propagation. With `None`, later mounts on the host appear in the guest.
     pub(crate) propagation: Option<MsFlags>,
     /// Whether the mount is id-mapped, so that owners on the host appear as the same numeric IDs in the guest.
-    pub(crate) shift: bool,
+    pub(crate) is_id_mapped: bool,
 }
 
 /// Mounts the disk in the guest, creating the mount point if needed. Cleans up after a failure. `directory` is the
 /// guest's runtime directory.
 pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
-    let made = CreatedMountPoints::of(&directory);
+    let created_mount_points = CreatedMountPoints::of(&directory);
     let path = disk.path.clone();
-    let attached = on_thread(move || {
-        let users = File::open(format!("/proc/{}/ns/user", init.pid))?;
+    let attached = run_on_own_thread(move || {
+        let user_namespace = File::open(format!("/proc/{}/ns/user", init.pid))?;
         // This also verifies that the pid, and so the user namespace opened above, belongs to the guest.
-        let guest = Guest::open(init)?;
+        let guest = GuestNamespaces::open(init)?;
         // Open the list now: it is unreachable from the guest's mount namespace.
-        let mut made = CreatedMountPoints::of(&directory).open()?;
+        let mut created_mount_points = CreatedMountPoints::of(&directory).open_for_append()?;
         let is_dir = disk.source.is_dir();
-        let tree = clone(&disk).map_err(at("source", &disk.source))?;
-        if disk.shift {
-            translate_owners(&tree, &users).map_err(at("shift", &disk.source))?;
+        let tree = clone_mount_tree(&disk).map_err(error_with_field("source", &disk.source))?;
+        if disk.is_id_mapped {
+            make_id_mapped(&tree, &user_namespace).map_err(error_with_field("shift", &disk.source))?;
         }
-        guest.enter()?;
+        guest.enter_mount_namespace()?;
         let mounted = guest
-            .make(&disk.path, is_dir, &mut made)
+            .create_mount_point(&disk.path, is_dir, &mut created_mount_points)
             .and_then(|()| Ok(move_mount(&tree, "", CWD, &disk.path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?));
-        mounted.map_err(at("path", &disk.path))?;
-        let spread = disk.propagation.map_or(Ok(()), |flags| mount(NONE, &disk.path, NONE, flags, NONE));
-        if spread.is_err() {
+        mounted.map_err(error_with_field("path", &disk.path))?;
+        let propagation_result = disk.propagation.map_or(Ok(()), |flags| mount(NONE, &disk.path, NONE, flags, NONE));
+        if propagation_result.is_err() {
             unmount(&disk.path, UnmountFlags::DETACH)?;
         }
-        spread.map_err(|error| at("propagation", &disk.path)(error.into()))
+        propagation_result.map_err(|error| error_with_field("propagation", &disk.path)(error.into()))
     })
     .await;
     if attached.is_err()
-        && let Err(error) = remove_mount_point(init, &made, path).await
+        && let Err(error) = remove_mount_point(init, &created_mount_points, path).await
     {
         tracing::warn!(%error, "cannot remove what was made for a disk");
     }
@@ -77,63 +77,64 @@ pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io:
 }
 
 /// Unmounts the disk in the guest, if it is mounted, and removes a mount point that was created for it. Restores one of
-/// the [`DEFAULT_DEVICES`] devices if the disk had replaced it. `directory` is the guest's runtime directory.
+/// the [`DEFAULT_DEVICES`] if the disk had replaced it. `directory` is the guest's runtime directory.
 pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::Result<()> {
     let path = disk.path.clone();
-    let lacks_own = on_thread(move || {
-        let guest = Guest::open(init)?;
+    let lacks_default_device = run_on_own_thread(move || {
+        let guest = GuestNamespaces::open(init)?;
         let identity = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-        let source = identity(&disk.source);
+        let source_identity = identity(&disk.source);
         unshare(CloneFlags::CLONE_FS)?;
-        guest.enter()?;
+        guest.enter_mount_namespace()?;
         // Also unmount whatever the guest has mounted over the disk.
         loop {
-            let last = source.is_some() && identity(&disk.path) == source;
+            let is_our_mount = source_identity.is_some() && identity(&disk.path) == source_identity;
             match unmount(&disk.path, UnmountFlags::DETACH) {
-                Ok(()) if last => break,
+                Ok(()) if is_our_mount => break,
                 Ok(()) => {}
                 Err(Errno::INVAL | Errno::NOENT) => break,
-                Err(error) => return Err(at("path", &disk.path)(error.into())),
+                Err(error) => return Err(error_with_field("path", &disk.path)(error.into())),
             }
         }
         let is_device = || std::fs::metadata(&disk.path).is_ok_and(|found| found.file_type().is_char_device());
-        Ok(DEFAULT_DEVICES.iter().any(|own| disk.path == Path::new(own)) && !is_device())
+        Ok(DEFAULT_DEVICES.iter().any(|default_device| disk.path == Path::new(default_device)) && !is_device())
     })
     .await?;
-    let made = CreatedMountPoints::of(directory);
-    if !lacks_own {
-        return remove_mount_point(init, &made, path).await;
+    let created_mount_points = CreatedMountPoints::of(directory);
+    if !lacks_default_device {
+        return remove_mount_point(init, &created_mount_points, path).await;
     }
-    let own = Disk { source: path.clone(), path: path.clone(), readonly: false, propagation: None, shift: false };
-    attach(init, own, directory.to_owned()).await?;
-    made.forget(&path)
+    let default_device =
+        Disk { source: path.clone(), path: path.clone(), readonly: false, propagation: None, is_id_mapped: false };
+    attach(init, default_device, directory.to_owned()).await?;
+    created_mount_points.forget(&path)
 }
 
 /// Removes the mount point of an unmounted disk, if it was created for that disk.
-async fn remove_mount_point(init: Process, made: &CreatedMountPoints, path: PathBuf) -> io::Result<()> {
-    if !made.has(&path)? {
+async fn remove_mount_point(init: Process, created_mount_points: &CreatedMountPoints, path: PathBuf) -> io::Result<()> {
+    if !created_mount_points.contains(&path)? {
         return Ok(());
     }
-    let place = path.clone();
-    on_thread(move || {
-        let guest = Guest::open(init)?;
+    let mount_point = path.clone();
+    run_on_own_thread(move || {
+        let guest = GuestNamespaces::open(init)?;
         unshare(CloneFlags::CLONE_FS)?;
-        guest.enter()?;
-        guest.remove_empty(&place);
+        guest.enter_mount_namespace()?;
+        guest.remove_empty(&mount_point);
         Ok(())
     })
     .await?;
-    made.forget(&path)
+    created_mount_points.forget(&path)
 }
 
 /// Adds the field of the device that an error is about.
-fn at(field: &'static str, path: &Path) -> impl Fn(io::Error) -> io::Error {
+fn error_with_field(field: &'static str, path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{field}: {}: {error}", path.display()))
 }
 
 /// Returns a detached copy of the source's mounts. The host's later mounts below it appear in the guest, as with disks
 /// that LXC mounts at start, but not the other way round.
-fn clone(disk: &Disk) -> io::Result<OwnedFd> {
+fn clone_mount_tree(disk: &Disk) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
@@ -144,20 +145,20 @@ fn clone(disk: &Disk) -> io::Result<OwnedFd> {
     Ok(tree)
 }
 
-impl Guest {
-    /// Creates a directory or an empty file as a mount point unless it exists, and records it in the list `made`.
-    fn make(&self, path: &Path, is_dir: bool, made: &mut File) -> io::Result<()> {
+impl GuestNamespaces {
+    /// Creates a directory or an empty file as a mount point unless it exists, and records it in the given list.
+    fn create_mount_point(&self, path: &Path, is_dir: bool, created_mount_points: &mut File) -> io::Result<()> {
         match path.metadata() {
-            Ok(found) if found.is_dir() == is_dir => return Ok(()),
+            Ok(existing) if existing.is_dir() == is_dir => return Ok(()),
             Ok(_) if is_dir => return Err(io::Error::other("the instance has a file there, not a directory")),
             Ok(_) => return Err(io::Error::other("the instance has a directory there, not a file")),
             Err(_) => {}
         }
-        writeln!(made, "{}", path.display())?;
+        writeln!(created_mount_points, "{}", path.display())?;
         let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
-        for new in missing.into_iter().rev() {
-            self.in_parent(new, |directory, name| {
-                if is_dir || new != path {
+        for to_create in missing.into_iter().rev() {
+            self.run_in_parent_directory(to_create, |directory, name| {
+                if is_dir || to_create != path {
                     return mkdirat(directory, name, Mode::from_raw_mode(0o777));
                 }
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -168,10 +169,10 @@ impl Guest {
     }
 
     fn remove_empty(&self, path: &Path) {
-        let Ok(found) = path.symlink_metadata() else { return };
-        let removed = self.in_parent(path, |directory, name| match found.is_dir() {
+        let Ok(existing) = path.symlink_metadata() else { return };
+        let removed = self.run_in_parent_directory(path, |directory, name| match existing.is_dir() {
             true => unlinkat(directory, name, AtFlags::REMOVEDIR),
-            false if found.is_file() && found.len() == 0 => unlinkat(directory, name, AtFlags::empty()),
+            false if existing.is_file() && existing.len() == 0 => unlinkat(directory, name, AtFlags::empty()),
             false => Ok(()),
         });
         if let Err(error) = removed {

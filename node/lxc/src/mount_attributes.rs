@@ -11,10 +11,10 @@ use nix::libc;
 
 const UNCHANGED: libc::mount_attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: 0, userns_fd: 0 };
 
-/// Makes a detached tree of mounts id-mapped with the user namespace `users`.
-pub(crate) fn translate_owners(tree: impl AsFd, users: impl AsFd) -> io::Result<()> {
-    let userns_fd = u64::try_from(users.as_fd().as_raw_fd()).map_err(io::Error::other)?;
-    set(tree, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED })
+/// Makes a detached tree of mounts id-mapped with `user_namespace`.
+pub(crate) fn make_id_mapped(tree: impl AsFd, user_namespace: impl AsFd) -> io::Result<()> {
+    let userns_fd = u64::try_from(user_namespace.as_fd().as_raw_fd()).map_err(io::Error::other)?;
+    mount_setattr_recursive(tree, libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, userns_fd, ..UNCHANGED })
 }
 
 /// Adds options to a mount and to all mounts below it.
@@ -38,10 +38,10 @@ pub(crate) fn add_flags(tree: impl AsFd, flags: &[MountFlag]) -> io::Result<()> 
         }
         attributes.attr_set |= attribute;
     }
-    set(tree, attributes)
+    mount_setattr_recursive(tree, attributes)
 }
 
-fn set(tree: impl AsFd, attributes: libc::mount_attr) -> io::Result<()> {
+fn mount_setattr_recursive(tree: impl AsFd, attributes: libc::mount_attr) -> io::Result<()> {
     // SAFETY: the descriptor stays open until the call returns. The path is a constant that ends with a zero. The
     // kernel reads `attributes`, of which it gets the size, and writes nothing.
     let result = unsafe {

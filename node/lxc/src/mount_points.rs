@@ -26,31 +26,31 @@ impl CreatedMountPoints {
         CreatedMountPoints(directory.join("made"))
     }
 
-    pub(crate) fn has(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.read()?.iter().any(|made| made == path))
+    pub(crate) fn contains(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.read()?.iter().any(|recorded| recorded == path))
     }
 
     /// Opens the list, to append lines.
-    pub(crate) fn open(&self) -> io::Result<File> {
+    pub(crate) fn open_for_append(&self) -> io::Result<File> {
         File::options().create(true).append(true).open(&self.0)
     }
 
     pub(crate) fn forget(&self, path: &Path) -> io::Result<()> {
-        let mut all = self.read()?;
-        all.retain(|made| made != path);
-        self.write(&all)
+        let mut mount_points = self.read()?;
+        mount_points.retain(|recorded| recorded != path);
+        self.write(&mount_points)
     }
 
     /// Adds the `paths` that are missing in a guest with this root: LXC creates them when the guest starts.
     pub(crate) fn add_missing<'a>(&self, root: &Path, paths: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let before = self.read()?;
-        let mut all = before.clone();
-        for path in paths.map(|path| links::follow(root, Path::new(path))) {
-            if !all.contains(&path) && lacks(root, &path) {
-                all.push(path);
+        let mut mount_points = before.clone();
+        for path in paths.map(|path| links::resolve_in_root(root, Path::new(path))) {
+            if !mount_points.contains(&path) && is_missing_in_root(root, &path) {
+                mount_points.push(path);
             }
         }
-        if all == before { Ok(()) } else { self.write(&all) }
+        if mount_points == before { Ok(()) } else { self.write(&mount_points) }
     }
 
     fn read(&self) -> io::Result<Vec<PathBuf>> {
@@ -60,20 +60,20 @@ impl CreatedMountPoints {
         }
     }
 
-    fn write(&self, all: &[PathBuf]) -> io::Result<()> {
-        let lines: Vec<String> = all.iter().map(|path| format!("{}\n", path.display())).collect();
+    fn write(&self, mount_points: &[PathBuf]) -> io::Result<()> {
+        let lines: Vec<String> = mount_points.iter().map(|path| format!("{}\n", path.display())).collect();
         fs::write(&self.0, lines.concat())
     }
 }
 
 /// Whether `path` does not exist in a guest with this root. Links are resolved within the root.
-fn lacks(root: &Path, path: &Path) -> bool {
+fn is_missing_in_root(root: &Path, path: &Path) -> bool {
     block_in_place(|| {
         let Ok(root) = open(root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) else {
             return false;
         };
-        let found = openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT);
-        matches!(found, Err(Errno::NOENT))
+        let lookup = openat2(&root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::IN_ROOT);
+        matches!(lookup, Err(Errno::NOENT))
     })
 }
 
@@ -97,9 +97,9 @@ mod tests {
             made.add_missing(&root, paths.into_iter()).unwrap();
             assert_eq!(made.read().unwrap(), [Path::new("/srv/new"), Path::new("/data")]);
         }
-        writeln!(made.open().unwrap(), "/more").unwrap();
+        writeln!(made.open_for_append().unwrap(), "/more").unwrap();
         made.forget(Path::new("/data/")).unwrap();
-        let has = |path: &str| made.has(Path::new(path)).unwrap();
+        let has = |path: &str| made.contains(Path::new(path)).unwrap();
         assert!(has("/more") && has("/srv/new") && !has("/data") && !has("/srv"));
     }
 }

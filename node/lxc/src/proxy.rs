@@ -30,14 +30,14 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
 
 use crate::process::Process;
-use record::{Record, records};
+use record::{Record, read_records};
 
 /// First argument of the program that makes it serve a proxy.
-pub const COMMAND: &str = "proxy";
+pub const SUBCOMMAND: &str = "proxy";
 /// Line that the process prints once it serves. Any other line is an error message.
-const READY: &str = "ready";
+const READY_LINE: &str = "ready";
 /// How long a process may take to start and, once killed, to end.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A proxy, as the guest's config records it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,20 +53,20 @@ impl Proxy {
         Ok(Proxy { device: proxy.device.clone(), settings })
     }
 
-    fn settings(&self) -> io::Result<device::Proxy> {
+    fn parse_settings(&self) -> io::Result<device::Proxy> {
         Ok(serde_json::from_str(&self.settings)?)
     }
 
     /// Whether it listens in the guest. Only an attempt shows whether that is possible.
-    pub(crate) fn listens_inside(&self) -> bool {
-        self.settings().is_ok_and(|settings| settings.bind == Side::Instance)
+    pub(crate) fn listens_in_guest(&self) -> bool {
+        self.parse_settings().is_ok_and(|settings| settings.bind == Side::Instance)
     }
 
     /// Path of the socket's file, if it has one, and the side that has the file.
-    fn file(&self) -> Option<(Side, String)> {
+    fn socket_file(&self) -> Option<(Side, String)> {
         // Another release may have written settings that this one cannot read. The next proxy on that path removes the
         // file.
-        let settings = self.settings().ok()?;
+        let settings = self.parse_settings().ok()?;
         match settings.listen {
             Endpoint::Unix(path) if path.starts_with('/') => Some((settings.bind, path)),
             Endpoint::Unix(_) | Endpoint::Tcp(_) | Endpoint::Udp(_) => None,
@@ -74,44 +74,47 @@ impl Proxy {
     }
 
     /// Identifies the socket's file in the guest with this init. `None` if the guest has no such file.
-    fn file_in(&self, init: Process) -> Option<(u64, u64)> {
-        let (side, path) = self.file()?;
-        (side == Side::Instance).then(|| listen::identity(init, &path)).flatten()
+    fn socket_inode_in_guest(&self, init: Process) -> Option<(u64, u64)> {
+        let (side, path) = self.socket_file()?;
+        (side == Side::Instance).then(|| listen::device_and_inode(init, &path)).flatten()
     }
 
-    /// Opens the listening sockets on the host. Sockets in a guest are opened by [`Listener::serve`], once the guest
+    /// Opens the listening sockets on the host. Sockets in a guest are opened by [`Listener::spawn_forwarder`], once the guest
     /// runs.
     pub(crate) fn listen(&self) -> io::Result<Listener> {
-        let settings = self.settings()?;
+        let settings = self.parse_settings()?;
         let (sockets, file) = match settings.bind {
-            Side::Member => (listen::on_host(&settings)?, self.file().map(|(_, path)| path)),
+            Side::Member => (listen::on_host(&settings)?, self.socket_file().map(|(_, path)| path)),
             Side::Instance => (Vec::new(), None),
         };
-        Ok(Listener { proxy: self.clone(), side: settings.bind, sockets, file })
+        Ok(Listener { proxy: self.clone(), side: settings.bind, sockets, host_socket_path: file })
     }
 
     /// Whether a process serves the proxy for the guest with this init. `directory` is the guest's runtime directory.
-    pub(crate) fn works(&self, directory: &Path, init: Process) -> bool {
-        let file = self.file_in(init);
-        let has_file = file.is_some() || !matches!(self.file(), Some((Side::Instance, _)));
-        let serves =
-            |record: &Record| record.proxy == *self && record.init == init && record.runs() && record.file == file;
-        has_file && records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves(record)))
+    pub(crate) fn is_served(&self, directory: &Path, init: Process) -> bool {
+        let file = self.socket_inode_in_guest(init);
+        let has_file = file.is_some() || !matches!(self.socket_file(), Some((Side::Instance, _)));
+        let serves = |record: &Record| {
+            record.proxy == *self && record.init == init && record.is_process_alive() && record.file == file
+        };
+        has_file && read_records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves(record)))
     }
 
     /// Ends the process that serves the device, if there is one.
-    pub(crate) async fn end(&self, directory: &Path) -> io::Result<()> {
-        for (path, record) in records(directory)?.into_iter().filter(|(_, record)| record.proxy.device == self.device) {
-            record.end(&path).await?;
+    pub(crate) async fn stop(&self, directory: &Path) -> io::Result<()> {
+        for (path, record) in
+            read_records(directory)?.into_iter().filter(|(_, record)| record.proxy.device == self.device)
+        {
+            record.kill_and_remove(&path).await?;
         }
         Ok(())
     }
 }
 
 /// Ends all proxies of a guest.
-pub(crate) async fn end_all(directory: &Path) -> io::Result<()> {
-    for (path, record) in records(directory)? {
-        record.end(&path).await?;
+pub(crate) async fn stop_all(directory: &Path) -> io::Result<()> {
+    for (path, record) in read_records(directory)? {
+        record.kill_and_remove(&path).await?;
     }
     Ok(())
 }
@@ -123,32 +126,37 @@ pub(crate) struct Listener {
     pub(crate) side: Side,
     sockets: Vec<OwnedFd>,
     /// The socket's file on the host, removed with this value. `None` if it has none, or once a process serves it.
-    file: Option<String>,
+    host_socket_path: Option<String>,
 }
 
 impl Listener {
     /// Starts the forwarding process. `directory` is the guest's runtime directory.
-    pub(crate) async fn serve(mut self, runner: &dyn CommandRunner, directory: &Path, init: Process) -> io::Result<()> {
+    pub(crate) async fn spawn_forwarder(
+        mut self,
+        runner: &dyn CommandRunner,
+        directory: &Path,
+        init: Process,
+    ) -> io::Result<()> {
         if self.side == Side::Instance {
-            self.sockets = listen::in_guest(init, self.proxy.settings()?).await?;
+            self.sockets = listen::in_guest(init, self.proxy.parse_settings()?).await?;
         }
         let log = block_in_place(|| File::options().create(true).append(true).open(directory.join("proxy.log")))?;
-        let (answer, reported) = io::pipe()?;
+        let (status_reader, status_writer) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
-            .args(["--fork", &program, COMMAND, &directory.to_string_lossy(), &self.proxy.device])
+            .args(["--fork", &program, SUBCOMMAND, &directory.to_string_lossy(), &self.proxy.device])
             .args([serde_json::to_string(&init)?, self.proxy.settings.clone()])
             .directory("/");
         let (sender, input) = UnixStream::pair()?;
         hand_over::send(sender, &self.sockets)?;
-        let stdio = [input.into(), reported.into(), log.into()];
+        let stdio = [input.into(), status_writer.into(), log.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
         started.wait().await.map_err(io::Error::other)?;
-        let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();
-        match tokio::time::timeout(TIMEOUT, answer.next_line()).await??.as_deref() {
-            Some(READY) => {
-                self.file = None;
+        let mut status_reader = BufReader::new(pipe::Receiver::from_owned_fd(status_reader.into())?).lines();
+        match tokio::time::timeout(PROCESS_TIMEOUT, status_reader.next_line()).await??.as_deref() {
+            Some(READY_LINE) => {
+                self.host_socket_path = None;
                 Ok(())
             }
             Some(why) => Err(io::Error::other(why.to_owned())),
@@ -161,7 +169,7 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        if let Some(file) = &self.file {
+        if let Some(file) = &self.host_socket_path {
             // If this fails, the next proxy on that path removes the file.
             let _ = fs::remove_file(file);
         }
@@ -237,11 +245,14 @@ mod tests {
         let me = Process::find(std::process::id()).unwrap();
         let _socket = UnixListener::bind(&path).unwrap();
         Record::new(me, me, proxy.clone()).unwrap().write(directory.path()).unwrap();
-        assert!(proxy.works(directory.path(), me));
+        assert!(proxy.is_served(directory.path(), me));
         std::fs::remove_file(&path).unwrap();
-        assert!(!proxy.works(directory.path(), me));
+        assert!(!proxy.is_served(directory.path(), me));
         Record::new(me, me, proxy.clone()).unwrap().write(directory.path()).unwrap();
-        assert!(!proxy.works(directory.path(), me), "a guest that boots may hide it before the process has noted it");
+        assert!(
+            !proxy.is_served(directory.path(), me),
+            "a guest that boots may hide it before the process has noted it"
+        );
     }
 
     #[tokio::test]
@@ -254,15 +265,15 @@ mod tests {
         let null = || OwnedFd::from(File::options().read(true).write(true).open("/dev/null").unwrap());
         let serving = HostRunner.attach(Invocation::new("sleep").arg("600"), [null(), null(), null()]).await.unwrap();
         let process = Process::find(serving.pid().unsigned_abs()).unwrap();
-        assert!(!web.works(directory.path(), init));
+        assert!(!web.is_served(directory.path(), init));
         Record::new(process, init, web.clone()).unwrap().write(directory.path()).unwrap();
-        std::fs::write(directory.path().join(record::DIRECTORY).join("1"), "{").unwrap();
-        assert!(web.works(directory.path(), init));
-        assert!(!web.works(directory.path(), next_init) && !other.works(directory.path(), init));
+        std::fs::write(directory.path().join(record::RECORDS_DIRECTORY).join("1"), "{").unwrap();
+        assert!(web.is_served(directory.path(), init));
+        assert!(!web.is_served(directory.path(), next_init) && !other.is_served(directory.path(), init));
         // Of the same device, with other settings.
-        other.end(directory.path()).await.unwrap();
-        assert!(!process.alive() && !web.works(directory.path(), init));
-        end_all(directory.path()).await.unwrap();
+        other.stop(directory.path()).await.unwrap();
+        assert!(!process.is_alive() && !web.is_served(directory.path(), init));
+        stop_all(directory.path()).await.unwrap();
         serving.wait().await.unwrap();
     }
 }

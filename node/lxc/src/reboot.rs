@@ -13,16 +13,17 @@
 use std::path::Path;
 
 use crate::cgroup::Group;
-use crate::seccomp::choose_machine;
+use crate::seccomp::personality_script;
 
 /// Runs the script ([`crate::process::REBOOT_SCRIPT`]); `#` hides the arguments that LXC appends.
-pub(crate) const HOOK: &str = r#"/bin/sh -c 'exec /bin/sh "${LXC_CONFIG_FILE%/*}/again"' #"#;
+pub(crate) const POST_STOP_HOOK: &str = r#"/bin/sh -c 'exec /bin/sh "${LXC_CONFIG_FILE%/*}/again"' #"#;
 
-/// The script of one guest, the same for each of its starts. `command` is LXC's command line, `path` its `PATH`.
-pub(crate) fn script(command: &[String], path: &str, group: &Group<'_>) -> String {
-    let command = command.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
-    let groups: String = group.directories().map(|(mount, own)| leave_group(mount, &own)).collect();
-    let vm = choose_machine();
+/// The script of one guest, the same for each of its starts. It runs LXC's `command` with `path_variable` as `PATH`.
+pub(crate) fn script(command: &[String], path_variable: &str, group: &Group<'_>) -> String {
+    let command = command.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ");
+    let cgroup_lines: String =
+        group.directories().map(|(mount, guest_cgroup)| leave_cgroup_lines(mount, &guest_cgroup)).collect();
+    let personality_lines = personality_script();
     format!(
         r#"# Written by Basalt, and run when the guest ends: starts it again if it reboots.
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -35,11 +36,11 @@ if [ "$1" != wait ]; then
     /bin/sh "$0" wait "$PPID" < /dev/null > /dev/null 2>&1 &
     exit 1
 fi
-{FUNCTIONS}retry_until ended "$2"
-{groups}# Interfaces that the guest got while it ran, which LXC does not remove.
+{SHELL_FUNCTIONS}retry_until ended "$2"
+{cgroup_lines}# Interfaces that the guest got while it ran, which LXC does not remove.
 interfaces | while read -r link; do ip link delete "$link"; done
 rm -f "$folder/monitor.pid" "$folder/lxc.log" "$folder/attach.log"
-{vm}PATH={path}
+{personality_lines}PATH={path_variable}
 export PATH
 exec $as {command}
 "#
@@ -47,7 +48,7 @@ exec $as {command}
 }
 
 /// Functions of the script.
-const FUNCTIONS: &str = r#"# Tries for 15 seconds.
+const SHELL_FUNCTIONS: &str = r#"# Tries for 15 seconds.
 retry_until() {
     tries=750
     until "$@" || [ $tries = 0 ]; do
@@ -67,22 +68,24 @@ interfaces() {
 "#;
 
 /// Lines that leave the guest's groups, in which the hook runs, and remove them.
-fn leave_group(mount: &Path, own: &Path) -> String {
-    let mount = quote(&mount.to_string_lossy());
-    let own = quote(&own.to_string_lossy());
+fn leave_cgroup_lines(mount: &Path, guest_cgroup: &Path) -> String {
+    let mount = shell_quote(&mount.to_string_lossy());
+    let guest_cgroup = shell_quote(&guest_cgroup.to_string_lossy());
     // If the top group accepts no processes, the host's own init has a group for itself.
-    format!("echo $$ > {mount}/cgroup.procs || echo $$ > {mount}/init.scope/cgroup.procs\nretry_until removed {own}\n")
+    format!(
+        "echo $$ > {mount}/cgroup.procs || echo $$ > {mount}/init.scope/cgroup.procs\nretry_until removed {guest_cgroup}\n"
+    )
 }
 
 /// Quotes a word for a shell.
-fn quote(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::RAW;
+    use crate::config::RAW_LXC_MARKER;
     use basalt_driver::host::cgroup::samples::unified;
 
     #[test]
@@ -104,7 +107,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let own = directory.path().join("basalt/n1/c1");
         std::fs::create_dir_all(own.join("init.scope")).unwrap();
-        let lines = format!("{FUNCTIONS}{}", leave_group(directory.path(), &own));
+        let lines = format!("{SHELL_FUNCTIONS}{}", leave_cgroup_lines(directory.path(), &own));
         let output = std::process::Command::new("/bin/sh").args(["-c", &lines]).output().unwrap();
         assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
         assert!(!own.exists() && directory.path().join("cgroup.procs").exists());
@@ -116,10 +119,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (name, link) in [("config", "bst1"), ("config.begun", "bst2")] {
             let pair = |link: &str| format!("lxc.net.0.type = veth\nlxc.net.0.veth.pair = {link}\n");
-            let config = format!("{}{RAW}\n{}", pair(link), pair("mine"));
+            let config = format!("{}{RAW_LXC_MARKER}\n{}", pair(link), pair("mine"));
             std::fs::write(directory.path().join(name), config).unwrap();
         }
-        let lines = format!("{FUNCTIONS}folder={}\ninterfaces", quote(&directory.path().to_string_lossy()));
+        let lines = format!("{SHELL_FUNCTIONS}folder={}\ninterfaces", shell_quote(&directory.path().to_string_lossy()));
         let output = std::process::Command::new("/bin/sh").args(["-c", &lines]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), "bst1\nbst2\n");
     }

@@ -25,66 +25,66 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The copy of one program, made when it is first needed.
 #[derive(Debug, Default)]
-pub(crate) struct SealedProgram(Mutex<Option<Attempt>>);
+pub(crate) struct SealedCopyCache(Mutex<Option<CopyAttempt>>);
 
 #[derive(Debug)]
-struct Attempt {
-    of: Identity,
-    at: Instant,
+struct CopyAttempt {
+    source: FileIdentity,
+    attempted_at: Instant,
     /// `None` if it has failed.
-    copy: Option<Arc<Sealed>>,
+    copy: Option<Arc<SealedCopy>>,
 }
 
-impl Attempt {
-    fn is_valid_for(&self, program: Identity) -> bool {
-        self.of == program && (self.copy.is_some() || self.at.elapsed() < RETRY_INTERVAL)
+impl CopyAttempt {
+    fn is_valid_for(&self, program: FileIdentity) -> bool {
+        self.source == program && (self.copy.is_some() || self.attempted_at.elapsed() < RETRY_INTERVAL)
     }
 }
 
 /// Changes when a file is replaced or written: device, inode, and time of the last change.
-type Identity = (u64, u64, i64, i64);
+type FileIdentity = (u64, u64, i64, i64);
 
-fn identity(file: &Metadata) -> Identity {
+fn file_identity(file: &Metadata) -> FileIdentity {
     (file.dev(), file.ino(), file.ctime(), file.ctime_nsec())
 }
 
 /// A sealed copy.
 #[derive(Debug)]
-pub(crate) struct Sealed {
+pub(crate) struct SealedCopy {
     /// Valid only while this value lives. The path is below our `/proc/PID`, so that no child has to inherit the
     /// descriptor.
     pub(crate) path: PathBuf,
     _file: File,
 }
 
-impl SealedProgram {
+impl SealedCopyCache {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
-    pub(crate) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
-        let of = identity(&fs::metadata(program).ok()?);
-        if let Some(last) = self.0.lock().as_ref().filter(|last| last.is_valid_for(of)) {
+    pub(crate) async fn get_or_create(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<SealedCopy>> {
+        let source = file_identity(&fs::metadata(program).ok()?);
+        if let Some(last) = self.0.lock().as_ref().filter(|last| last.is_valid_for(source)) {
             return last.copy.clone();
         }
-        let made = working_copy(program, runner).await.map(Arc::new);
-        let copy = made.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
-        *self.0.lock() = Some(Attempt { of, at: Instant::now(), copy: copy.clone() });
+        let created = create_and_test_copy(program, runner).await.map(Arc::new);
+        let copy = created.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
+        *self.0.lock() = Some(CopyAttempt { source, attempted_at: Instant::now(), copy: copy.clone() });
         copy
     }
 }
 
 /// Makes a copy and runs it once: a security module may allow creating it, but refuse to execute it.
-async fn working_copy(program: &Path, runner: &dyn CommandRunner) -> Result<Sealed, BoxError> {
-    let copy = seal(program)?;
+async fn create_and_test_copy(program: &Path, runner: &dyn CommandRunner) -> Result<SealedCopy, BoxError> {
+    let copy = copy_to_sealed_memfd(program)?;
     runner.run(Invocation::new(copy.path.to_string_lossy()).arg("--version")).await?;
     Ok(copy)
 }
 
-fn seal(program: &Path) -> io::Result<Sealed> {
+fn copy_to_sealed_memfd(program: &Path) -> io::Result<SealedCopy> {
     block_in_place(|| {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         // `vm.memfd_noexec` = 1 requires this flag, 2 refuses it, and kernels before 6.3 do not know it.
         let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
             Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
-            made => made?,
+            created => created?,
         });
         io::copy(&mut File::open(program)?, &mut file)?;
         // Read-only, because a file that is open for writing cannot be executed.
@@ -92,15 +92,16 @@ fn seal(program: &Path) -> io::Result<Sealed> {
         // LXC re-executes itself unless all of these seals are set.
         fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
         let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd()));
-        Ok(Sealed { path, _file: file })
+        Ok(SealedCopy { path, _file: file })
     })
 }
 
 /// Whether no user in a guest with this config of LXC is the host's root.
 pub(crate) fn lacks_host_root(config: &str) -> bool {
     let maps = config.lines().filter_map(|line| line.strip_prefix("lxc.idmap = u "));
-    let mut on_host = maps.map(|map| map.split(' ').nth(1).and_then(|first| first.parse::<u32>().ok())).peekable();
-    on_host.peek().is_some() && on_host.all(|first| first.is_some_and(|first| first > 0))
+    let mut first_host_ids =
+        maps.map(|map| map.split(' ').nth(1).and_then(|first| first.parse::<u32>().ok())).peekable();
+    first_host_ids.peek().is_some() && first_host_ids.all(|first| first.is_some_and(|first| first > 0))
 }
 
 #[cfg(test)]
@@ -116,15 +117,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("program");
         let next = directory.path().join("next");
-        let kept = SealedProgram::default();
+        let kept = SealedCopyCache::default();
         let install = async |text: &str| {
             std::fs::write(&next, text).unwrap();
             std::fs::rename(&next, &program).unwrap();
-            kept.of(&program, &HostRunner).await
+            kept.get_or_create(&program, &HostRunner).await
         };
         let texts = ["#!/bin/sh\n# old\n", "#!/bin/sh\n# new\n"];
         let old = install(texts[0]).await.unwrap();
-        assert!(Arc::ptr_eq(&old, &kept.of(&program, &HostRunner).await.unwrap()));
+        assert!(Arc::ptr_eq(&old, &kept.get_or_create(&program, &HostRunner).await.unwrap()));
         assert!(File::options().write(true).open(&old.path).and_then(|mut file| file.write_all(b"x")).is_err());
         assert!(install("#!/bin/sh\nexit 126\n").await.is_none(), "a copy that does not run is not used");
         let new = install(texts[1]).await.unwrap();

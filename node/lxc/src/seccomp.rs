@@ -9,14 +9,14 @@
 
 use std::path::Path;
 
-use basalt_driver::{LowLevel, Syscalls};
+use basalt_driver::{LowLevelSettings, Syscalls};
 use basalt_runtime::{Invocation, fs};
 
 use crate::record::Directory;
 
 /// Calls that no container needs, not even a privileged one: they act on the host's kernel, or reach files outside the
 /// container's mounts.
-const DENIED: &str = "\
+const DEFAULT_DENY_RULES: &str = "\
 reject_force_umount
 [all]
 # Another kernel, or code in this one.
@@ -36,56 +36,58 @@ acct errno 1
 ";
 
 /// io_uring operations can create sockets and bypass seccomp. Programs fall back to ordinary system calls.
-const NO_IO_URING: &str = "io_uring_setup errno 38\n";
+const DENY_IO_URING_RULE: &str = "io_uring_setup errno 38\n";
 
 /// Line of a profile that allows only calls of the guest's own architecture. To LXC, it is a comment.
-const OWN_CALLS: &str = "# Only calls of the guest's own architecture.";
+const NATIVE_CALLS_MARKER: &str = "# Only calls of the guest's own architecture.";
 /// Runs a program as if on another architecture.
 const SETARCH: &str = "/usr/bin/setarch";
 
 /// Whether a container has the default rules, which deny vsock. LXC skips that rule for 32-bit programs.
-pub(crate) fn denies_vsock(container: &LowLevel) -> bool {
+pub(crate) fn denies_vsock(container: &LowLevelSettings) -> bool {
     matches!(container.syscalls, Syscalls::Deny { default: true, .. })
 }
 
 /// Whether only seccomp blocks a container's access to vsock. Then the filter must also deny the ways around its rule:
 /// io_uring, and 32-bit x86 system calls, whose socketcall(2) passes the address family in memory that a filter cannot
 /// read.
-pub(crate) fn blocks_vsock_without_apparmor(container: &LowLevel, has_apparmor: bool) -> bool {
+pub(crate) fn blocks_vsock_without_apparmor(container: &LowLevelSettings, has_apparmor: bool) -> bool {
     denies_vsock(container) && !has_apparmor
 }
 
 /// Returns the profile of a container.
-pub(crate) fn profile(container: &LowLevel, has_apparmor: bool) -> String {
-    let is_alone = blocks_vsock_without_apparmor(container, has_apparmor);
-    let denies_compat = container.deny_compat || (is_alone && cfg!(target_arch = "x86_64"));
-    let own = if denies_compat { format!("{OWN_CALLS}\n") } else { String::new() };
+pub(crate) fn profile(container: &LowLevelSettings, has_apparmor: bool) -> String {
+    let is_only_vsock_barrier = blocks_vsock_without_apparmor(container, has_apparmor);
+    let denies_compat = container.deny_compat || (is_only_vsock_barrier && cfg!(target_arch = "x86_64"));
+    let native_marker = if denies_compat { format!("{NATIVE_CALLS_MARKER}\n") } else { String::new() };
     match &container.syscalls {
-        Syscalls::Deny { more, .. } if is_alone => format!("2\ndenylist\n{own}{DENIED}{NO_IO_URING}{more}"),
-        Syscalls::Deny { default: true, more } => format!("2\ndenylist\n{own}{DENIED}{more}"),
-        Syscalls::Deny { default: false, more } => format!("2\ndenylist\n{own}[all]\n{more}"),
-        Syscalls::Allow(rules) => format!("2\nallowlist\n{own}[all]\n{rules}"),
+        Syscalls::Deny { more, .. } if is_only_vsock_barrier => {
+            format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{DENY_IO_URING_RULE}{more}")
+        }
+        Syscalls::Deny { default: true, more } => format!("2\ndenylist\n{native_marker}{DEFAULT_DENY_RULES}{more}"),
+        Syscalls::Deny { default: false, more } => format!("2\ndenylist\n{native_marker}[all]\n{more}"),
+        Syscalls::Allow(rules) => format!("2\nallowlist\n{native_marker}[all]\n{rules}"),
         Syscalls::Profile(profile) => profile.clone(),
     }
 }
 
 /// Returns the command that runs a program of LXC that loads the profile in `directory`.
-pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
+pub(crate) fn lxc_command(directory: &Directory, program: &Path) -> Invocation {
     let program = program.to_string_lossy();
     let profile = fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
-    if profile.lines().any(|line| line == OWN_CALLS) {
+    if profile.lines().any(|line| line == NATIVE_CALLS_MARKER) {
         Invocation::new(SETARCH).arg("linux32").arg(program)
     } else {
         Invocation::new(program)
     }
 }
 
-/// Returns the shell equivalent of [`engine`], for the command after `exec $as`. LXC's monitor starts the script, which
+/// Returns the shell equivalent of [`lxc_command`], for the command after `exec $as`. LXC's monitor starts the script, which
 /// therefore inherits the personality of the previous profile.
-pub(crate) fn choose_machine() -> String {
+pub(crate) fn personality_script() -> String {
     format!(
         r#"as=
-if grep -qxF "{OWN_CALLS}" "$folder/seccomp"; then as='{SETARCH} linux32'
+if grep -qxF "{NATIVE_CALLS_MARKER}" "$folder/seccomp"; then as='{SETARCH} linux32'
 elif [ "$(uname -m)" = i686 ]; then as='{SETARCH} linux64'; fi
 "#
     )
@@ -97,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_container_can_have_other_rules() {
-        let profile = |syscalls| profile(&LowLevel { syscalls, ..LowLevel::default() }, true);
+        let profile = |syscalls| profile(&LowLevelSettings { syscalls, ..LowLevelSettings::default() }, true);
         let more = "keyctl errno 38\n".to_owned();
         let default = profile(Syscalls::default());
         assert!(
@@ -113,18 +115,18 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
     fn calls_of_other_architectures_need_another_host() {
         let state = tempfile::tempdir().unwrap();
-        let directory = Directory::of(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let directory = Directory::for_instance(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         let vm = |before: &[&str]| {
-            let script = format!("folder='{}'\n{}exec $as uname -m", directory.path().display(), choose_machine());
+            let script = format!("folder='{}'\n{}exec $as uname -m", directory.path().display(), personality_script());
             let shell = [before, &["/bin/sh", "-c", &script]].concat();
             let output = std::process::Command::new(shell[0]).args(&shell[1..]).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
         for deny_compat in [false, true] {
-            let rules = profile(&LowLevel { deny_compat, ..LowLevel::default() }, true);
+            let rules = profile(&LowLevelSettings { deny_compat, ..LowLevelSettings::default() }, true);
             std::fs::write(directory.file("seccomp"), rules).unwrap();
-            let command = engine(&directory, Path::new("/usr/bin/lxc-start")).argv();
+            let command = lxc_command(&directory, Path::new("/usr/bin/lxc-start")).argv();
             assert_eq!(command.first().is_some_and(|program| program == SETARCH), deny_compat, "{command:?}");
             assert_eq!(command.last().map(String::as_str), Some("/usr/bin/lxc-start"));
             if cfg!(target_arch = "x86_64") {

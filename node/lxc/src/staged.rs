@@ -32,12 +32,12 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
 use crate::device_file;
-use crate::guest::on_thread;
+use crate::guest::run_on_own_thread;
 use crate::mount_attributes::add_flags;
 
-const ROOT: &str = "/run/basalt/mounts";
+const STAGING_ROOT: &str = "/run/basalt/mounts";
 /// The longest name of a file, in bytes.
-const MAX_NAME: usize = 255;
+const MAX_FILE_NAME_BYTES: usize = 255;
 const NONE: Option<&str> = None;
 
 /// Resolve flags that keep a lookup inside a disk's source, which guests can write to.
@@ -47,13 +47,13 @@ const RESOLVE_WITHIN_SOURCE: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_XDEV);
 
 /// Returns what a guest mounts for a disk: its source or, with options that only the host can set, a mount of that.
-/// `runtime` is the guest's runtime directory, here and below.
-pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
-    match name(disk) {
+/// `runtime_directory` is that of the guest, here and below.
+pub(crate) fn mount_source(runtime_directory: &Path, disk: &Disk) -> Result<PathBuf, Error> {
+    match staging_name(disk) {
         None => Ok(disk.source.clone()),
-        Some(name) if name.len() <= MAX_NAME => Ok(directory(runtime).join(name)),
+        Some(name) if name.len() <= MAX_FILE_NAME_BYTES => Ok(staging_directory(runtime_directory).join(name)),
         Some(_) => {
-            let why = if is_whole(disk) {
+            let why = if exposes_whole_source(disk) {
                 "the path is too long for readonly, recursive=false or raw.mount.options: use a shorter link to it"
             } else {
                 "the path in the volume is too long: use a parent directory"
@@ -64,10 +64,10 @@ pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
 }
 
 /// Makes the mounts that a guest needs and does not have yet. Returns the devices for which that fails, and why.
-pub(crate) async fn make_all(runtime: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
+pub(crate) async fn mount_all(runtime_directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
     let mut failures = Vec::new();
     for disk in &guest.disks {
-        if let Err(error) = make(runtime, guest, disk).await {
+        if let Err(error) = mount_disk(runtime_directory, guest, disk).await {
             failures.push((disk.device.clone(), error));
         }
     }
@@ -75,49 +75,50 @@ pub(crate) async fn make_all(runtime: &Path, guest: &GuestSpec) -> Vec<(String, 
 }
 
 /// Removes the mounts of a guest that its `config` does not have.
-pub(crate) fn remove_unused(runtime: &Path, config: &str) -> io::Result<()> {
-    let directory = directory(runtime);
+pub(crate) fn remove_unused(runtime_directory: &Path, config: &str) -> io::Result<()> {
+    let directory = staging_directory(runtime_directory);
     let entries = match fs::read_dir(&directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
     let used: Vec<&Path> = config.split(' ').map(Path::new).filter(|path| path.starts_with(&directory)).collect();
     if used.is_empty() {
-        return remove_all(runtime);
+        return remove_all(runtime_directory);
     }
     for entry in entries {
-        let place = entry?.path();
-        if !used.contains(&place.as_path()) {
-            unmount_all(&place)?;
+        let mount_point = entry?.path();
+        if !used.contains(&mount_point.as_path()) {
+            unmount_all(&mount_point)?;
         }
     }
     Ok(())
 }
 
 /// Removes all mounts of a guest.
-pub(crate) fn remove_all(runtime: &Path) -> io::Result<()> {
-    let directory = directory(runtime);
+pub(crate) fn remove_all(runtime_directory: &Path) -> io::Result<()> {
+    let directory = staging_directory(runtime_directory);
     unmount_all(&directory)?;
     ignore_missing(fs::remove_dir(directory))
 }
 
 /// Whether a guest has staging mounts, or leftovers of them.
-pub(crate) fn has_any(runtime: &Path) -> bool {
-    fs::exists(directory(runtime))
+pub(crate) fn has_any(runtime_directory: &Path) -> bool {
+    fs::exists(staging_directory(runtime_directory))
 }
 
 /// Returns the directory of a guest's staging mounts. It is named after the runtime directory, which differs between
 /// nodes that share a host.
-fn directory(runtime: &Path) -> PathBuf {
-    Path::new(ROOT).join(escape(&runtime.to_string_lossy()))
+fn staging_directory(runtime_directory: &Path) -> PathBuf {
+    Path::new(STAGING_ROOT).join(escape_as_file_name(&runtime_directory.to_string_lossy()))
 }
 
-fn name(disk: &Disk) -> Option<String> {
-    let words = [(disk.options.is_single, "single"), (!is_whole(disk), "within")];
-    let words = words.into_iter().filter_map(|(applies, word)| applies.then_some(word));
-    let words = words.chain(flags(disk).into_iter().map(MountFlag::as_str)).collect::<Vec<_>>().join(",");
-    let path = if is_whole(disk) { disk.source.clone() } else { disk.source.join(&disk.within) };
-    (!words.is_empty()).then(|| format!("{words}={}", escape(&path.to_string_lossy())))
+fn staging_name(disk: &Disk) -> Option<String> {
+    let option_words = [(disk.options.is_non_recursive, "single"), (!exposes_whole_source(disk), "within")];
+    let option_words = option_words.into_iter().filter_map(|(applies, word)| applies.then_some(word));
+    let option_words =
+        option_words.chain(mount_flags(disk).into_iter().map(MountFlag::as_str)).collect::<Vec<_>>().join(",");
+    let path = if exposes_whole_source(disk) { disk.source.clone() } else { disk.source.join(&disk.subpath) };
+    (!option_words.is_empty()).then(|| format!("{option_words}={}", escape_as_file_name(&path.to_string_lossy())))
 }
 
 /// Whether two sources of a read-only disk differ only in who makes it read-only. Release 0.1.0 left that to LXC, and its
@@ -126,18 +127,18 @@ pub(crate) fn is_same_but_for_read_only(one: &Path, other: &Path) -> bool {
     let writable_name = |source: &Path| {
         let name = source.file_name().unwrap_or_default().to_string_lossy();
         match name.split_once('=') {
-            Some((words, path)) if source.starts_with(ROOT) => {
+            Some((words, path)) if source.starts_with(STAGING_ROOT) => {
                 let words: Vec<&str> = words.split(',').filter(|word| *word != MountFlag::ReadOnly.as_str()).collect();
                 format!("{}={path}", words.join(","))
             }
-            Some(_) | None => format!("={}", escape(&source.to_string_lossy())),
+            Some(_) | None => format!("={}", escape_as_file_name(&source.to_string_lossy())),
         }
     };
     writable_name(one) == writable_name(other)
 }
 
 /// Returns the mount options of a disk, with the one that `readonly` stands for.
-fn flags(disk: &Disk) -> Vec<MountFlag> {
+fn mount_flags(disk: &Disk) -> Vec<MountFlag> {
     let mut flags = disk.options.flags.clone();
     if disk.readonly && !flags.contains(&MountFlag::ReadOnly) {
         flags.push(MountFlag::ReadOnly);
@@ -146,33 +147,34 @@ fn flags(disk: &Disk) -> Vec<MountFlag> {
 }
 
 /// Whether the guest sees all of the source.
-fn is_whole(disk: &Disk) -> bool {
-    disk.within.as_os_str().is_empty()
+fn exposes_whole_source(disk: &Disk) -> bool {
+    disk.subpath.as_os_str().is_empty()
 }
 
 /// Whether the guest sees a directory.
-pub(crate) fn is_dir(disk: &Disk) -> bool {
-    if is_whole(disk) {
+pub(crate) fn exposes_directory(disk: &Disk) -> bool {
+    if exposes_whole_source(disk) {
         fs::is_dir(&disk.source)
     } else {
-        open_within(disk).and_then(|found| is_directory(&found)).unwrap_or(false)
+        open_subpath(disk).and_then(|found| is_directory(&found)).unwrap_or(false)
     }
 }
 
-fn is_directory(found: &OwnedFd) -> io::Result<bool> {
-    block_in_place(|| Ok(FileType::from_raw_mode(fstat(found)?.st_mode) == FileType::Directory))
+fn is_directory(descriptor: &OwnedFd) -> io::Result<bool> {
+    block_in_place(|| Ok(FileType::from_raw_mode(fstat(descriptor)?.st_mode) == FileType::Directory))
 }
 
 /// Opens what a guest sees of a source, only to mount it.
-fn open_within(disk: &Disk) -> io::Result<OwnedFd> {
+fn open_subpath(disk: &Disk) -> io::Result<OwnedFd> {
     block_in_place(|| {
         let source = open(&disk.source, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         loop {
-            match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), RESOLVE_WITHIN_SOURCE) {
+            match openat2(&source, &disk.subpath, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), RESOLVE_WITHIN_SOURCE)
+            {
                 // A concurrent rename interrupted the lookup: retry.
                 Err(Errno::AGAIN) => {}
                 Err(Errno::LOOP) => {
-                    return Err(io::Error::other(format!("a component of {} is a link", disk.within.display())));
+                    return Err(io::Error::other(format!("a component of {} is a link", disk.subpath.display())));
                 }
                 found => return Ok(found?),
             }
@@ -181,7 +183,7 @@ fn open_within(disk: &Disk) -> io::Result<OwnedFd> {
 }
 
 /// Turns a path into the name of a file that needs no escapes in a config, nor in the kernel's list of mounts.
-fn escape(path: &str) -> String {
+fn escape_as_file_name(path: &str) -> String {
     let letter = |letter: char| match letter {
         '/' => "!".to_owned(),
         '!' | '%' | '\\' | ' ' | '\t' => format!("%{:02X}", u32::from(letter)),
@@ -190,40 +192,51 @@ fn escape(path: &str) -> String {
     path.chars().map(letter).collect()
 }
 
-async fn make(runtime: &Path, guest: &GuestSpec, disk: &Disk) -> Result<(), Error> {
-    let place = source(runtime, disk)?;
-    if place == disk.source {
+async fn mount_disk(runtime_directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<(), Error> {
+    let mount_point = mount_source(runtime_directory, disk)?;
+    if mount_point == disk.source {
         return Ok(());
     }
-    let made = make_at(runtime, &place, disk, guest.container()?).await;
-    let source = if is_whole(disk) { disk.source.display() } else { disk.within.display() };
-    made.map_err(|error| Error::Host(format!("device {}: source: {source}: {error}", disk.device)))
+    let result = mount_disk_at(runtime_directory, &mount_point, disk, guest.container()?).await;
+    let source = if exposes_whole_source(disk) { disk.source.display() } else { disk.subpath.display() };
+    result.map_err(|error| Error::Host(format!("device {}: source: {source}: {error}", disk.device)))
 }
 
-async fn make_at(runtime: &Path, place: &Path, disk: &Disk, container: &Container) -> io::Result<()> {
-    if is_mounted(place)? {
+async fn mount_disk_at(
+    runtime_directory: &Path,
+    mount_point: &Path,
+    disk: &Disk,
+    container: &Container,
+) -> io::Result<()> {
+    if is_mounted(mount_point)? {
         return Ok(());
     }
-    let is_dir = if is_whole(disk) { fs::metadata(&disk.source)?.is_dir() } else { is_directory(&open_within(disk)?)? };
-    let [_, group] = device_file::root_of(container);
-    make_directory(place.parent().unwrap_or(place), group)?;
-    let made = if is_dir { fs::create_dir(place) } else { block_in_place(|| File::create_new(place)).map(drop) };
-    match made {
+    let is_dir = if exposes_whole_source(disk) {
+        fs::metadata(&disk.source)?.is_dir()
+    } else {
+        is_directory(&open_subpath(disk)?)?
+    };
+    let [_, group] = device_file::host_ids_of_root(container);
+    ensure_staging_tmpfs(mount_point.parent().unwrap_or(mount_point), group)?;
+    let created =
+        if is_dir { fs::create_dir(mount_point) } else { block_in_place(|| File::create_new(mount_point)).map(drop) };
+    match created {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
     let source = disk.clone();
-    let at = place.to_owned();
-    let runtime = runtime.to_owned();
+    let target = mount_point.to_owned();
+    let runtime_directory = runtime_directory.to_owned();
     let is_privileged = container.privileged;
-    let tree = on_thread(move || detached_mount(&runtime, &source, &at, is_privileged)).await?;
-    Ok(block_in_place(|| move_mount(&tree, "", CWD, place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH))?)
+    let tree =
+        run_on_own_thread(move || build_detached_mount(&runtime_directory, &source, &target, is_privileged)).await?;
+    Ok(block_in_place(|| move_mount(&tree, "", CWD, mount_point, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH))?)
 }
 
 /// Creates the directory for a guest's staging mounts; the guest's root has this `group` on the host. The mount points
 /// exist only in its tmpfs. So in a mount namespace without the mounts, such as an earlier agent's, a rebooting guest
 /// fails to start instead of getting empty directories.
-fn make_directory(directory: &Path, group: Option<u32>) -> io::Result<()> {
+fn ensure_staging_tmpfs(directory: &Path, group: Option<u32>) -> io::Result<()> {
     block_in_place(|| {
         if !is_mounted(directory)? {
             DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
@@ -238,66 +251,72 @@ fn make_directory(directory: &Path, group: Option<u32>) -> io::Result<()> {
 }
 
 /// Whether something is mounted there. Asks only the kernel: the file system may hang.
-fn is_mounted(place: &Path) -> io::Result<bool> {
+fn is_mounted(mount_point: &Path) -> io::Result<bool> {
     let mounts = fs::read("/proc/self/mountinfo")?;
-    let point = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4) == Some(place.as_os_str().as_bytes());
-    Ok(mounts.split(|byte| *byte == b'\n').any(point))
+    let has_mount_point =
+        |line: &[u8]| line.split(|byte| *byte == b' ').nth(4) == Some(mount_point.as_os_str().as_bytes());
+    Ok(mounts.split(|byte| *byte == b'\n').any(has_mount_point))
 }
 
-/// Returns a detached mount of the disk's source with all its options. It is built at `place` in a private mount
+/// Returns a detached mount of the disk's source with all its options. It is built at `mount_point` in a private mount
 /// namespace, which ends with the thread, even if the agent is killed.
-fn detached_mount(runtime: &Path, disk: &Disk, place: &Path, is_privileged: bool) -> io::Result<OwnedFd> {
-    let is_single = disk.options.is_single;
-    let flags = flags(disk);
+fn build_detached_mount(
+    runtime_directory: &Path,
+    disk: &Disk,
+    mount_point: &Path,
+    is_privileged: bool,
+) -> io::Result<OwnedFd> {
+    let is_non_recursive = disk.options.is_non_recursive;
+    let flags = mount_flags(disk);
     let is_restricted = flags.iter().any(|flag| flag.restricts());
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
-    if !is_single && Path::new(ROOT).starts_with(disk.source.canonicalize()?) {
+    if !is_non_recursive && Path::new(STAGING_ROOT).starts_with(disk.source.canonicalize()?) {
         // A disk of the host's `/` would include the mounts of all other guests, and each such disk would double them.
-        for directory in fs::read_dir(ROOT)? {
+        for directory in fs::read_dir(STAGING_ROOT)? {
             let directory = directory?.path();
-            if !place.starts_with(&directory) {
+            if !mount_point.starts_with(&directory) {
                 unmount_all(&directory)?;
             }
         }
     }
-    if is_restricted && !is_single {
-        unmount_volumes(runtime, &disk.source)?;
+    if is_restricted && !is_non_recursive {
+        unmount_volumes(runtime_directory, &disk.source)?;
     }
-    let below = if is_single { MsFlags::empty() } else { MsFlags::MS_REC };
+    let recursion_flag = if is_non_recursive { MsFlags::empty() } else { MsFlags::MS_REC };
     // Keep this open until it is mounted. Open it only after `unshare`: the kernel refuses to bind a file from the old
     // mount namespace.
-    let within = if is_whole(disk) { None } else { Some(open_within(disk)?) };
+    let within = if exposes_whole_source(disk) { None } else { Some(open_subpath(disk)?) };
     let source = within.as_ref().map(|found| PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd())));
-    mount(Some(source.as_ref().unwrap_or(&disk.source)), place, NONE, MsFlags::MS_BIND | below, NONE)?;
+    mount(Some(source.as_ref().unwrap_or(&disk.source)), mount_point, NONE, MsFlags::MS_BIND | recursion_flag, NONE)?;
     if !flags.is_empty() {
-        add_flags(open_tree(CWD, place, OpenTreeFlags::OPEN_TREE_CLOEXEC)?, &flags)?;
+        add_flags(open_tree(CWD, mount_point, OpenTreeFlags::OPEN_TREE_CLOEXEC)?, &flags)?;
     }
-    if is_single || is_restricted {
+    if is_non_recursive || is_restricted {
         // Otherwise, later mounts below the source would appear, and without these options.
-        mount(NONE, place, NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+        mount(NONE, mount_point, NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     }
     // The root of a privileged guest is that of the host, which need not have user namespaces.
     if is_restricted && !is_privileged {
         lock_options()?;
     }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
-    Ok(open_tree(CWD, place, flags)?)
+    Ok(open_tree(CWD, mount_point, flags)?)
 }
 
 /// Unmounts the member's pools and volumes in this thread's namespace, if they are below the source. A private copy of
 /// their mounts would keep them busy.
-fn unmount_volumes(runtime: &Path, source: &Path) -> io::Result<()> {
+fn unmount_volumes(runtime_directory: &Path, source: &Path) -> io::Result<()> {
     // The runtime directory is `STATE/lxc/ID`.
-    let Some(state) = runtime.ancestors().nth(2) else { return Ok(()) };
-    let state = fs::canonicalize(state)?;
-    if !state.starts_with(fs::canonicalize(source)?) {
+    let Some(state_directory) = runtime_directory.ancestors().nth(2) else { return Ok(()) };
+    let state_directory = fs::canonicalize(state_directory)?;
+    if !state_directory.starts_with(fs::canonicalize(source)?) {
         return Ok(());
     }
     let mounts = fs::read("/proc/thread-self/mountinfo")?;
     for line in String::from_utf8_lossy(&mounts).lines() {
         let point = PathBuf::from(unescape(line.split(' ').nth(4).unwrap_or_default()));
-        if point != state && point.starts_with(&state) {
+        if point != state_directory && point.starts_with(&state_directory) {
             unmount_all(&point)?;
         }
     }
@@ -334,11 +353,11 @@ pub(crate) fn unescape(path: &str) -> String {
     path.replace("\\011", "\t").replace("\\012", "\n").replace("\\040", " ").replace("\\134", "\\")
 }
 
-/// Detaches all that is mounted at a place.
-fn unmount_all(place: &Path) -> io::Result<()> {
+/// Detaches all that is mounted at a mount point.
+fn unmount_all(mount_point: &Path) -> io::Result<()> {
     block_in_place(|| {
         loop {
-            match unmount(place, UnmountFlags::DETACH) {
+            match unmount(mount_point, UnmountFlags::DETACH) {
                 Ok(()) => {}
                 // Nothing is mounted there any more.
                 Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
@@ -361,12 +380,12 @@ mod tests {
             let path = path.into();
             let options = options.clone();
             let disk = Disk { device, source: path, path: Some("/mnt".into()), options, ..Disk::default() };
-            source(Path::new("/var/lib/my node/lxc/c1"), &disk)
+            mount_source(Path::new("/var/lib/my node/lxc/c1"), &disk)
         };
         let plain = MountOptions { propagation: Some("private"), ..MountOptions::default() };
         assert_eq!(of("/srv/a", &plain).unwrap(), Path::new("/srv/a"));
         let flags = vec![MountFlag::NoAtime, MountFlag::NoExec];
-        let options = MountOptions { is_single: true, flags, ..plain };
+        let options = MountOptions { is_non_recursive: true, flags, ..plain };
         let directory = "/run/basalt/mounts/!var!lib!my%20node!lxc!c1";
         let name = "single,noatime,noexec=!srv!a%20%21%25";
         assert_eq!(of("/srv/a !%", &options).unwrap(), Path::new(directory).join(name));
@@ -376,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_read_only_mount_of_the_previous_release_is_recognised() {
-        let staged = |name: &str| Path::new(ROOT).join("!c1").join(name);
+        let staged = |name: &str| Path::new(STAGING_ROOT).join("!c1").join(name);
         assert!(is_same_but_for_read_only(Path::new("/srv/a"), &staged("ro=!srv!a")));
         assert!(is_same_but_for_read_only(&staged("single,nodev=!v"), &staged("single,nodev,ro=!v")));
         assert!(!is_same_but_for_read_only(Path::new("/srv/b"), &staged("ro=!srv!a")));
@@ -389,11 +408,15 @@ mod tests {
         std::fs::create_dir_all(source.path().join("a/b")).unwrap();
         std::fs::write(source.path().join("a/file"), "").unwrap();
         std::os::unix::fs::symlink("/etc", source.path().join("a/out")).unwrap();
-        let disk = |within: &str| Disk { source: source.path().into(), within: within.into(), ..Disk::default() };
-        assert!(name(&disk("")).is_none() && name(&disk("a/b")).unwrap().starts_with("within=!"));
-        assert!(is_dir(&disk("a/b")) && !is_dir(&disk("a/file")) && !is_dir(&disk("a/out")));
+        let disk = |within: &str| Disk { source: source.path().into(), subpath: within.into(), ..Disk::default() };
+        assert!(staging_name(&disk("")).is_none() && staging_name(&disk("a/b")).unwrap().starts_with("within=!"));
+        assert!(
+            exposes_directory(&disk("a/b"))
+                && !exposes_directory(&disk("a/file"))
+                && !exposes_directory(&disk("a/out"))
+        );
         for within in ["a/out", "a/out/ssl", "../x", "a/missing"] {
-            assert!(open_within(&disk(within)).is_err(), "{within}");
+            assert!(open_subpath(&disk(within)).is_err(), "{within}");
         }
     }
 

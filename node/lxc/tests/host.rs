@@ -74,7 +74,7 @@ async fn the_end_of_a_guest_removes_nothing_that_others_share() {
 async fn exits_send_events() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
-    let mut events = driver.events().unwrap();
+    let mut events = driver.take_events().unwrap();
     let mut guest = bed.guest(RootKind::Mapped);
     launch(&driver, &guest).await;
     let kill = |found: basalt_driver::GuestStatus| async move {
@@ -86,7 +86,7 @@ async fn exits_send_events() {
     guest.start = 2;
     driver.start(&guest).await.unwrap();
     let adopting = bed.driver();
-    let mut events = adopting.events().unwrap();
+    let mut events = adopting.take_events().unwrap();
     assert_eq!(adopting.list().await.unwrap().len(), 1);
     // The shell may be killed before it reports its exit code.
     let off = |_| async { drop(sh(&adopting, guest.id, "poweroff").await) };
@@ -171,7 +171,7 @@ async fn a_failed_start_says_why_and_leaves_nothing() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    testing::container(&mut guest).raw = Some("lxc.net.0.type = veth\nlxc.net.0.link = no-such-bridge\n".into());
+    testing::container(&mut guest).raw_lxc = Some("lxc.net.0.type = veth\nlxc.net.0.link = no-such-bridge\n".into());
     driver.prepare(&guest).await.unwrap();
     let error = driver.start(&guest).await.unwrap_err();
     assert!(
@@ -188,7 +188,7 @@ async fn a_failed_start_says_why_and_leaves_nothing() {
             .count(),
         0
     );
-    testing::container(&mut guest).raw = None;
+    testing::container(&mut guest).raw_lxc = None;
     guest.generation = guest.generation.next();
     launch(&driver, &guest).await;
     driver.destroy(guest.id).await.unwrap();

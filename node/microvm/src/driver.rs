@@ -20,8 +20,8 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
 use basalt_driver::host::{
-    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, find_program, listed, stamps,
-    step,
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, find_program, list_stamps,
+    status_or_log, step_error,
 };
 use basalt_driver::{
     DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Links,
@@ -32,7 +32,7 @@ use basalt_model::instance::{Engine, StopMode};
 use basalt_model::microvm::REMEDY;
 use basalt_runtime::{Invocation, fs};
 use basalt_vm::Options;
-use basalt_vm::process::{kill, process_of, steal};
+use basalt_vm::process::{kill, process_of, steal_time_ns};
 use basalt_vmm::protocol::{self, Counters, Request};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -40,7 +40,7 @@ use tokio::sync::{OnceCell, mpsc};
 use host::Host;
 use supervise::RunningGuests;
 
-const PROGRAM: &str = "basalt-vmm";
+const VMM_PROGRAM: &str = "basalt-vmm";
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// A booting guest does not react to its power button.
@@ -50,55 +50,62 @@ const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct MicroDriver {
     host: Arc<Host>,
-    boot: String,
+    boot_id: String,
     /// Path of `basalt-vmm`, and the host capabilities that it has probed.
-    offer: OnceCell<(PathBuf, protocol::Host)>,
+    probed_vmm: OnceCell<(PathBuf, protocol::Host)>,
     watcher: Watcher,
     running_guests: RunningGuests,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
-    sockets: Sockets,
+    guest_api_sockets: Sockets,
 }
 
 /// Finds the program: beside this one, which is of the same release, or in the usual directories.
-fn program() -> Option<PathBuf> {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
-    beside.filter(|path| fs::is_file(path)).or_else(|| find_program(PROGRAM))
+fn find_vmm_program() -> Option<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|agent_path| agent_path.with_file_name(VMM_PROGRAM));
+    beside.filter(|path| fs::is_file(path)).or_else(|| find_program(VMM_PROGRAM))
 }
 
 impl MicroDriver {
     /// Inspects the host and creates `STATE/micro`. Fails only without that directory; a start says what else is missing.
     pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
-        let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
+        let layout =
+            Layout::read_from_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         let root = create_engine_directory(&state_dir, "micro")?;
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let host = Arc::new(Host { root, prefix, runner, layout, shared: Arc::default() });
+        let host = Arc::new(Host {
+            engine_directory: root,
+            cgroup_prefix: prefix,
+            runner,
+            cgroup_layout: layout,
+            shared_memory: Arc::default(),
+        });
         let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         Ok(MicroDriver {
             running_guests: RunningGuests::new(Arc::clone(&host), sender.clone()),
             host,
-            boot: boot_id()?,
-            offer: OnceCell::new(),
+            boot_id: boot_id()?,
+            probed_vmm: OnceCell::new(),
             watcher: Watcher::new(supervisor, sender),
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),
-            sockets: Sockets::default(),
+            guest_api_sockets: Sockets::default(),
         })
     }
 
     /// Returns the path of `basalt-vmm` and the host's capabilities. The error says why microVMs cannot run.
-    async fn offer(&self) -> Result<&(PathBuf, protocol::Host), Error> {
-        let ask = async || {
+    async fn probe_vmm_once(&self) -> Result<&(PathBuf, protocol::Host), Error> {
+        let run_probe = async || {
             if !fs::exists("/dev/kvm") {
                 return Err("it has no /dev/kvm".to_owned());
             }
-            let program = program().ok_or_else(|| format!("the program {PROGRAM} is missing"))?;
-            let printed = self.host.runner.run(Invocation::new(program.to_string_lossy()).arg("probe")).await;
-            let printed = printed.map_err(|error| basalt_runtime::chain(&error))?;
-            Ok((program, serde_json::from_slice(&printed.stdout).map_err(|error| format!("{PROGRAM}: {error}"))?))
+            let program = find_vmm_program().ok_or_else(|| format!("the program {VMM_PROGRAM} is missing"))?;
+            let output = self.host.runner.run(Invocation::new(program.to_string_lossy()).arg("probe")).await;
+            let output = output.map_err(|error| basalt_runtime::chain(&error))?;
+            Ok((program, serde_json::from_slice(&output.stdout).map_err(|error| format!("{VMM_PROGRAM}: {error}"))?))
         };
-        let found = self.offer.get_or_try_init(ask).await;
-        found.map_err(|why| Error::Host(format!("this member cannot run microVMs: {why}; {REMEDY}")))
+        let result = self.probed_vmm.get_or_try_init(run_probe).await;
+        result.map_err(|why| Error::Host(format!("this member cannot run microVMs: {why}; {REMEDY}")))
     }
 
     /// Kills the VM, also one whose start was interrupted.
@@ -106,19 +113,19 @@ impl MicroDriver {
         if let Some(process) = process_of(&self.host.directory(id)) {
             kill(id, process).await?;
         }
-        self.host.clean_up(id).await
+        self.host.remove_cgroups(id).await
     }
 
     /// Presses the power button until the guest has ended. Cancel-safe.
-    async fn ask_to_stop(&self, id: InstanceId, process: Process) -> Result<(), Error> {
+    async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
         loop {
             // A paused guest would not react.
             let pressed = async {
                 self.resume_guest(id).await?;
-                self.host.monitor(id).notify("press the power button", Request::PressPowerButton).await
+                self.host.monitor(id).execute("press the power button", Request::PressPowerButton).await
             };
             let pressed = pressed.await;
-            if process.ended_within(POWER_BUTTON_INTERVAL).await.map_err(step(id, "stop"))? {
+            if process.wait_for_exit_within(POWER_BUTTON_INTERVAL).await.map_err(step_error(id, "stop"))? {
                 return Ok(());
             }
             pressed?;
@@ -128,7 +135,7 @@ impl MicroDriver {
 
 #[async_trait]
 impl InstanceDriver for MicroDriver {
-    fn has(&self, id: InstanceId) -> bool {
+    fn has_guest(&self, id: InstanceId) -> bool {
         fs::exists(self.host.directory(id).path())
     }
 
@@ -138,28 +145,28 @@ impl InstanceDriver for MicroDriver {
 
     /// Most hosts need no microVMs, so nothing counts as missing.
     async fn probe(&self) -> Probe {
-        Probe { version: self.offer().await.ok().map(|(_, host)| host.version.clone()), ..Probe::default() }
+        Probe { version: self.probe_vmm_once().await.ok().map(|(_, host)| host.version.clone()), ..Probe::default() }
     }
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
-        for stamp in stamps(&self.host.root, &self.locks)? {
-            all.extend(listed(stamp.id, self.status(&stamp).await));
+        for stamp in list_stamps(&self.host.engine_directory, &self.locks)? {
+            all.extend(status_or_log(stamp.id, self.status(&stamp).await));
         }
         Ok(all)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
-        let Some(stamp) = self.host.stamp(id)? else { return Ok(None) };
-        let found = self.status(&stamp).await?;
+        let Some(stamp) = self.host.read_stamp(id)? else { return Ok(None) };
+        let guest_status = self.status(&stamp).await?;
         // The guest has ended by itself, unless another operation has just started it again.
-        if found.state == State::Stopped
+        if guest_status.state == State::Stopped
             && let Some(_lock) = self.locks.try_lock(id)
             && self.discover(id, true).await?.1.is_none()
         {
-            self.host.clean_up(id).await?;
+            self.host.remove_cgroups(id).await?;
         }
-        Ok(Some(found))
+        Ok(Some(guest_status))
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
@@ -174,58 +181,58 @@ impl InstanceDriver for MicroDriver {
 
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        if self.host.stamp(id)?.is_none() {
+        if self.host.read_stamp(id)?.is_none() {
             return Ok(());
         }
         if !mode.force
             && let (_, Some(process)) = self.discover(id, true).await?
         {
-            await_shutdown(id, mode, self.ask_to_stop(id, process)).await?;
+            await_shutdown(id, mode, self.shut_down_cleanly(id, process)).await?;
         }
         self.kill_guest(id).await
     }
 
     async fn pause(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        self.host.monitor(id).notify("pause", Request::Pause).await
+        self.require_running(id).await?;
+        self.host.monitor(id).execute("pause", Request::Pause).await
     }
 
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
+        self.require_running(id).await?;
         self.resume_guest(id).await
     }
 
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        if !self.has(id) {
+        if !self.has_guest(id) {
             // A cgroup of this name may belong to the other VM engine.
             return Ok(());
         }
         self.kill_guest(id).await?;
-        self.sockets.close(id);
-        self.host.directory(id).remove().map_err(step(id, "remove the runtime directory"))
+        self.guest_api_sockets.close(id);
+        self.host.directory(id).remove().map_err(step_error(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
-        let process = self.running(id).await?;
-        let hardware = self.host.record(id)?.hardware;
+        let process = self.require_running(id).await?;
+        let hardware = self.host.read_record(id)?.hardware;
         let status = self.host.monitor(id).status().await?;
-        let used = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
+        let disk_usage = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
             read_bytes,
             reads,
             written_bytes,
             writes,
         };
         let disks =
-            hardware.disks.into_iter().filter_map(|disk| Some((used(*status.disks.get(&disk.name)?), disk.name)));
+            hardware.disks.into_iter().filter_map(|disk| Some((disk_usage(*status.disks.get(&disk.name)?), disk.name)));
         Ok(Usage {
             memory_total: status.memory.min(hardware.memory),
             cpus: hardware.processors,
             // The cgroup's processes are the monitor's, not the guest's.
             processes: 0,
-            steal_ns: steal(Path::new(&format!("/proc/{}/task", process.pid))),
-            disks: disks.map(|(used, name)| (name, used)).collect(),
-            ..self.host.group(id).usage()
+            steal_ns: steal_time_ns(Path::new(&format!("/proc/{}/task", process.pid))),
+            disks: disks.map(|(disk_usage, name)| (name, disk_usage)).collect(),
+            ..self.host.cgroup(id).usage()
         })
     }
 
@@ -235,11 +242,11 @@ impl InstanceDriver for MicroDriver {
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
         // Without its record, a running VM may have any disk.
-        let Ok(record) = self.host.record(id) else { return true };
+        let Ok(record) = self.host.read_record(id) else { return true };
         record.hardware.disks.iter().any(|disk| disk.path == source && !disk.readonly)
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
         self.events.lock().take()
     }
 

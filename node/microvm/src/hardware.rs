@@ -4,22 +4,22 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::{Error, GuestSpec, Medium};
 use basalt_model::Mac;
-use basalt_model::instance::VM_MEMORY;
+use basalt_model::instance::DEFAULT_VM_MEMORY;
 use basalt_model::microvm::REMEDY;
 use basalt_runtime::fs;
 use basalt_vm::agent::cd;
 use basalt_vm::disk::serial;
-use basalt_vm::process::user;
+use basalt_vm::process::engine_user;
 use basalt_vm::tap::Tap;
 use basalt_vmm::protocol::{Config, Disk, Interface, Limits};
 use serde::{Deserialize, Serialize};
 
 /// Name of the root disk.
-pub(crate) const ROOT: &str = "root";
+pub(crate) const ROOT_DISK_NAME: &str = "root";
 
 /// A network card.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Card {
+pub(crate) struct NetworkCard {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
     pub(crate) tap: Tap,
@@ -29,18 +29,18 @@ pub(crate) struct Card {
     offloads: bool,
 }
 
-impl Card {
+impl NetworkCard {
     /// Whether the two cards are equivalent. On a logical network, the MTU and the switch's commands can change without
     /// a user's edit, and are ignored.
-    fn is_same(&self, other: &Card) -> bool {
-        let what = |card: &Card| {
+    fn is_same(&self, other: &NetworkCard) -> bool {
+        let compared_fields = |card: &NetworkCard| {
             (
                 card.mac,
                 card.tap.host_name.clone(),
-                card.tap.bridge.clone().map(|it| (it, card.tap.mtu, card.tap.vlans.clone())),
+                card.tap.bridge.clone().map(|bridge_name| (bridge_name, card.tap.mtu, card.tap.vlans.clone())),
             )
         };
-        what(self) == what(other)
+        compared_fields(self) == compared_fields(other)
     }
 }
 
@@ -51,14 +51,17 @@ pub(crate) struct Hardware {
     pub(crate) memory: u64,
     /// The root disk comes first.
     pub(crate) disks: Vec<Disk>,
-    pub(crate) cards: Vec<Card>,
+    pub(crate) cards: Vec<NetworkCard>,
 }
 
-fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
+fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
     let vm = guest.vm()?;
     let disk = |name: &str, path: PathBuf, readonly, medium| {
-        let most = vm.disk_limits.get(name).copied().unwrap_or_default();
-        let limits = Limits { bytes: [most.read_bytes, most.written_bytes], requests: [most.reads, most.writes] };
+        let configured_limits = vm.disk_limits.get(name).copied().unwrap_or_default();
+        let limits = Limits {
+            bytes: [configured_limits.read_bytes, configured_limits.written_bytes],
+            requests: [configured_limits.reads, configured_limits.writes],
+        };
         let is_cd = medium == Medium::Cd || path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
         let readonly = readonly || is_cd;
         let shared = medium == Medium::Shared;
@@ -69,7 +72,7 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
             "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
         )));
     }
-    let mut disks = vec![disk(ROOT, vm.disk.clone(), false, Medium::Disk)];
+    let mut disks = vec![disk(ROOT_DISK_NAME, vm.disk.clone(), false, Medium::Disk)];
     for other in &guest.disks {
         if other.path.is_some() || fs::is_dir(&other.source) {
             return Err(Error::Unsupported(format!(
@@ -79,82 +82,96 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         }
         disks.push(disk(&other.device, other.source.clone(), other.readonly, other.medium));
     }
-    disks.extend(vm.agent_cd.iter().map(|name| disk(name, cd::image(&vm.state), true, Medium::Cd)));
+    disks.extend(vm.agent_cd.iter().map(|name| disk(name, cd::image_path(&vm.state_directory), true, Medium::Cd)));
     Ok(disks)
 }
 
 impl Hardware {
     /// Returns the hardware for a guest that boots now.
-    pub(crate) fn of(guest: &GuestSpec) -> Result<Self, Error> {
+    pub(crate) fn for_boot(guest: &GuestSpec) -> Result<Self, Error> {
         let card = |nic| {
-            let tap = Tap::of(nic)?;
+            let tap = Tap::from_nic(nic)?;
             // A userspace switch reads packets as the guest wrote them.
             let mtu = tap.mtu.and_then(|mtu| mtu.try_into().ok());
             let offloads = tap.registration.is_empty();
-            Ok(Card { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
+            Ok(NetworkCard { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
         Ok(Hardware {
             processors: guest.vm()?.processors,
-            memory: guest.limits.memory.unwrap_or(VM_MEMORY) >> 20 << 20,
-            disks: disks(guest)?,
+            memory: guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) >> 20 << 20,
+            disks: build_disks(guest)?,
             cards: guest.nics.iter().map(card).collect::<Result<_, Error>>()?,
         })
     }
 
-    /// Returns the hardware that a guest `had`, backed by the files and taps of `self`. A copy gets its own MAC
+    /// Returns the `saved` hardware of a guest, backed by the files and taps of `self`. A copy gets its own MAC
     /// addresses. The error names a missing device.
-    pub(crate) fn like(&self, had: &Hardware, is_copy: bool) -> Result<Hardware, String> {
-        let missing = |name: &str| format!("it had the device {name}, which was removed or changed");
-        let disk = |known: &Disk| {
-            let own = self.disks.iter().find(|own| (&own.name, own.readonly) == (&known.name, known.readonly));
-            own.cloned().ok_or_else(|| missing(&known.name))
+    pub(crate) fn adapt_to_saved(&self, saved: &Hardware, is_copy: bool) -> Result<Hardware, String> {
+        let missing_message = |name: &str| format!("it had the device {name}, which was removed or changed");
+        let disk = |saved_device: &Disk| {
+            let local_device = self.disks.iter().find(|local_device| {
+                (&local_device.name, local_device.readonly) == (&saved_device.name, saved_device.readonly)
+            });
+            local_device.cloned().ok_or_else(|| missing_message(&saved_device.name))
         };
-        let card = |known: &Card| {
-            let own = self.cards.iter().find(|own| own.name == known.name).ok_or_else(|| missing(&known.name))?;
-            if known.offloads && !own.offloads {
+        let card = |saved_device: &NetworkCard| {
+            let local_device = self
+                .cards
+                .iter()
+                .find(|local_device| local_device.name == saved_device.name)
+                .ok_or_else(|| missing_message(&saved_device.name))?;
+            if saved_device.offloads && !local_device.offloads {
                 return Err(format!(
                     "its device {} offloads checksums, which the switch here does not compute",
-                    known.name
+                    saved_device.name
                 ));
             }
-            Ok(Card { tap: own.tap.clone(), mac: if is_copy { own.mac } else { known.mac }, ..known.clone() })
+            Ok(NetworkCard {
+                tap: local_device.tap.clone(),
+                mac: if is_copy { local_device.mac } else { saved_device.mac },
+                ..saved_device.clone()
+            })
         };
         Ok(Hardware {
-            disks: had.disks.iter().map(disk).collect::<Result<_, _>>()?,
-            cards: had.cards.iter().map(card).collect::<Result<_, _>>()?,
-            ..*had
+            disks: saved.disks.iter().map(disk).collect::<Result<_, _>>()?,
+            cards: saved.cards.iter().map(card).collect::<Result<_, _>>()?,
+            ..*saved
         })
     }
 
-    /// Names the devices that would be added, removed or replaced by a change to `wanted`.
-    pub(crate) fn changed_devices<'a>(&'a self, wanted: &'a Hardware) -> Vec<&'a str> {
-        let missing = |one: &'a Hardware, other: &'a Hardware| {
+    /// Names the devices that would be added, removed or replaced by a change to `desired`.
+    pub(crate) fn changed_devices<'a>(&'a self, desired: &'a Hardware) -> Vec<&'a str> {
+        let only_in_first = |one: &'a Hardware, other: &'a Hardware| {
             let is_same = |a: &Disk, b: &Disk| {
-                a.name == b.name && (a.name == ROOT || (&a.path, a.readonly) == (&b.path, b.readonly))
+                a.name == b.name && (a.name == ROOT_DISK_NAME || (&a.path, a.readonly) == (&b.path, b.readonly))
             };
-            let disks = one.disks.iter().filter(move |disk| !other.disks.iter().any(|it| is_same(disk, it)));
-            let cards =
-                one.cards.iter().filter(|card| !other.cards.iter().any(|it| it.name == card.name && it.is_same(card)));
+            let disks =
+                one.disks.iter().filter(move |disk| !other.disks.iter().any(|candidate| is_same(disk, candidate)));
+            let cards = one.cards.iter().filter(|card| {
+                !other.cards.iter().any(|candidate| candidate.name == card.name && candidate.is_same(card))
+            });
             disks.map(|disk| disk.name.as_str()).chain(cards.map(|card| card.name.as_str()))
         };
-        let mut names: Vec<&str> = missing(self, wanted).chain(missing(wanted, self)).collect();
+        let mut names: Vec<&str> = only_in_first(self, desired).chain(only_in_first(desired, self)).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    /// Whether a change to `wanted` would take the disk or card `name` from the guest.
-    pub(crate) fn would_lose(&self, name: &str, wanted: &Hardware) -> bool {
-        let path = |of: &Hardware| of.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
-        let has_card = |of: &Hardware| of.cards.iter().any(|card| card.name == name);
-        path(self).is_some_and(|own| path(wanted) != Some(own)) || (has_card(self) && !has_card(wanted))
+    /// Whether a change to `desired` would take the disk or card `name` from the guest.
+    pub(crate) fn would_lose(&self, name: &str, desired: &Hardware) -> bool {
+        let path =
+            |hardware: &Hardware| hardware.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
+        let has_card = |hardware: &Hardware| hardware.cards.iter().any(|card| card.name == name);
+        path(self).is_some_and(|current_path| path(desired) != Some(current_path))
+            || (has_card(self) && !has_card(desired))
     }
 
     /// Returns the monitor's configuration. `directory` is the runtime directory.
-    pub(crate) fn config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
+    pub(crate) fn monitor_config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
         let vm = guest.vm()?;
         let micro = vm.micro.clone().unwrap_or_default();
-        let interface = |card: &Card| Interface {
+        let interface = |card: &NetworkCard| Interface {
             tap: card.tap.host_name.clone(),
             mac: card.mac.0,
             mtu: card.mtu,
@@ -162,7 +179,7 @@ impl Hardware {
         };
         Ok(Config {
             directory: directory.to_owned(),
-            user: user(guest.id),
+            user: engine_user(guest.id),
             processors: self.processors,
             memory: self.memory,
             generation: vm.generation_id.into_bytes(),
@@ -171,7 +188,7 @@ impl Hardware {
             arguments: micro.arguments,
             disks: self.disks.clone(),
             interfaces: self.cards.iter().map(interface).collect(),
-            share: vm.state.join("config"),
+            share: vm.state_directory.join("config"),
         })
     }
 }
@@ -194,7 +211,7 @@ mod tests {
             registration: Vec::new(),
             vlans: basalt_model::device::Vlans::default(),
         };
-        let card = Card { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, offloads: true };
+        let card = NetworkCard { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, offloads: true };
         Hardware { processors: 1, memory, disks: disks.iter().map(disk).collect(), cards: vec![card] }
     }
 
@@ -211,9 +228,9 @@ mod tests {
             mac: Mac([2; 6]),
             mtu: None,
         }];
-        let hardware = Hardware::of(&guest).unwrap();
+        let hardware = Hardware::for_boot(&guest).unwrap();
         assert_eq!(hardware.cards[0].tap.bridge.as_deref(), Some("lab"));
-        let interfaces = hardware.config(&guest, Path::new("/run")).unwrap().interfaces;
+        let interfaces = hardware.monitor_config(&guest, Path::new("/run")).unwrap().interfaces;
         let taps: Vec<_> = interfaces.iter().map(|interface| (interface.tap.as_str(), interface.mac)).collect();
         assert_eq!(taps, [("bst0123456789", [2; 6])]);
     }
@@ -230,15 +247,15 @@ mod tests {
 
     #[test]
     fn a_guest_goes_on_with_what_it_had_and_only_a_copy_gets_another_address() {
-        let had = hardware(1, &[(ROOT, "/old"), ("b", "/old/b")], 2);
-        let here = hardware(9, &[(ROOT, "/new"), ("a", "/a"), ("b", "/new/b")], 4);
-        let wanted = |mac| Ok(hardware(1, &[(ROOT, "/new"), ("b", "/new/b")], mac));
-        assert_eq!([here.like(&had, false), here.like(&had, true)], [wanted(2), wanted(4)]);
-        assert_eq!(had.like(&here, false), Err("it had the device a, which was removed or changed".into()));
+        let had = hardware(1, &[(ROOT_DISK_NAME, "/old"), ("b", "/old/b")], 2);
+        let here = hardware(9, &[(ROOT_DISK_NAME, "/new"), ("a", "/a"), ("b", "/new/b")], 4);
+        let wanted = |mac| Ok(hardware(1, &[(ROOT_DISK_NAME, "/new"), ("b", "/new/b")], mac));
+        assert_eq!([here.adapt_to_saved(&had, false), here.adapt_to_saved(&had, true)], [wanted(2), wanted(4)]);
+        assert_eq!(had.adapt_to_saved(&here, false), Err("it had the device a, which was removed or changed".into()));
         assert_eq!(had.changed_devices(&here), ["a", "b", "eth0"]);
         assert_eq!(["a", "b", "eth0"].map(|name| had.would_lose(name, &here)), [false, true, false]);
-        let bare = Hardware { cards: Vec::new(), ..hardware(1, &[(ROOT, "/old")], 2) };
+        let bare = Hardware { cards: Vec::new(), ..hardware(1, &[(ROOT_DISK_NAME, "/old")], 2) };
         assert!(had.would_lose("b", &bare) && had.would_lose("eth0", &bare));
-        assert_eq!(had.changed_devices(&hardware(9, &[(ROOT, "/new"), ("b", "/old/b")], 2)), [""; 0]);
+        assert_eq!(had.changed_devices(&hardware(9, &[(ROOT_DISK_NAME, "/new"), ("b", "/old/b")], 2)), [""; 0]);
     }
 }

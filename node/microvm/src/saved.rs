@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   micro.memory   what the monitor has written: sparse, not compressed, as the next one maps it
-//!   micro.json     the Head. Written last and deleted first: without it, there is no saved memory
+//!   micro.json     the Header. Written last and deleted first: without it, there is no saved memory
 //! ```
 //! Neither is ever modified. A guest that resumes from them keeps its deleted memory file until it stops.
 
@@ -24,10 +24,10 @@ use uuid::Uuid;
 
 use crate::hardware::Hardware;
 
-const MEMORY: &str = "micro.memory";
-const HEAD: &str = "micro.json";
+const MEMORY_FILE: &str = "micro.memory";
+const HEADER_FILE: &str = "micro.json";
 /// Bytes that are copied at a time.
-const BLOCK: usize = 64 << 10;
+const COPY_BLOCK_BYTES: usize = 64 << 10;
 
 /// What another monitor must know about a VM to resume it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(crate) struct Description {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     /// The agent's name for the memory, which may be reused.
     pub(crate) name: Uuid,
     /// Identifies the content: equal only for copies of the same file.
@@ -50,44 +50,44 @@ pub(crate) struct Head {
     pub(crate) vm: Description,
 }
 
-pub(crate) fn head(directory: &Path) -> io::Result<Option<Head>> {
-    match std::fs::read(directory.join(HEAD)) {
+pub(crate) fn read_header(directory: &Path) -> io::Result<Option<Header>> {
+    match std::fs::read(directory.join(HEADER_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => Ok(Some(serde_json::from_slice(&read?)?)),
     }
 }
 
 /// Makes the empty file for the memory, in place of any that was saved before.
-pub(crate) fn begin(directory: &Path) -> io::Result<File> {
+pub(crate) fn create_memory_file(directory: &Path) -> io::Result<File> {
     remove(directory)?;
-    File::options().write(true).create_new(true).mode(0o600).open(directory.join(MEMORY))
+    File::options().write(true).create_new(true).mode(0o600).open(directory.join(MEMORY_FILE))
 }
 
 /// Marks the saved memory as valid. The memory file must already be synced.
-pub(crate) fn commit(directory: &Path, head: &Head) -> io::Result<()> {
-    replace_file(&directory.join(HEAD), &serde_json::to_vec(head)?, 0o600)
+pub(crate) fn commit(directory: &Path, head: &Header) -> io::Result<()> {
+    replace_file(&directory.join(HEADER_FILE), &serde_json::to_vec(head)?, 0o600)
 }
 
 /// Deletes saved memory, and parts of it.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     // Sync the removal: the memory must not reappear after a power failure, as the disk has changed by then.
-    ignore_missing(std::fs::remove_file(directory.join(HEAD)).and_then(|()| File::open(directory)?.sync_all()))?;
-    ignore_missing(std::fs::remove_file(temporary_path(&directory.join(HEAD))))?;
-    ignore_missing(std::fs::remove_file(directory.join(MEMORY)))
+    ignore_missing(std::fs::remove_file(directory.join(HEADER_FILE)).and_then(|()| File::open(directory)?.sync_all()))?;
+    ignore_missing(std::fs::remove_file(temporary_path(&directory.join(HEADER_FILE))))?;
+    ignore_missing(std::fs::remove_file(directory.join(MEMORY_FILE)))
 }
 
 pub(crate) fn open(directory: &Path) -> io::Result<File> {
-    File::open(directory.join(MEMORY))
+    File::open(directory.join(MEMORY_FILE))
 }
 
-/// Memory that copies have in common, by [`Head::content`].
+/// Memory that copies have in common, by [`Header::content`].
 ///
 /// Each copy has its own file, which the host would cache separately. So all copies map one sealed memfd instead.
 /// Mapping a sibling's file would keep that sibling's volume from being deleted.
 #[derive(Debug, Default)]
-pub(crate) struct Shared(Mutex<BTreeMap<Uuid, Weak<File>>>);
+pub(crate) struct SharedMemoryFiles(Mutex<BTreeMap<Uuid, Weak<File>>>);
 
-impl Shared {
+impl SharedMemoryFiles {
     /// Returns the memory saved in the directory. Later copies share the same file while it is referenced. Blocks.
     pub(crate) fn open(&self, directory: &Path, content: Uuid) -> io::Result<Arc<File>> {
         let mut files = self.0.lock();
@@ -95,18 +95,18 @@ impl Shared {
         if let Some(file) = files.get(&content).and_then(Weak::upgrade) {
             return Ok(file);
         }
-        let file = Arc::new(load(&open(directory)?)?);
+        let file = Arc::new(copy_to_sealed_memfd(&open(directory)?)?);
         files.insert(content, Arc::downgrade(&file));
         Ok(file)
     }
 }
 
 /// Copies a file into memory, without its zeros.
-fn load(source: &File) -> io::Result<File> {
+fn copy_to_sealed_memfd(source: &File) -> io::Result<File> {
     let copy = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
     copy.set_len(source.metadata()?.len())?;
-    let mut block = vec![0; BLOCK];
-    let zeros = vec![0; BLOCK];
+    let mut block = vec![0; COPY_BLOCK_BYTES];
+    let zeros = vec![0; COPY_BLOCK_BYTES];
     let mut offset = 0;
     loop {
         offset = match seek(source, SeekFrom::Data(offset)) {
@@ -136,11 +136,11 @@ mod tests {
     #[test]
     fn copies_share_one_file_that_none_can_change() {
         let directory = tempfile::tempdir().unwrap();
-        let file = begin(directory.path()).unwrap();
+        let file = create_memory_file(directory.path()).unwrap();
         file.write_all_at(&vec![0; 1 << 20], 0).unwrap();
         file.write_all_at(b"state", 8 << 20).unwrap();
-        assert!(head(directory.path()).unwrap().is_none(), "it is not complete");
-        let shared = Shared::default();
+        assert!(read_header(directory.path()).unwrap().is_none(), "it is not complete");
+        let shared = SharedMemoryFiles::default();
         let content = Uuid::new_v4();
         let first = shared.open(directory.path(), content).unwrap();
         assert!(Arc::ptr_eq(&first, &shared.open(directory.path(), content).unwrap()));

@@ -18,9 +18,9 @@ pub struct Policy {
     pub groups: BTreeMap<GroupId, Arc<Group>>,
     /// Interfaces of guests that are known not to be confined. Any other interface keeps its rules while it is on a
     /// bridge: its guest may still be running.
-    pub released: BTreeSet<IfName>,
+    pub unconfined_interfaces: BTreeSet<IfName>,
     /// The subnets that are not the internet. Those of this host's own interfaces are added.
-    pub protected: Vec<IpNet>,
+    pub protected_subnets: Vec<IpNet>,
     /// `HOST:PORT` of the TCP listeners that trust members. No guest of any project reaches them.
     pub cluster_endpoints: BTreeSet<String>,
     pub services: Vec<Service>,
@@ -59,7 +59,7 @@ pub struct Group {
     pub addresses: BTreeSet<IpAddr>,
     pub subnets: Vec<IpNet>,
     /// The interfaces whose DNS queries the group's resolver answers.
-    pub clients: BTreeSet<HwAddr>,
+    pub dns_clients: BTreeSet<HwAddr>,
     /// The only instance names that the group's resolver knows, below the bridge's domain.
     pub names: Vec<(DnsName, IpAddr)>,
     /// Whether one of the `clients` may be running.
@@ -86,7 +86,7 @@ pub struct Sources {
 
 /// How much of the host is compared with the policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
+pub enum CheckScope {
     /// The host is assumed to be as it was left. The cost follows the size of the change.
     Changes,
     /// The host's addresses, bridges and resolvers are inspected.

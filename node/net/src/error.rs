@@ -105,7 +105,7 @@ pub enum Error {
 }
 
 /// Converts the error of a command; if the program is missing, names its package.
-pub(crate) fn command(bridge: &IfName, step: &'static str, source: ExecError) -> Error {
+pub(crate) fn command_error(bridge: &IfName, step: &'static str, source: ExecError) -> Error {
     let bridge = bridge.clone();
     match source {
         ExecError::NotFound { program } => {

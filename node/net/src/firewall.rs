@@ -5,63 +5,65 @@ pub(crate) mod acl;
 use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
 
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain};
 use crate::{BridgeSpec, Error, IfName, NatOrder, forward};
 
-pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
+pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &StateDirectory, spec: &BridgeSpec) -> Result<(), Error> {
     table(state, &spec.name).ensure(runner, &chains(spec)).await
 }
 
 /// Removes the table, if it exists.
-pub(crate) async fn remove(runner: &dyn CommandRunner, state: &State, bridge: &IfName) -> Result<(), Error> {
+pub(crate) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
     table(state, bridge).remove(runner).await
 }
 
-fn table<'a>(state: &'a State, bridge: &'a IfName) -> Table<'a> {
-    Table { family: "inet", name: format!("basalt_{bridge}"), state, of: bridge }
+fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
+    Table { family: "inet", name: format!("basalt_{bridge}"), state, error_interface: bridge }
 }
 
 /// Returns the chains of the bridge's table, which may be none.
 fn chains(spec: &BridgeSpec) -> Vec<String> {
     let forwards = forward::rules(spec);
-    let nat = |order| nat(spec).into_iter().filter(|(own, _)| *own == order).map(|(_, rule)| rule).collect::<Vec<_>>();
-    let usual = [forward::hairpin(spec), nat(NatOrder::Loaded)].concat();
+    let nat = |order| {
+        source_nat_rules(spec).into_iter().filter(|(own, _)| *own == order).map(|(_, rule)| rule).collect::<Vec<_>>()
+    };
+    let default_order_rules = [forward::hairpin_rules(spec), nat(NatOrder::LoadOrder)].concat();
     let chains = [
         base_chain("inward", "nat hook prerouting priority dstnat", &forwards),
         base_chain("inward_own", "nat hook output priority -100", &forwards),
         base_chain("nat_first", "nat hook postrouting priority srcnat - 5", &nat(NatOrder::Before)),
-        base_chain("nat", "nat hook postrouting priority srcnat", &usual),
+        base_chain("nat", "nat hook postrouting priority srcnat", &default_order_rules),
         base_chain("nat_last", "nat hook postrouting priority srcnat + 5", &nat(NatOrder::After)),
-        base_chain("input", "filter hook input priority filter", &input(spec)),
-        base_chain("forward", "filter hook forward priority filter", &routed(spec)),
+        base_chain("input", "filter hook input priority filter", &input_rules(spec)),
+        base_chain("forward", "filter hook forward priority filter", &forwarding_rules(spec)),
     ];
     chains.into_iter().flatten().collect()
 }
 
-fn nat(spec: &BridgeSpec) -> Vec<(NatOrder, String)> {
+fn source_nat_rules(spec: &BridgeSpec) -> Vec<(NatOrder, String)> {
     let bridge = &spec.name;
     let translated4 = if spec.ipv4_nat { spec.ipv4 } else { None };
     let ipv4 = translated4.map(|net| {
         let net = net.trunc();
-        let source = source(spec.ipv4_nat_address);
+        let source = source_nat_statement(spec.ipv4_nat_address);
         (spec.ipv4_nat_order, format!("ip saddr {net} ip daddr != {net} oifname != \"{bridge}\" {source}"))
     });
     let translated6 = if spec.ipv6_nat { spec.ipv6 } else { None };
     let ipv6 = translated6.map(|net| {
         let net = net.trunc();
-        let source = source(spec.ipv6_nat_address);
+        let source = source_nat_statement(spec.ipv6_nat_address);
         (spec.ipv6_nat_order, format!("ip6 saddr {net} ip6 daddr != {net} oifname != \"{bridge}\" {source}"))
     });
     ipv4.into_iter().chain(ipv6).collect()
 }
 
 /// Translates the source to this address, or to that of the outgoing interface.
-fn source(address: Option<impl std::fmt::Display>) -> String {
+fn source_nat_statement(address: Option<impl std::fmt::Display>) -> String {
     address.map_or_else(|| "masquerade".to_owned(), |address| format!("snat to {address}"))
 }
 
-fn input(spec: &BridgeSpec) -> Vec<String> {
+fn input_rules(spec: &BridgeSpec) -> Vec<String> {
     let from = format!("iifname \"{}\"", spec.name);
     let mut rules = Vec::new();
     if spec.ipv4.is_some() && spec.ipv4_firewall {
@@ -76,7 +78,7 @@ fn input(spec: &BridgeSpec) -> Vec<String> {
     rules
 }
 
-fn routed(spec: &BridgeSpec) -> Vec<String> {
+fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
     let families = [
         ("ipv4", spec.ipv4.is_some(), spec.ipv4_routing, spec.ipv4_firewall),
         ("ipv6", spec.ipv6.is_some(), spec.ipv6_routing, spec.ipv6_firewall),
@@ -84,12 +86,12 @@ fn routed(spec: &BridgeSpec) -> Vec<String> {
     let mut rules = Vec::new();
     // NAT gives guests a member's address, which the tunnels of other members trust. This rule needs no list of members,
     // so it also holds while that list is old or missing.
-    if spec.span.is_some() || !nat(spec).is_empty() {
+    if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
         rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {PORT} drop", spec.name));
     }
-    for (family, present, routing, firewall) in families {
+    for (family, has_address, routing, firewall) in families {
         let bridge = &spec.name;
-        let rule = |side: &str, other: &str| match (present, routing, firewall) {
+        let rule = |side: &str, other: &str| match (has_address, routing, firewall) {
             (false, _, _) | (true, true, false) => None,
             (true, true, true) => Some(format!("{side} \"{bridge}\" meta nfproto {family} accept")),
             // The host may forward for other reasons, so disabled routing needs a rule. Traffic between two ports of

@@ -27,13 +27,13 @@ use packet::Packet;
 use ruleset::Ruleset;
 
 /// The legacy iptables programs, whose rules nft does not show, each with the file that lists its tables.
-const LEGACY: [(&str, &str); 2] =
+const LEGACY_PROGRAMS: [(&str, &str); 2] =
     [("iptables-legacy", "/proc/net/ip_tables_names"), ("ip6tables-legacy", "/proc/net/ip6_tables_names")];
 
 /// Rules as a program printed them.
 enum Listing {
     Nft(Vec<u8>),
-    Saved { family: String, text: String },
+    IptablesSave { family: String, text: String },
 }
 
 /// Interfaces of the default routes for IPv4 and IPv6.
@@ -53,7 +53,7 @@ pub(crate) async fn find_blocked_bridges(
     bridges: Vec<BridgeSpec>,
     underlay: Option<Underlay>,
 ) -> Result<BTreeMap<IfName, String>, ExecError> {
-    let listings = listings(runner).await?;
+    let listings = list_foreign_tables(runner).await?;
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let routes = [read("/proc/net/route"), read("/proc/net/ipv6_route")];
     let evaluate = move || -> io::Result<BTreeMap<IfName, String>> {
@@ -64,23 +64,25 @@ pub(crate) async fn find_blocked_bridges(
         let [ipv4, ipv6] = &routes;
         // In a default route, the fields for the destination and for its mask or prefix length are all zeros.
         let uplinks = [default_interface(ipv4, 0, [1, 7]), default_interface(ipv6, 9, [0, 1])];
-        let tunnel = underlay.and_then(|underlay| blocked_tunnel(&ruleset, &underlay));
+        let tunnel = underlay.and_then(|underlay| describe_blocked_tunnel(&ruleset, &underlay));
         let why = |bridge: &BridgeSpec| {
             let tunnel = if bridge.span.is_some() { tunnel.clone() } else { None };
-            let found: Vec<String> = obstacles(&ruleset, bridge, uplinks).into_iter().chain(tunnel).collect();
+            let found: Vec<String> =
+                describe_blocking_tables(&ruleset, bridge, uplinks).into_iter().chain(tunnel).collect();
             (!found.is_empty()).then(|| (bridge.name.clone(), found.join("; ")))
         };
         Ok(bridges.iter().filter_map(why).collect())
     };
     let evaluated = spawn_blocking("firewall rules", evaluate).await;
-    evaluated.map_err(|panicked| unreadable(io::Error::other(panicked)))?.map_err(unreadable)
+    evaluated.map_err(|panicked| unreadable_output_error(io::Error::other(panicked)))?.map_err(unreadable_output_error)
 }
 
 /// Lists the tables of other programs that filter input or forwarded packets.
-async fn listings(runner: &dyn CommandRunner) -> Result<Vec<Listing>, ExecError> {
+async fn list_foreign_tables(runner: &dyn CommandRunner) -> Result<Vec<Listing>, ExecError> {
     let nft = |args: &[&str]| runner.run(Invocation::new("nft").args(["-j", "-t", "list"]).args(args.iter().copied()));
     // Listing only chains is fast even if there are many rules. Most hosts have no such tables.
-    let chains: Value = serde_json::from_slice(&nft(&["chains"]).await?.stdout).map_err(|e| unreadable(e.into()))?;
+    let chains: Value =
+        serde_json::from_slice(&nft(&["chains"]).await?.stdout).map_err(|e| unreadable_output_error(e.into()))?;
     let mut listings = Vec::new();
     for ((family, table), has_iptables_names) in ruleset::filtering_tables(&chains) {
         let program = match family {
@@ -93,17 +95,17 @@ async fn listings(runner: &dyn CommandRunner) -> Result<Vec<Listing>, ExecError>
             None => None,
         };
         // iptables-save leaves out tables that also have native nft rules.
-        let whole = |text: &String| text.lines().any(|line| line.strip_prefix('*') == Some(table));
-        listings.push(match saved.map(|saved| saved.text()).filter(whole) {
-            Some(text) => Listing::Saved { family: family.to_owned(), text },
+        let contains_table = |text: &String| text.lines().any(|line| line.strip_prefix('*') == Some(table));
+        listings.push(match saved.map(|saved| saved.text()).filter(contains_table) {
+            Some(text) => Listing::IptablesSave { family: family.to_owned(), text },
             None => Listing::Nft(nft(&["table", family, table]).await?.stdout),
         });
     }
-    for (program, names) in LEGACY {
+    for (program, names) in LEGACY_PROGRAMS {
         if fs::read_to_string(names).is_ok_and(|names| !names.is_empty())
             && let Ok(saved) = runner.run(Invocation::new(format!("{program}-save"))).await
         {
-            listings.push(Listing::Saved { family: program.to_owned(), text: saved.text() });
+            listings.push(Listing::IptablesSave { family: program.to_owned(), text: saved.text() });
         }
     }
     Ok(listings)
@@ -114,26 +116,26 @@ impl Listing {
     fn parse(&self) -> io::Result<Value> {
         match self {
             Listing::Nft(json) => Ok(serde_json::from_slice(json)?),
-            Listing::Saved { family, text } => Ok(saved::listing(family, text)),
+            Listing::IptablesSave { family, text } => Ok(saved::to_nft_listing(family, text)),
         }
     }
 }
 
-fn unreadable(source: io::Error) -> ExecError {
+fn unreadable_output_error(source: io::Error) -> ExecError {
     ExecError::Io { program: "nft".to_owned(), source }
 }
 
-/// Returns the interface, in the field `name`, of the first route whose fields `zeros` hold only zeros.
-fn default_interface(routes: &str, name: usize, zeros: [usize; 2]) -> Option<&str> {
+/// Returns the interface, in the field `name_column`, of the first route whose fields `zero_columns` hold only zeros.
+fn default_interface(routes: &str, name_column: usize, zero_columns: [usize; 2]) -> Option<&str> {
     let routes = routes.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let zero = |route: &[&str], at: usize| route.get(at).is_some_and(|field| field.bytes().all(|b| b == b'0'));
-    let default = routes.filter(|route| zeros.iter().all(|at| zero(route, *at)));
+    let default = routes.filter(|route| zero_columns.iter().all(|at| zero(route, *at)));
     // Without an IPv6 network, the kernel has a route that refuses everything.
-    default.filter_map(|route| route.get(name).copied()).find(|name| *name != "lo")
+    default.filter_map(|route| route.get(name_column).copied()).find(|name_column| *name_column != "lo")
 }
 
 /// Describes the tables that block the guests of a bridge, with a remedy for each; `None` if no table does.
-fn obstacles(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Option<String> {
+fn describe_blocking_tables(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Option<String> {
     let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (what, packet) in required_packets(bridge, uplinks) {
         for table in ruleset.dropping_tables(&packet) {
@@ -149,17 +151,17 @@ fn obstacles(ruleset: &Ruleset, bridge: &BridgeSpec, uplinks: Uplinks<'_>) -> Op
 }
 
 /// Names the first member whose tunnel packets a table drops.
-fn blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<String> {
+fn describe_blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<String> {
     underlay.peers.iter().find_map(|peer| {
         let packet = Packet {
-            ipv4: peer.is_ipv4(),
-            from: &underlay.link,
-            to: None,
+            is_ipv4: peer.is_ipv4(),
+            input_interface: &underlay.link,
+            output_interface: None,
             source: Some((*peer).into()),
             destination: Some(underlay.local.into()),
             protocol: "udp",
             port: PORT,
-            reply: false,
+            is_reply: false,
         };
         let table = ruleset.dropping_tables(&packet).next()?;
         Some(format!(
@@ -183,20 +185,20 @@ fn required_packets<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'
         let Some(net) = net else { continue };
         let guests = Some(net.trunc());
         let packet = Packet {
-            ipv4: net.addr().is_ipv4(),
-            from: name,
-            to: None,
+            is_ipv4: net.addr().is_ipv4(),
+            input_interface: name,
+            output_interface: None,
             source: guests,
             destination: Some(net.addr().into()),
             protocol: "udp",
             port: 53,
-            reply: false,
+            is_reply: false,
         };
         packets.push(("DNS requests", packet));
         if dhcp {
             // A client without an address sends a broadcast.
             let only = |ip: Ipv4Addr| Some(IpNet::from(IpAddr::V4(ip)));
-            let (source, destination, port) = if packet.ipv4 {
+            let (source, destination, port) = if packet.is_ipv4 {
                 (only(Ipv4Addr::UNSPECIFIED), only(Ipv4Addr::BROADCAST), 67)
             } else {
                 (None, None, 547)
@@ -204,10 +206,17 @@ fn required_packets<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'
             packets.push(("DHCP requests", Packet { source, destination, port, ..packet }));
         }
         if let Some(uplink) = uplink.filter(|uplink| *uplink != name) {
-            let out = Packet { to: Some(uplink), destination: None, protocol: "tcp", port: 443, ..packet };
-            let back = Packet { from: uplink, to: Some(name), source: None, destination: guests, ..out };
+            let out =
+                Packet { output_interface: Some(uplink), destination: None, protocol: "tcp", port: 443, ..packet };
+            let back = Packet {
+                input_interface: uplink,
+                output_interface: Some(name),
+                source: None,
+                destination: guests,
+                ..out
+            };
             packets.push(("connections to other networks", out));
-            packets.push(("replies from other networks", Packet { port: 40_000, reply: true, ..back }));
+            packets.push(("replies from other networks", Packet { port: 40_000, is_reply: true, ..back }));
         }
     }
     packets
@@ -222,7 +231,7 @@ fn remedy(ruleset: &Ruleset, table: &str, bridge: &BridgeSpec) -> String {
         interfaces.push(RELAY_INTERFACE);
     }
     let mut commands = Vec::new();
-    if ruleset.has_chain(table, "ufw") {
+    if ruleset.has_chain_with_prefix(table, "ufw") {
         commands.push(format!("ufw allow in on {name}"));
         for interface in &interfaces {
             commands.extend(["in", "out"].map(|direction| format!("ufw route allow {direction} on {interface}")));
@@ -231,7 +240,7 @@ fn remedy(ruleset: &Ruleset, table: &str, bridge: &BridgeSpec) -> String {
         let options: Vec<String> = interfaces.iter().map(|interface| format!("--add-interface={interface}")).collect();
         commands.push(format!("firewall-cmd --permanent --zone=trusted {}", options.join(" ")));
         commands.push("firewall-cmd --reload".to_owned());
-    } else if ruleset.has_chain(table, "DOCKER-USER") {
+    } else if ruleset.has_chain_with_prefix(table, "DOCKER-USER") {
         let insert = if table.starts_with("ip6") { "ip6tables -I DOCKER-USER" } else { "iptables -I DOCKER-USER" };
         commands.push(format!("{insert} -i {name} -j ACCEPT"));
         commands.push(format!("{insert} -o {name} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"));

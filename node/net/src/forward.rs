@@ -13,28 +13,28 @@ pub(crate) const RELAY_INTERFACE: &str = "bsx0";
 
 /// Destination NAT rules, for incoming packets and for those of the host itself.
 pub(crate) fn rules(spec: &BridgeSpec) -> Vec<String> {
-    in_order(&spec.forwards).map(rule).collect()
+    in_match_order(&spec.forwards).map(rule).collect()
 }
 
 /// Forwards with ports come before those that take all other ports.
-pub(crate) fn in_order(forwards: &[Forward]) -> impl Iterator<Item = &Forward> {
+pub(crate) fn in_match_order(forwards: &[Forward]) -> impl Iterator<Item = &Forward> {
     let with_ports = forwards.iter().filter(|forward| forward.ports.is_some());
     with_ports.chain(forwards.iter().filter(|forward| forward.ports.is_none()))
 }
 
 pub(crate) fn rule(forward: &Forward) -> String {
-    rule_if(forward, "fib daddr type local ")
+    rule_with_condition(forward, "fib daddr type local ")
 }
 
 /// Returns the DNAT rule of a forward with an additional `condition`, which is empty or ends in a space.
-pub(crate) fn rule_if(forward: &Forward, condition: &str) -> String {
+pub(crate) fn rule_with_condition(forward: &Forward, condition: &str) -> String {
     let family = if forward.listen.is_ipv4() { "ip" } else { "ip6" };
     let ports = match forward.ports {
         None => String::new(),
         Some((transport, first, last)) if first == last => format!("{} dport {first} ", transport.as_str()),
         Some((transport, first, last)) => format!("{} dport {first}-{last} ", transport.as_str()),
     };
-    let target = match (forward.target, forward.port) {
+    let target = match (forward.target, forward.target_port) {
         (target, None) => target.to_string(),
         (IpAddr::V4(ip), Some(port)) => format!("{ip}:{port}"),
         (IpAddr::V6(ip), Some(port)) => format!("[{ip}]:{port}"),
@@ -43,7 +43,7 @@ pub(crate) fn rule_if(forward: &Forward, condition: &str) -> String {
 }
 
 /// Source NAT for guests that are forwarded to a neighbour: the reply must come from the address they contacted.
-pub(crate) fn hairpin(spec: &BridgeSpec) -> Vec<String> {
+pub(crate) fn hairpin_rules(spec: &BridgeSpec) -> Vec<String> {
     let any = |v4: bool| spec.forwards.iter().any(|f| f.listen.is_ipv4() == v4);
     let rule = |family: &str, net: String| {
         format!("ct status dnat {family} saddr {net} {family} daddr {net} oifname \"{}\" masquerade", spec.name)
@@ -66,7 +66,7 @@ mod tests {
             listen: listen.parse().unwrap(),
             ports,
             target: target.parse().unwrap(),
-            port,
+            target_port: port,
         };
         let spec = BridgeSpec {
             ipv4: Some("10.1.2.1/24".parse().unwrap()),
@@ -88,7 +88,7 @@ mod tests {
                 "ip daddr 192.0.2.1 fib daddr type local dnat ip to 10.1.2.9",
             ]
         );
-        assert_eq!(hairpin(&spec).len(), 2);
-        assert_eq!(hairpin(&BridgeSpec { forwards: Vec::new(), ..spec }), Vec::<String>::new());
+        assert_eq!(hairpin_rules(&spec).len(), 2);
+        assert_eq!(hairpin_rules(&BridgeSpec { forwards: Vec::new(), ..spec }), Vec::<String>::new());
     }
 }

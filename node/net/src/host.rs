@@ -27,8 +27,8 @@ use ipnet::IpNet;
 use tokio::sync::Mutex;
 use tracing::info;
 
-use crate::netlink::{self, Change};
-use crate::state::{self, State};
+use crate::netlink::{self, LinkChange};
+use crate::state::{self, StateDirectory};
 use crate::{
     BridgeSpec, DnsName, Error, HwAddr, IfName, Lease, Link, PortRules, Scope, Translation, dnsmasq, firewall, foreign,
     ports, proxy_nat, sysctl,
@@ -38,7 +38,7 @@ pub use confiner::{Confiner, UnsavedTables};
 pub use hairpin::Hairpin;
 pub use span::{Assignment, Relay};
 
-const MAC: &str = "mac";
+const MAC_FILE: &str = "mac";
 /// Longest interface alias that the kernel accepts, in bytes.
 const ALIAS_MAX: usize = 255;
 
@@ -48,7 +48,7 @@ pub struct Blockage {
     /// The reasons, each with its remedy.
     pub text: String,
     /// Whether another program's firewall is among the reasons.
-    pub by_firewall: bool,
+    pub is_caused_by_firewall: bool,
 }
 
 /// Handle for the host's network configuration; see the module head.
@@ -57,7 +57,7 @@ pub struct Host {
     runner: Arc<dyn CommandRunner>,
     state_dir: PathBuf,
     alias: String,
-    changes: Mutex<()>,
+    bridge_changes: Mutex<()>,
     acl_changes: Mutex<()>,
     port_changes: Mutex<()>,
     spans: span::TunnelState,
@@ -74,7 +74,7 @@ impl Host {
             runner,
             state_dir,
             alias,
-            changes: Mutex::new(()),
+            bridge_changes: Mutex::new(()),
             acl_changes: Mutex::new(()),
             port_changes: Mutex::new(()),
             spans: span::TunnelState::default(),
@@ -85,8 +85,8 @@ impl Host {
     /// bridge can be used.
     pub async fn ensure_bridge(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _lock = self.changes.lock().await;
-        let state = State::new(&self.state_dir, &spec.name);
+        let _lock = self.bridge_changes.lock().await;
+        let state = StateDirectory::new(&self.state_dir, &spec.name);
         if spec.span.is_none() {
             // This comes first: the rules that keep the gateway's frames out of the tunnel match its hardware address,
             // which is about to change.
@@ -113,12 +113,12 @@ impl Host {
     /// specification must be the same as in the last [`Host::ensure_bridge`].
     pub async fn ensure_leases(&self, spec: &BridgeSpec) -> Result<(), Error> {
         spec.validate()?;
-        let _lock = self.changes.lock().await;
-        let state = State::new(&self.state_dir, &spec.name);
-        let Some(link) = find(&spec.name).await? else {
+        let _lock = self.bridge_changes.lock().await;
+        let state = StateDirectory::new(&self.state_dir, &spec.name);
+        let Some(link) = find_link(&spec.name).await? else {
             return Err(Error::NotFound { name: spec.name.clone() });
         };
-        if !self.owns(&state, &link) {
+        if !self.owns_bridge(&state, &link) {
             return Err(Error::Foreign { name: spec.name.clone() });
         }
         dnsmasq::ensure(&*self.runner, &state, spec, link.index).await
@@ -126,24 +126,24 @@ impl Host {
 
     /// Has dnsmasq check the user's lines in a specification, and changes nothing. Returns its reason if it rejects them.
     pub async fn check_dnsmasq(&self, spec: &BridgeSpec) -> Result<Option<String>, Error> {
-        let _lock = self.changes.lock().await;
-        dnsmasq::rejection(&*self.runner, &State::of_checks(&self.state_dir), spec).await
+        let _lock = self.bridge_changes.lock().await;
+        dnsmasq::check_user_lines(&*self.runner, &StateDirectory::for_checks(&self.state_dir), spec).await
     }
 
     /// Makes the DNS server of a bridge that spans hosts resolve these names, which are below its domain.
     pub async fn ensure_names(&self, spec: &BridgeSpec, names: &[(DnsName, IpAddr)]) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        dnsmasq::ensure_names(&State::new(&self.state_dir, &spec.name), spec, names).await
+        let _lock = self.bridge_changes.lock().await;
+        dnsmasq::ensure_names(&StateDirectory::new(&self.state_dir, &spec.name), spec, names).await
     }
 
     /// Removes the bridge and everything that belongs to it; succeeds if it does not exist. Its ports are detached, not
     /// removed.
     pub async fn remove_bridge(&self, name: &IfName) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        let state = State::new(&self.state_dir, name);
-        let link = find(name).await?;
+        let _lock = self.bridge_changes.lock().await;
+        let state = StateDirectory::new(&self.state_dir, name);
+        let link = find_link(name).await?;
         if let Some(link) = &link
-            && !self.owns(&state, link)
+            && !self.owns_bridge(&state, link)
         {
             return Err(Error::Foreign { name: name.clone() });
         }
@@ -154,7 +154,7 @@ impl Host {
         tunnels::release(&state, &[]).await?;
         if let Some(link) = link {
             info!(bridge = %name, "removing");
-            netlink::delete(link.index).await.map_err(failed(name, "delete it"))?;
+            netlink::delete(link.index).await.map_err(netlink_error(name, "delete it"))?;
         }
         self.remove_acls(name).await?;
         state.remove()
@@ -162,7 +162,7 @@ impl Host {
 
     /// The names of the bridges created here, even if only partly.
     pub async fn list_bridges(&self) -> Result<Vec<IfName>, Error> {
-        let mut names: BTreeSet<IfName> = state::bridges(&self.state_dir)?.into_iter().collect();
+        let mut names: BTreeSet<IfName> = state::list_bridges(&self.state_dir)?.into_iter().collect();
         let links = self.list_links().await?;
         let ours = links.iter().filter(|link| link.alias.as_deref() == Some(&self.alias));
         names.extend(ours.filter_map(|link| IfName::new(link.name.as_str()).ok()));
@@ -171,50 +171,50 @@ impl Host {
 
     /// Attaches an existing interface (a tap, or the host's end of a veth pair) to a bridge, and brings it up.
     pub async fn ensure_port(&self, bridge: &IfName, port: &IfName, mtu: Option<u32>) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
+        let _lock = self.bridge_changes.lock().await;
         let missing = |name: &IfName| Error::NotFound { name: name.clone() };
-        let master = find(bridge).await?.ok_or_else(|| missing(bridge))?;
-        let link = find(port).await?.ok_or_else(|| missing(port))?;
-        let change = Change {
+        let master = find_link(bridge).await?.ok_or_else(|| missing(bridge))?;
+        let link = find_link(port).await?.ok_or_else(|| missing(port))?;
+        let change = LinkChange {
             mtu: mtu.filter(|mtu| *mtu != link.mtu),
             master: (link.master != Some(master.index)).then_some(master.index),
             up: !link.up,
-            ..Change::default()
+            ..LinkChange::default()
         };
         if change.mtu.is_none() && change.master.is_none() && !change.up {
             return Ok(());
         }
-        netlink::change(link.index, change).await.map_err(failed(port, "attach it to its bridge"))
+        netlink::change(link.index, change).await.map_err(netlink_error(port, "attach it to its bridge"))
     }
 
     /// Applies these rules to guest interfaces on bridges, and removes all others. Rules match the name of the
     /// interface on the host, so they also hold for an interface that does not exist yet or is recreated.
-    pub async fn ensure_ports(&self, ports: &[PortRules]) -> Result<(), Error> {
+    pub async fn ensure_port_rules(&self, ports: &[PortRules]) -> Result<(), Error> {
         let _lock = self.port_changes.lock().await;
-        ports::ensure(&*self.runner, &State::of_ports(&self.state_dir), ports).await
+        ports::ensure(&*self.runner, &StateDirectory::for_ports(&self.state_dir), ports).await
     }
 
     /// Applies these translations, and removes all others.
     pub async fn ensure_translations(&self, all: &[Translation]) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        proxy_nat::ensure(&*self.runner, &State::of_proxies(&self.state_dir), all).await
+        let _lock = self.bridge_changes.lock().await;
+        proxy_nat::ensure(&*self.runner, &StateDirectory::for_proxies(&self.state_dir), all).await
     }
 
     /// Returns a predicate that tests whether a translation was in the last applied set, even by an earlier process.
     pub fn last_translations(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
-        proxy_nat::last(&State::of_proxies(&self.state_dir))
+        proxy_nat::was_applied_predicate(&StateDirectory::for_proxies(&self.state_dir))
     }
 
     /// Creates a veth pair with both ends on this host, and brings both up. [`Host::remove_port`] of one end removes
     /// it.
-    pub async fn ensure_pair(&self, one: &IfName, other: &IfName) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        if find(one).await?.is_none() {
+    pub async fn ensure_veth_pair(&self, one: &IfName, other: &IfName) -> Result<(), Error> {
+        let _lock = self.bridge_changes.lock().await;
+        if find_link(one).await?.is_none() {
             info!(%one, %other, "creating a veth pair");
-            netlink::create_pair(one, other).await.map_err(failed(one, "create it"))?;
+            netlink::create_veth_pair(one, other).await.map_err(netlink_error(one, "create it"))?;
         }
         for name in [one, other] {
-            let link = find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
+            let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
             if !link.is_kind("veth") {
                 return Err(Error::Foreign { name: name.clone() });
             }
@@ -225,19 +225,19 @@ impl Host {
 
     /// Brings an existing interface up, ours or not.
     pub async fn ensure_up(&self, name: &IfName) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        let link = find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
+        let _lock = self.bridge_changes.lock().await;
+        let link = find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?;
         bring_up(name, &link).await
     }
 
     /// Deletes a leaked veth or tap; succeeds if it does not exist. Interfaces of other kinds are refused.
     pub async fn remove_port(&self, port: &IfName) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        let Some(link) = find(port).await? else { return Ok(()) };
+        let _lock = self.bridge_changes.lock().await;
+        let Some(link) = find_link(port).await? else { return Ok(()) };
         if !["veth", "tun", "netkit"].iter().any(|kind| link.is_kind(kind)) {
             return Err(Error::Foreign { name: port.clone() });
         }
-        netlink::delete(link.index).await.map_err(failed(port, "delete it"))
+        netlink::delete(link.index).await.map_err(netlink_error(port, "delete it"))
     }
 
     /// The interfaces attached to a bridge; none if it does not exist.
@@ -261,34 +261,37 @@ impl Host {
 
     /// DHCP leases of a bridge, including expired ones.
     pub async fn leases(&self, bridge: &IfName) -> Result<Vec<Lease>, Error> {
-        dnsmasq::leases(&State::new(&self.state_dir, bridge))
+        dnsmasq::read_leases(&StateDirectory::new(&self.state_dir, bridge))
     }
 
     /// Returns the bridges whose guests are blocked by other programs' firewalls, or cannot reach guests on other
     /// hosts.
-    pub async fn blocked(&self, bridges: Vec<BridgeSpec>) -> Result<BTreeMap<IfName, Blockage>, ExecError> {
+    pub async fn find_blocked_bridges(
+        &self,
+        bridges: Vec<BridgeSpec>,
+    ) -> Result<BTreeMap<IfName, Blockage>, ExecError> {
         let mut found = BTreeMap::new();
         for (bridge, text) in foreign::find_blocked_bridges(&*self.runner, bridges, self.spans.underlay()).await? {
-            found.insert(bridge, Blockage { text, by_firewall: true });
+            found.insert(bridge, Blockage { text, is_caused_by_firewall: true });
         }
         for (bridge, problem) in self.spans.problems() {
             found
                 .entry(bridge)
                 .and_modify(|other| other.text = format!("{}; {problem}", other.text))
-                .or_insert(Blockage { text: problem, by_firewall: false });
+                .or_insert(Blockage { text: problem, is_caused_by_firewall: false });
         }
         Ok(found)
     }
 
-    fn owns(&self, state: &State, link: &Link) -> bool {
+    fn owns_bridge(&self, state: &StateDirectory, link: &Link) -> bool {
         link.is_kind("bridge") && (link.alias.as_deref() == Some(&self.alias) || state.exists())
     }
 
-    async fn ensure_link(&self, state: &State, spec: &BridgeSpec) -> Result<Link, Error> {
+    async fn ensure_link(&self, state: &StateDirectory, spec: &BridgeSpec) -> Result<Link, Error> {
         let name = &spec.name;
-        let found = find(name).await?;
+        let found = find_link(name).await?;
         if let Some(link) = &found
-            && !self.owns(state, link)
+            && !self.owns_bridge(state, link)
         {
             return Err(Error::Foreign { name: name.clone() });
         }
@@ -299,11 +302,11 @@ impl Host {
             Some(link) => link,
             None => {
                 info!(bridge = %name, "creating");
-                netlink::create_bridge(name, mac).await.map_err(failed(name, "create it"))?;
-                find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
+                netlink::create_bridge(name, mac).await.map_err(netlink_error(name, "create it"))?;
+                find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
             }
         };
-        let change = Change {
+        let change = LinkChange {
             mac: (link.mac != Some(mac)).then_some(mac),
             mtu: spec.mtu.filter(|mtu| *mtu != link.mtu),
             alias: (link.alias.as_deref() != Some(&self.alias)).then(|| self.alias.clone()),
@@ -314,7 +317,7 @@ impl Host {
             sysctl::announce_mac(name);
         }
         if change.mac.is_some() || change.mtu.is_some() || change.alias.is_some() || change.up {
-            netlink::change(link.index, change).await.map_err(failed(name, "change it"))?;
+            netlink::change(link.index, change).await.map_err(netlink_error(name, "change it"))?;
         }
         Ok(link)
     }
@@ -324,7 +327,9 @@ async fn bring_up(name: &IfName, link: &Link) -> Result<(), Error> {
     if link.up {
         Ok(())
     } else {
-        netlink::change(link.index, Change { up: true, ..Change::default() }).await.map_err(failed(name, "bring it up"))
+        netlink::change(link.index, LinkChange { up: true, ..LinkChange::default() })
+            .await
+            .map_err(netlink_error(name, "bring it up"))
     }
 }
 
@@ -338,25 +343,25 @@ async fn ensure_addresses(link: &Link, spec: &BridgeSpec) -> Result<(), Error> {
                 wanted.swap_remove(at);
             }
             // Removed before others are added: the kernel removes the secondary addresses of a subnet with its primary.
-            None => {
-                netlink::remove_address(link.index, *address).await.map_err(failed(&spec.name, "remove an address"))?
-            }
+            None => netlink::remove_address(link.index, *address)
+                .await
+                .map_err(netlink_error(&spec.name, "remove an address"))?,
         }
     }
     for net in wanted {
         let added = netlink::add_address(link.index, net).await;
-        added.map_err(failed(&spec.name, "add an address"))?;
+        added.map_err(netlink_error(&spec.name, "add an address"))?;
     }
     Ok(())
 }
 
 /// The configured address, or a random one that is kept once it has been chosen. Without a fixed address it would
 /// change with the bridge's ports, and guests would lose their gateway for a while.
-fn hardware_address(state: &State, spec: &BridgeSpec) -> Result<HwAddr, Error> {
+fn hardware_address(state: &StateDirectory, spec: &BridgeSpec) -> Result<HwAddr, Error> {
     if let Some(mac) = spec.mac {
         return Ok(mac);
     }
-    if let Some(kept) = state.read(MAC)?.and_then(|text| text.trim().parse().ok()) {
+    if let Some(kept) = state.read(MAC_FILE)?.and_then(|text| text.trim().parse().ok()) {
         return Ok(kept);
     }
     let random = Path::new("/proc/sys/kernel/random/uuid");
@@ -367,15 +372,15 @@ fn hardware_address(state: &State, spec: &BridgeSpec) -> Result<HwAddr, Error> {
         Ok(HwAddr([0x00, 0x16, 0x3e, a, b, c]))
     });
     let mac = random_mac.map_err(|source| Error::File { step: "read", path: random.to_owned(), source })?;
-    state.write(MAC, &mac.to_string())?;
+    state.write(MAC_FILE, &mac.to_string())?;
     Ok(mac)
 }
 
-async fn find(name: &IfName) -> Result<Option<Link>, Error> {
-    netlink::link(name).await.map_err(failed(name, "look it up"))
+async fn find_link(name: &IfName) -> Result<Option<Link>, Error> {
+    netlink::link(name).await.map_err(netlink_error(name, "look it up"))
 }
 
-fn failed(name: &IfName, step: &'static str) -> impl Fn(io::Error) -> Error {
+fn netlink_error(name: &IfName, step: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::Netlink { name: name.to_string(), step, source }
 }
 

@@ -62,7 +62,7 @@ pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;
 pub use new_addresses::NewAddresses;
-pub use ports::{PortRules, Source};
+pub use ports::{PortRules, SourceFilter};
 pub use proxy_nat::Translation;
 pub use spec::{
     AclPolicy, AclRule, BridgeAcls, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, Span, StaticLease, Verdict,

@@ -18,12 +18,12 @@ pub struct IfName(String);
 
 impl IfName {
     /// Longest name that the kernel accepts.
-    pub const MAX: usize = 15;
+    pub const MAX_LENGTH: usize = 15;
 
     /// Validates a name.
     pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
         let name = name.into();
-        let why = if name.is_empty() || name.len() > Self::MAX {
+        let why = if name.is_empty() || name.len() > Self::MAX_LENGTH {
             "must have 1 to 15 characters"
         } else if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             "must start with a letter or digit"

@@ -23,7 +23,7 @@ use rtnetlink::{
 use tokio::time::{Instant, timeout};
 
 use crate::{HwAddr, IfName};
-pub(crate) use routes::{add_route, default_link, remove_route, routes};
+pub(crate) use routes::{add_route, default_route_link, remove_route, routes};
 pub(crate) use vlans::{bring_down, filters_vlans, set_vlans};
 
 /// The kernel answers at once, unless something is badly wrong.
@@ -83,7 +83,7 @@ pub struct Link {
     /// `bridge`, `veth`, `tun`, ...; `None` for hardware and loopback.
     pub kind: Option<String>,
     /// Whether it is a loopback interface.
-    pub loopback: bool,
+    pub is_loopback: bool,
     /// The hardware address.
     pub mac: Option<HwAddr>,
     /// The MTU, in bytes.
@@ -91,7 +91,7 @@ pub struct Link {
     /// Whether it is administratively up.
     pub up: bool,
     /// Whether it has a carrier.
-    pub running: bool,
+    pub has_carrier: bool,
     /// The index of the bridge or bond that it is a port of.
     pub master: Option<u32>,
     /// The index of a veth's other end, in the namespace where that is.
@@ -109,7 +109,7 @@ impl Link {
 
 /// Changes to a link; `None` leaves a property as it is.
 #[derive(Debug, Default)]
-pub(crate) struct Change {
+pub(crate) struct LinkChange {
     pub(crate) mac: Option<HwAddr>,
     pub(crate) mtu: Option<u32>,
     pub(crate) alias: Option<String>,
@@ -180,7 +180,7 @@ pub(crate) async fn forget_neighbour(index: u32, address: IpAddr) -> io::Result<
     }
 }
 
-pub(crate) async fn create_pair(one: &IfName, other: &IfName) -> io::Result<()> {
+pub(crate) async fn create_veth_pair(one: &IfName, other: &IfName) -> io::Result<()> {
     let message = LinkVeth::new(one.as_str(), other.as_str()).build();
     with_socket(async |handle| handle.link().add(message).execute().await).await
 }
@@ -190,7 +190,7 @@ pub(crate) async fn create_vlan(name: &IfName, parent: u32, vlan: u16) -> io::Re
     with_socket(async |handle| handle.link().add(message).execute().await).await
 }
 
-pub(crate) async fn change(index: u32, change: Change) -> io::Result<()> {
+pub(crate) async fn change(index: u32, change: LinkChange) -> io::Result<()> {
     with_socket(async |handle| {
         let mut message = LinkUnspec::new_with_ifindex(index);
         if let Some(mac) = change.mac {
@@ -264,7 +264,7 @@ where
     F: Future<Output = Result<T, rtnetlink::Error>>,
 {
     let (connection, handle, _events) = rtnetlink::new_connection()?;
-    let asked = async {
+    let exchange = async {
         // The connection only ends by itself when its socket breaks.
         tokio::select! {
             answer = request(handle) => answer.map_err(to_io),
@@ -274,8 +274,8 @@ where
             },
         }
     };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond");
-    timeout(REQUEST_TIMEOUT, asked).await.unwrap_or_else(|_| Err(late()))
+    let timeout_error = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond");
+    timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(timeout_error()))
 }
 
 fn to_io(error: rtnetlink::Error) -> io::Error {
@@ -296,11 +296,11 @@ fn link_from(message: LinkMessage) -> Link {
         name: String::new(),
         index: message.header.index,
         kind: None,
-        loopback: message.header.link_layer_type == LinkLayerType::Loopback,
+        is_loopback: message.header.link_layer_type == LinkLayerType::Loopback,
         mac: None,
         mtu: 0,
         up: flags.contains(LinkFlags::Up),
-        running: flags.contains(LinkFlags::LowerUp),
+        has_carrier: flags.contains(LinkFlags::LowerUp),
         master: None,
         peer: None,
         alias: None,

@@ -14,16 +14,16 @@ use crate::{Error, Link, netlink};
 /// The caller makes sure that the pid still belongs to that process.
 pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
     let failed = |step, source| Error::Namespace { pid, step, source };
-    let (answer, reply) = oneshot::channel();
+    let (sender, reply) = oneshot::channel();
     thread::Builder::new()
         .name("netns".to_owned())
         .spawn(move || {
             // The caller may be gone.
-            let _ = answer.send(list_links_in_namespace(pid));
+            let _ = sender.send(list_links_in_namespace(pid));
         })
         .map_err(|source| failed("start a thread to list the interfaces", source))?;
-    let lost = |_| failed("list the interfaces", io::Error::other("the thread panicked"));
-    reply.await.map_err(lost)?.map_err(|(step, source)| failed(step, source))
+    let panic_error = |_| failed("list the interfaces", io::Error::other("the thread panicked"));
+    reply.await.map_err(panic_error)?.map_err(|(step, source)| failed(step, source))
 }
 
 fn list_links_in_namespace(pid: u32) -> Result<Vec<Link>, (&'static str, io::Error)> {

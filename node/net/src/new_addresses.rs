@@ -8,7 +8,7 @@ use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
 use crate::table_changes::NETLINK_HEADER_LENGTH;
 
-/// Position of the scope in a message: `struct ifaddrmsg` follows the head.
+/// Position of the scope in a message: `struct ifaddrmsg` follows the header.
 const SCOPE_OFFSET: usize = NETLINK_HEADER_LENGTH + 3;
 /// Position of the first attribute, which is the address.
 const ATTRIBUTE_OFFSET: usize = NETLINK_HEADER_LENGTH + 8;
@@ -39,7 +39,7 @@ impl NewAddresses {
     pub async fn next(&mut self) -> io::Result<()> {
         loop {
             match self.socket.recv_from_full().await {
-                Ok((message, _)) if record(&mut self.known, &message) => return Ok(()),
+                Ok((message, _)) if record_address(&mut self.known, &message) => return Ok(()),
                 Ok(_) => {}
                 // The kernel has dropped messages.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
@@ -53,7 +53,7 @@ impl NewAddresses {
 }
 
 /// Returns whether a message adds a global address to the `known` ones. The kernel sends each in its own datagram.
-fn record(known: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
+fn record_address(known: &mut BTreeSet<Vec<u8>>, message: &[u8]) -> bool {
     let number = |position: usize| Some(u16::from_ne_bytes(*message.get(position..)?.first_chunk()?));
     if message.get(SCOPE_OFFSET) != Some(&libc::RT_SCOPE_UNIVERSE) {
         return false;
@@ -86,7 +86,7 @@ mod tests {
             (libc::RTM_DELADDR, libc::RT_SCOPE_UNIVERSE, false),
             (libc::RTM_NEWADDR, libc::RT_SCOPE_UNIVERSE, true),
         ] {
-            assert_eq!(record(&mut known, &message(kind, scope)), is_new, "{kind} {scope}");
+            assert_eq!(record_address(&mut known, &message(kind, scope)), is_new, "{kind} {scope}");
         }
     }
 }

@@ -10,12 +10,12 @@ use nix::sys::time::TimeVal;
 
 use crate::{HwAddr, IfName};
 
-const ARP: [u8; 2] = [0x08, 0x06];
+const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 const ARP_REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
 const ARP_REPLY: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 2];
-const IPV6: [u8; 2] = [0x86, 0xdd];
+const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 /// Length of the Ethernet header.
-pub(crate) const HEADER: usize = 14;
+pub(crate) const ETHERNET_HEADER_BYTES: usize = 14;
 
 /// Sends and receives the frames of one interface.
 pub(crate) struct PacketSocket(OwnedFd);
@@ -40,7 +40,10 @@ impl PacketSocket {
     pub(crate) fn receive_arp_reply(&self) -> io::Result<Option<Ipv4Addr>> {
         let mut frame = [0; 42];
         match socket::recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty()) {
-            Ok(_) if frame[12..HEADER] == ARP && frame[HEADER..22] == ARP_REPLY => {
+            Ok(_)
+                if frame[12..ETHERNET_HEADER_BYTES] == ETHERTYPE_ARP
+                    && frame[ETHERNET_HEADER_BYTES..22] == ARP_REPLY =>
+            {
                 Ok(Some(Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31])))
             }
             Ok(_) | Err(Errno::EAGAIN | Errno::EINTR) => Ok(None),
@@ -61,13 +64,13 @@ pub(crate) struct ArpRequest {
 
 impl ArpRequest {
     pub(crate) fn frame(&self) -> Vec<u8> {
-        let header = [&self.destination.0[..], &self.source.0, &ARP].concat();
+        let header = [&self.destination.0[..], &self.source.0, &ETHERTYPE_ARP].concat();
         [&header[..], &ARP_REQUEST, &self.sender_mac.0, &self.sender.octets(), &[0; 6], &self.target.octets()].concat()
     }
 }
 
 /// An unsolicited neighbour advertisement (RFC 4861, 7.2.6) from `source`, which says that `owner` has `address`.
-pub(crate) fn advertisement(source: HwAddr, owner: HwAddr, address: Ipv6Addr) -> Vec<u8> {
+pub(crate) fn neighbour_advertisement(source: HwAddr, owner: HwAddr, address: Ipv6Addr) -> Vec<u8> {
     const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
     const ICMPV6: u8 = 58;
@@ -78,7 +81,8 @@ pub(crate) fn advertisement(source: HwAddr, owner: HwAddr, address: Ipv6Addr) ->
     let mut message = [&ADVERTISEMENT_WITH_OVERRIDE[..], &address.octets(), &LINK_LAYER_OPTION, &owner.0].concat();
     let sum = checksum(&[&addresses[..], &[0, LENGTH, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    [&ALL_NODES_MAC[..], &source.0, &IPV6, &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255], &addresses, &message].concat()
+    [&ALL_NODES_MAC[..], &source.0, &ETHERTYPE_IPV6, &[0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255], &addresses, &message]
+        .concat()
 }
 
 /// The Internet checksum (RFC 1071) of an even number of bytes.

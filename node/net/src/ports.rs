@@ -16,11 +16,11 @@ use basalt_model::network::eui64;
 use basalt_runtime::CommandRunner;
 use ipnet::{IpNet, Ipv6Net};
 
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain, chain};
 use crate::{Error, HwAddr, IfName, Unbridged, rates, unbridged};
 
-const NAME: &str = "basalt_ports";
+const TABLE_NAME: &str = "basalt_ports";
 
 /// Rate limits and filters of one guest interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct PortRules {
     /// As the guest sees it: ingress is what it receives.
     pub rates: Rates,
     /// Allowed source addresses; `None` for any.
-    pub source: Option<Source>,
+    pub source: Option<SourceFilter>,
     /// Whether it is cut off from other isolated interfaces.
     pub isolated: bool,
     /// `None` for a port of a bridge.
@@ -39,7 +39,7 @@ pub struct PortRules {
 
 /// Allowed source addresses of a guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct SourceFilter {
     /// `None` if there is none yet: then the guest may not send anything.
     pub mac: Option<HwAddr>,
     /// `None` for any.
@@ -52,23 +52,27 @@ pub struct Source {
     pub serves_dhcp: bool,
 }
 
-impl Source {
+impl SourceFilter {
     /// Returns the condition that `field` is in none of the routes of a family. They are not in the set of addresses, as
     /// nft refuses a set whose elements overlap.
-    fn unrouted(&self, field: &str, v4: bool) -> String {
+    fn outside_routes_condition(&self, field: &str, v4: bool) -> String {
         let routes = self.routes.iter().filter(|route| route.addr().is_ipv4() == v4);
         let routes = IpNet::aggregate(&routes.copied().collect());
-        if routes.is_empty() { String::new() } else { format!("{field} != {{ {} }} ", joined(routes)) }
+        if routes.is_empty() { String::new() } else { format!("{field} != {{ {} }} ", comma_separated(routes)) }
     }
 }
 
-pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, ports: &[PortRules]) -> Result<(), Error> {
-    let of = IfName::new(NAME).expect("the table's name is a valid interface name");
+pub(crate) async fn ensure(
+    runner: &dyn CommandRunner,
+    state: &StateDirectory,
+    ports: &[PortRules],
+) -> Result<(), Error> {
+    let table_name = IfName::new(TABLE_NAME).expect("the table's name is a valid interface name");
     state.create()?;
-    let table = Table { family: "bridge", name: of.to_string(), state, of: &of };
+    let table = Table { family: "bridge", name: table_name.to_string(), state, error_interface: &table_name };
     table.ensure(runner, &chains(ports)).await?;
     let others: Vec<_> = ports.iter().filter_map(|port| Some((&port.name, port.unbridged?, port.rates))).collect();
-    unbridged::ensure(runner, &state.part("unbridged"), &others).await
+    unbridged::ensure(runner, &state.subdirectory("unbridged"), &others).await
 }
 
 fn chains(ports: &[PortRules]) -> Vec<String> {
@@ -79,7 +83,7 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
         let name = &port.name;
         let from = rules_from_guest(port);
         let to = rules_to_guest(port);
-        if let Some(advertised) = advertised(port) {
+        if let Some(advertised) = advertisement_rules(port) {
             chains.push(chain(&format!("nd_{name}"), &advertised));
         }
         if !from.is_empty() {
@@ -108,8 +112,8 @@ fn chains(ports: &[PortRules]) -> Vec<String> {
 }
 
 fn rules_from_guest(port: &PortRules) -> Vec<String> {
-    let mut rules = port.source.as_ref().map(|source| sources(&port.name, source)).unwrap_or_default();
-    rules.extend(rates::sent(port.rates));
+    let mut rules = port.source.as_ref().map(|source| source_filter_rules(&port.name, source)).unwrap_or_default();
+    rules.extend(rates::egress_rules(port.rates));
     rules
 }
 
@@ -120,10 +124,10 @@ fn rules_to_guest(port: &PortRules) -> Vec<String> {
     // The guest would configure an address that it may not use.
     let lacks_ipv6 = port.source.as_ref().is_some_and(|source| source.ipv6.as_ref().is_some_and(Vec::is_empty));
     let routers = lacks_ipv6.then(|| "icmpv6 type nd-router-advert drop".to_owned());
-    tagged.into_iter().chain(routers).chain(rates::received(port.rates)).collect()
+    tagged.into_iter().chain(routers).chain(rates::ingress_rule(port.rates)).collect()
 }
 
-fn sources(name: &IfName, source: &Source) -> Vec<String> {
+fn source_filter_rules(name: &IfName, source: &SourceFilter) -> Vec<String> {
     let Some(mac) = source.mac else { return vec!["drop".to_owned()] };
     let digits = mac.to_string().replace(':', "");
     let mut rules = vec![
@@ -138,9 +142,9 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
         rules.extend((!source.serves_dhcp).then(|| "udp dport { 68, 546 } drop".to_owned()));
     }
     if let Some(own) = &source.ipv4 {
-        let all = joined(own.iter().chain([&Ipv4Addr::UNSPECIFIED]));
+        let all = comma_separated(own.iter().chain([&Ipv4Addr::UNSPECIFIED]));
         for field in ["arp saddr ip", "ip saddr"] {
-            rules.push(format!("{field} != {{ {all} }} {}drop", source.unrouted(field, true)));
+            rules.push(format!("{field} != {{ {all} }} {}drop", source.outside_routes_condition(field, true)));
         }
         if own.is_empty() {
             rules.push("ip saddr 0.0.0.0 drop".to_owned());
@@ -154,10 +158,13 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
         rules.push("icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned());
         // An extension header would move the fields that are matched by their offsets.
         rules.push("icmpv6 type nd-neighbor-advert @nh,48,8 != 58 drop".to_owned());
-        rules.extend(foreign_link_local(mac));
-        let all = joined(own);
+        rules.extend(foreign_link_local_rules(mac));
+        let all = comma_separated(own);
         let comma = if own.is_empty() { "" } else { ", " };
-        rules.push(format!("ip6 saddr != {{ ::, fe80::/10{comma}{all} }} {}drop", source.unrouted("ip6 saddr", false)));
+        rules.push(format!(
+            "ip6 saddr != {{ ::, fe80::/10{comma}{all} }} {}drop",
+            source.outside_routes_condition("ip6 saddr", false)
+        ));
         rules.push(format!("icmpv6 type nd-neighbor-advert jump nd_{name}"));
     }
     rules
@@ -165,7 +172,7 @@ fn sources(name: &IfName, source: &Source) -> Vec<String> {
 
 /// Drops packets from link-local addresses that are derived from other hardware addresses (EUI-64), and advertisements
 /// for them. The gateway has such an address. Other link-local addresses pass, as many guests choose a random one.
-fn foreign_link_local(mac: HwAddr) -> [String; 2] {
+fn foreign_link_local_rules(mac: HwAddr) -> [String; 2] {
     const LINK: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
     let own = eui64(LINK, Mac(mac.0)).map_or(0, u128::from);
     [("ether type ip6", 64), ("icmpv6 type nd-neighbor-advert", 384)].map(|(packets, at)| {
@@ -174,7 +181,7 @@ fn foreign_link_local(mac: HwAddr) -> [String; 2] {
 }
 
 /// The addresses that a guest may announce by neighbour advertisement. nft 1.0 has no name for that field.
-fn advertised(port: &PortRules) -> Option<Vec<String>> {
+fn advertisement_rules(port: &PortRules) -> Option<Vec<String>> {
     let source = port.source.as_ref().filter(|source| source.mac.is_some())?;
     let own = source.ipv6.as_ref()?;
     let mut rules = vec!["@nh,384,16 and 0xffc0 == 0xfe80 return".to_owned()];
@@ -188,7 +195,7 @@ fn advertised(port: &PortRules) -> Option<Vec<String>> {
     Some(rules)
 }
 
-fn joined<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
+fn comma_separated<T: ToString>(all: impl IntoIterator<Item = T>) -> String {
     all.into_iter().map(|one| one.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -245,7 +252,7 @@ mod tests {
 
     #[test]
     fn sources_and_isolation() {
-        let source = Source {
+        let source = SourceFilter {
             mac: Some(HwAddr([0, 0x16, 0x3e, 1, 2, 3])),
             ipv4: Some(vec!["10.0.0.9".parse().unwrap()]),
             ipv6: Some(vec!["fd42::9".parse().unwrap()]),
@@ -269,7 +276,8 @@ mod tests {
 
     #[test]
     fn everything_is_dropped_without_a_hardware_address() {
-        let source = Source { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new(), serves_dhcp: true };
+        let source =
+            SourceFilter { mac: None, ipv4: None, ipv6: Some(Vec::new()), routes: Vec::new(), serves_dhcp: true };
         let all = chains(&[PortRules { source: Some(source), ..port("v0") }]).join("");
         assert!(all.contains("\tchain from_v0 {\n\t\tdrop\n\t}\n") && !all.contains("nd_v0"), "{all}");
     }

@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use basalt_runtime::CommandRunner;
 use ipnet::IpNet;
 
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain};
 use crate::{Error, Forward, IfName, forward};
 
 /// The second underscore avoids a conflict with a bridge's table, `basalt_NAME`: no interface name begins with `_`.
-const NAME: &str = "basalt__proxies";
+const TABLE_NAME: &str = "basalt__proxies";
 
 /// Sends traffic to ports of this host to a guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,15 +28,19 @@ pub struct Translation {
     pub neighbours: IpNet,
 }
 
-pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, all: &[Translation]) -> Result<(), Error> {
-    let of = name();
+pub(crate) async fn ensure(
+    runner: &dyn CommandRunner,
+    state: &StateDirectory,
+    all: &[Translation],
+) -> Result<(), Error> {
+    let table_name = name();
     state.create()?;
-    table(state, &of).ensure(runner, &chains(all)).await
+    table(state, &table_name).ensure(runner, &chains(all)).await
 }
 
 /// Returns a predicate that tests whether a translation was in the last applied set.
-pub(crate) fn last(state: &State) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
-    let text = table(state, &name()).loaded()?.unwrap_or_default();
+pub(crate) fn was_applied_predicate(state: &StateDirectory) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
+    let text = table(state, &name()).last_loaded_script()?.unwrap_or_default();
     Ok(move |one: &Translation| {
         let rule = forward::rule(&one.forward);
         text.lines().any(|line| line.trim_start() == rule)
@@ -44,11 +48,11 @@ pub(crate) fn last(state: &State) -> Result<impl Fn(&Translation) -> bool + use<
 }
 
 fn name() -> IfName {
-    IfName::new(NAME).expect("the table's name is a valid interface name")
+    IfName::new(TABLE_NAME).expect("the table's name is a valid interface name")
 }
 
-fn table<'a>(state: &'a State, of: &'a IfName) -> Table<'a> {
-    Table { family: "inet", name: of.to_string(), state, of }
+fn table<'a>(state: &'a StateDirectory, table_name: &'a IfName) -> Table<'a> {
+    Table { family: "inet", name: table_name.to_string(), state, error_interface: table_name }
 }
 
 fn chains(all: &[Translation]) -> Vec<String> {
@@ -82,7 +86,7 @@ mod tests {
                 listen: listen.parse().unwrap(),
                 ports: Some((Transport::Tcp, port, port)),
                 target: target.parse().unwrap(),
-                port: None,
+                target_port: None,
             },
             neighbours: neighbours.parse().unwrap(),
         };

@@ -5,16 +5,16 @@ use basalt_model::device::Rates;
 
 /// Burst size in bytes: two of the largest packets that a guest can send. The kernel adds one second's worth of
 /// traffic, which can pass at once after a pause.
-const BURST: u64 = 128 << 10;
+const BURST_BYTES: u64 = 128 << 10;
 
 /// Returns the rules for what the guest sends.
-pub(crate) fn sent(rates: Rates) -> impl Iterator<Item = String> {
+pub(crate) fn egress_rules(rates: Rates) -> impl Iterator<Item = String> {
     let priority = rates.priority.map(|class| format!("meta priority set {:04x}:{:04x}", class >> 16, class & 0xffff));
     priority.into_iter().chain(rates.egress.map(drop_above))
 }
 
 /// Returns the rule for what the guest receives.
-pub(crate) fn received(rates: Rates) -> Option<String> {
+pub(crate) fn ingress_rule(rates: Rates) -> Option<String> {
     rates.ingress.map(drop_above)
 }
 
@@ -24,5 +24,5 @@ fn drop_above(rate: u64) -> String {
         return "drop".to_owned();
     }
     let bytes = (rate / 8).max(1);
-    format!("limit rate over {bytes} bytes/second burst {BURST} bytes drop")
+    format!("limit rate over {bytes} bytes/second burst {BURST_BYTES} bytes drop")
 }

@@ -41,7 +41,7 @@ pub struct Forward {
     /// Of the same address family.
     pub target: IpAddr,
     /// The target port; `None` for the original one.
-    pub port: Option<u16>,
+    pub target_port: Option<u16>,
 }
 
 /// Whether the source NAT of a bridge comes before or after that of other tables. The first match counts.
@@ -50,7 +50,7 @@ pub enum NatOrder {
     Before,
     /// The table that was loaded last comes first.
     #[default]
-    Loaded,
+    LoadOrder,
     After,
 }
 
@@ -76,9 +76,9 @@ impl fmt::Display for ExternalPort {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Span {
     /// The VXLAN identifier.
-    pub id: u32,
+    pub vxlan_id: u32,
     /// `HOST:PORT` of this host, and of the others. The ports are ignored.
-    pub own: String,
+    pub own_endpoint: String,
     pub peers: BTreeSet<String>,
     /// The common prefix of the names of all guest interfaces on this host, on any network.
     pub guest_prefix: &'static str,
@@ -144,7 +144,7 @@ pub struct BridgeSpec {
     /// The other hosts that have this network; `None` for a bridge that ends at this host.
     pub span: Option<Span>,
     /// Lines for dnsmasq's configuration file.
-    pub dnsmasq: String,
+    pub raw_dnsmasq: String,
     /// Name servers announced to clients; if empty, this host.
     pub dns_servers: Vec<IpAddr>,
     /// Domains in which clients look up short names; if empty, `dns_domain`.
@@ -191,7 +191,7 @@ impl BridgeSpec {
             external: Vec::new(),
             tunnels: BTreeMap::new(),
             span: None,
-            dnsmasq: String::new(),
+            raw_dnsmasq: String::new(),
             dns_servers: Vec::new(),
             dns_search: Vec::new(),
             dns_client_names: false,
@@ -216,7 +216,7 @@ impl BridgeSpec {
             require(mac.is_unicast(), || format!("{mac} is not a unicast address"))?;
         }
         if let Some(mtu) = self.mtu {
-            values::mtu(mtu.into(), self.ipv6.is_some())?;
+            values::check_mtu(mtu.into(), self.ipv6.is_some())?;
         }
         Ok(())
     }
@@ -233,10 +233,10 @@ impl BridgeSpec {
 
     fn check_ipv4(&self) -> Result<(), String> {
         let Some(net) = self.ipv4 else { return Ok(()) };
-        values::subnet4(net)?;
-        self.ipv4_dhcp_ranges.iter().try_for_each(|(first, last)| values::range4(net, *first, *last))?;
+        values::check_subnet4(net)?;
+        self.ipv4_dhcp_ranges.iter().try_for_each(|(first, last)| values::check_range4(net, *first, *last))?;
         if let Some(gateway) = self.ipv4_dhcp_gateway {
-            values::gateway4(net, gateway)?;
+            values::check_gateway4(net, gateway)?;
         }
         // dnsmasq would silently raise a shorter time, and the setting would not match the actual leases.
         require(self.ipv4_dhcp_expiry >= Duration::from_secs(120), || {
@@ -245,12 +245,12 @@ impl BridgeSpec {
     }
 
     fn check_ipv6(&self) -> Result<(), String> {
-        self.ipv6.map_or(Ok(()), |net| values::subnet6(net, self.ipv6_dhcp && !self.ipv6_dhcp_stateful))
+        self.ipv6.map_or(Ok(()), |net| values::check_subnet6(net, self.ipv6_dhcp && !self.ipv6_dhcp_stateful))
     }
 }
 
-fn require(good: bool, mistake: impl FnOnce() -> String) -> Result<(), String> {
-    if good { Ok(()) } else { Err(mistake()) }
+fn require(condition: bool, mistake: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(mistake()) }
 }
 
 #[cfg(test)]

@@ -14,48 +14,48 @@ use basalt_runtime::{fs, ignore_missing, spawn_blocking};
 use crate::{Error, IfName};
 
 #[derive(Debug, Clone)]
-pub(crate) struct State {
+pub(crate) struct StateDirectory {
     dir: PathBuf,
 }
 
-impl State {
+impl StateDirectory {
     pub(crate) fn new(root: &Path, bridge: &IfName) -> Self {
         Self { dir: root.join(bridge.as_str()) }
     }
 
     /// The directory for the rules of guest interfaces; no bridge can have its name.
-    pub(crate) fn of_ports(root: &Path) -> Self {
+    pub(crate) fn for_ports(root: &Path) -> Self {
         Self { dir: root.join(".ports") }
     }
 
     /// The directory for the rules of proxies.
-    pub(crate) fn of_proxies(root: &Path) -> Self {
+    pub(crate) fn for_proxies(root: &Path) -> Self {
         Self { dir: root.join(".proxies") }
     }
 
     /// The directory for the ACLs of a bridge. It is separate, as they are loaded before the bridge is known to be
     /// ours.
-    pub(crate) fn of_acls(root: &Path, bridge: &IfName) -> Self {
+    pub(crate) fn for_acls(root: &Path, bridge: &IfName) -> Self {
         Self { dir: root.join(".acls").join(bridge.as_str()) }
     }
 
     /// The directory for the relay between members.
-    pub(crate) fn of_relay(root: &Path) -> Self {
+    pub(crate) fn for_relay(root: &Path) -> Self {
         Self { dir: root.join(".relay") }
     }
 
     /// The directory for the ports in hairpin mode.
-    pub(crate) fn of_hairpins(root: &Path) -> Self {
+    pub(crate) fn for_hairpins(root: &Path) -> Self {
         Self { dir: root.join(".hairpins") }
     }
 
     /// The directory for the confinement of restricted projects.
-    pub(crate) fn of_tenants(root: &Path) -> Self {
+    pub(crate) fn for_tenants(root: &Path) -> Self {
         Self { dir: root.join(".tenants") }
     }
 
     /// The directory for the files with which dnsmasq checks `raw.dnsmasq` lines that are not saved yet.
-    pub(crate) fn of_checks(root: &Path) -> Self {
+    pub(crate) fn for_checks(root: &Path) -> Self {
         Self { dir: root.join(".checks") }
     }
 
@@ -78,15 +78,15 @@ impl State {
         directories.sort();
         let mut texts = Vec::from_iter(self.read(file)?);
         for dir in directories {
-            texts.extend(State { dir }.read_below(file)?);
+            texts.extend(StateDirectory { dir }.read_below(file)?);
         }
         Ok(texts)
     }
 
     /// Runs `work` with this directory on a blocking thread.
-    pub(crate) async fn in_background<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&State) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&StateDirectory) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let state = self.clone();
         let done = spawn_blocking("network state", move || work(&state)).await;
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// A directory within this one.
-    pub(crate) fn part(&self, name: &str) -> Self {
+    pub(crate) fn subdirectory(&self, name: &str) -> Self {
         Self { dir: self.path(name) }
     }
 
@@ -151,7 +151,7 @@ impl State {
         fs::metadata(self.path(file)).ok()?.modified().ok()?.elapsed().ok()
     }
 
-    pub(crate) fn forget(&self, file: &str) -> Result<(), Error> {
+    pub(crate) fn remove_file(&self, file: &str) -> Result<(), Error> {
         let path = self.path(file);
         ignore_missing(fs::remove_file(&path)).map_err(|source| self.error("remove", &path, source))
     }
@@ -167,11 +167,11 @@ impl State {
 
 /// Returns the content of every file of this name below `root`, in the order of their paths.
 pub(crate) async fn read_all(root: &Path, file: &'static str) -> Result<Vec<String>, Error> {
-    State { dir: root.to_owned() }.in_background(move |state| state.read_below(file)).await
+    StateDirectory { dir: root.to_owned() }.run_blocking(move |state| state.read_below(file)).await
 }
 
 /// The bridges that have a directory.
-pub(crate) fn bridges(root: &Path) -> Result<Vec<IfName>, Error> {
+pub(crate) fn list_bridges(root: &Path) -> Result<Vec<IfName>, Error> {
     let list = || -> io::Result<Vec<IfName>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(root)? {
@@ -195,9 +195,9 @@ mod tests {
     #[test]
     fn writes_reads_forgets() {
         let root = tempfile::tempdir().unwrap();
-        let state = State::new(root.path(), &IfName::new("br0").unwrap());
-        assert!(bridges(root.path()).unwrap().is_empty());
-        assert!(bridges(&root.path().join("none")).unwrap().is_empty());
+        let state = StateDirectory::new(root.path(), &IfName::new("br0").unwrap());
+        assert!(list_bridges(root.path()).unwrap().is_empty());
+        assert!(list_bridges(&root.path().join("none")).unwrap().is_empty());
         state.create().unwrap();
         state.create().unwrap();
         assert_eq!(state.read("a").unwrap(), None);
@@ -205,9 +205,9 @@ mod tests {
         state.write("a", "2").unwrap();
         assert_eq!(state.read("a").unwrap().as_deref(), Some("2"));
         assert!(!state.path("a.new").exists());
-        assert_eq!(bridges(root.path()).unwrap(), [IfName::new("br0").unwrap()]);
-        state.forget("a").unwrap();
-        state.forget("a").unwrap();
+        assert_eq!(list_bridges(root.path()).unwrap(), [IfName::new("br0").unwrap()]);
+        state.remove_file("a").unwrap();
+        state.remove_file("a").unwrap();
         state.remove().unwrap();
         state.remove().unwrap();
         assert!(!state.exists());

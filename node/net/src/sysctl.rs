@@ -13,15 +13,15 @@ use crate::{BridgeSpec, Error, IfName};
 
 pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     let bridge = &spec.name;
-    let own = |key: &str| format!("ipv6/conf/{bridge}/{key}");
+    let ipv6_key = |key: &str| format!("ipv6/conf/{bridge}/{key}");
     if spec.ipv6.is_some() {
-        set_required(bridge, &own("disable_ipv6"), "0")?;
+        set_required(bridge, &ipv6_key("disable_ipv6"), "0")?;
         // Our address must be usable at once, because dnsmasq binds to it.
-        set_optional(bridge, &own("accept_dad"), "0");
-        set_optional(bridge, &own("accept_ra"), "0");
-        set_optional(bridge, &own("autoconf"), "0");
+        set_optional(bridge, &ipv6_key("accept_dad"), "0");
+        set_optional(bridge, &ipv6_key("accept_ra"), "0");
+        set_optional(bridge, &ipv6_key("autoconf"), "0");
     } else {
-        set_optional(bridge, &own("disable_ipv6"), "1");
+        set_optional(bridge, &ipv6_key("disable_ipv6"), "1");
     }
     // By default, Linux answers ARP for all of its addresses on every interface. On a LAN that the host is on anyway,
     // others would then send its traffic to this bridge, where the rules of the tunnels drop it.
@@ -89,7 +89,12 @@ fn keep_router_advertisements(bridge: &IfName) {
 }
 
 fn set_required(bridge: &IfName, key: &str, value: &'static str) -> Result<(), Error> {
-    set(&path(key), value).map_err(|source| Error::Sysctl { bridge: bridge.clone(), key: dotted(key), value, source })
+    set(&path(key), value).map_err(|source| Error::Sysctl {
+        bridge: bridge.clone(),
+        key: sysctl_notation(key),
+        value,
+        source,
+    })
 }
 
 fn set_optional(bridge: &IfName, key: &str, value: &'static str) {
@@ -97,7 +102,7 @@ fn set_optional(bridge: &IfName, key: &str, value: &'static str) {
         Ok(()) => {}
         // A kernel without IPv6 does not have these keys.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => warn!(%bridge, key = dotted(key), value, %error, "cannot set sysctl"),
+        Err(error) => warn!(%bridge, key = sysctl_notation(key), value, %error, "cannot set sysctl"),
     }
 }
 
@@ -114,7 +119,7 @@ fn path(key: &str) -> PathBuf {
 }
 
 /// In `sysctl` notation: dots as separators, and a slash for a dot in an interface name.
-fn dotted(key: &str) -> String {
+fn sysctl_notation(key: &str) -> String {
     let swap = |c| match c {
         '/' => '.',
         '.' => '/',
@@ -129,7 +134,7 @@ mod tests {
 
     #[test]
     fn keys_as_sysctl_writes_them() {
-        assert_eq!(dotted("ipv6/conf/eth0.5/accept_ra"), "net.ipv6.conf.eth0/5.accept_ra");
+        assert_eq!(sysctl_notation("ipv6/conf/eth0.5/accept_ra"), "net.ipv6.conf.eth0/5.accept_ra");
     }
 
     #[test]

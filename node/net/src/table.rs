@@ -8,22 +8,22 @@ use std::fmt::Write;
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation};
 
-use crate::{Error, IfName, error::command, state::State};
+use crate::{Error, IfName, error::command_error, state::StateDirectory};
 
 /// The script that replaces a table. [`crate::Host::restore_tables`] loads every file of this name.
 pub(crate) const SCRIPT_FILE: &str = "firewall.nft";
 const LISTING_FILE: &str = "firewall.listed";
 /// A table that each of our transactions creates and deletes, to tell them from those of other programs.
-pub(crate) const MARKER: &str = "basaltd";
+pub(crate) const MARKER_TABLE: &str = "basaltd";
 
 /// One of our tables, and the state directory for its text and listing.
 #[derive(Debug)]
 pub(crate) struct Table<'a> {
     pub(crate) family: &'static str,
     pub(crate) name: String,
-    pub(crate) state: &'a State,
+    pub(crate) state: &'a StateDirectory,
     /// The interface that errors name.
-    pub(crate) of: &'a IfName,
+    pub(crate) error_interface: &'a IfName,
 }
 
 impl Table<'_> {
@@ -35,9 +35,9 @@ impl Table<'_> {
                 None => Ok(()),
             };
         }
-        let text = self.text(chains);
+        let text = self.replacement_script(chains);
         // Listing a large table is slow, and pointless if the table is replaced anyway.
-        if self.loaded()?.is_none_or(|loaded| loaded == text) {
+        if self.last_loaded_script()?.is_none_or(|loaded| loaded == text) {
             let listed = self.list(runner).await?;
             let recorded = self.state.read(LISTING_FILE)?;
             if listed.is_some() && listed == recorded {
@@ -47,7 +47,7 @@ impl Table<'_> {
                 tracing::info!(table = self.name, "the firewall table was missing; reloading it");
             }
         }
-        self.state.forget(LISTING_FILE)?;
+        self.state.remove_file(LISTING_FILE)?;
         self.state.write(SCRIPT_FILE, &text)?;
         self.load(runner, &text, "load firewall rules").await?;
         if let Some(listed) = self.list(runner).await? {
@@ -57,7 +57,7 @@ impl Table<'_> {
     }
 
     /// The text that was loaded last; `None` if the table was removed since.
-    pub(crate) fn loaded(&self) -> Result<Option<String>, Error> {
+    pub(crate) fn last_loaded_script(&self) -> Result<Option<String>, Error> {
         self.state.read(SCRIPT_FILE)
     }
 
@@ -68,12 +68,12 @@ impl Table<'_> {
             Err(Error::MissingProgram { .. }) if self.state.read(SCRIPT_FILE)?.is_none() => {}
             other => other?,
         }
-        self.state.forget(LISTING_FILE)?;
-        self.state.forget(SCRIPT_FILE)
+        self.state.remove_file(LISTING_FILE)?;
+        self.state.remove_file(SCRIPT_FILE)
     }
 
     /// A script that replaces the table, whether it exists or not.
-    pub(crate) fn text(&self, chains: &[String]) -> String {
+    pub(crate) fn replacement_script(&self, chains: &[String]) -> String {
         let family = self.family;
         let name = &self.name;
         format!("{}table {family} {name} {{\n{}}}\n", self.deletion_script(), chains.join("\n"))
@@ -87,9 +87,9 @@ impl Table<'_> {
     }
 
     async fn load(&self, runner: &dyn CommandRunner, text: &str, step: &'static str) -> Result<(), Error> {
-        let marked = format!("{text}table inet {MARKER}\ndelete table inet {MARKER}\n");
+        let marked = format!("{text}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
         let nft = Invocation::new("nft").args(["-f", "-"]).stdin(marked);
-        runner.run(nft).await.map(drop).map_err(|source| command(self.of, step, source))
+        runner.run(nft).await.map(drop).map_err(|source| command_error(self.error_interface, step, source))
     }
 
     /// The table as nft lists it, without counters; `None` if it does not exist.
@@ -98,7 +98,7 @@ impl Table<'_> {
         match runner.run(nft).await {
             Ok(done) => Ok(Some(done.text())),
             Err(error @ ExecError::Failed { .. }) if error.stderr().contains("No such file or directory") => Ok(None),
-            Err(error) => Err(command(self.of, "list firewall rules", error)),
+            Err(error) => Err(command_error(self.error_interface, "list firewall rules", error)),
         }
     }
 }

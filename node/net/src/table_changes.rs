@@ -2,7 +2,7 @@
 //! or by loading a saved ruleset with an older version of the table.
 //!
 //! The kernel reports each step of a transaction, and then its end (`linux/netfilter/nf_tables.h`). The first attribute of a
-//! step is the name of its table. Our own transactions have a step for the table [`MARKER`], except those that only
+//! step is the name of its table. Our own transactions have a step for the table [`MARKER_TABLE`], except those that only
 //! add elements to sets: deleting that table would double their time. So new elements do not count as a change.
 
 use std::io;
@@ -11,11 +11,11 @@ use nix::libc;
 use nix::sys::socket::{setsockopt, sockopt};
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
 
-use crate::table::MARKER;
+use crate::table::MARKER_TABLE;
 
 /// Length of `struct nlmsghdr`.
 pub(crate) const NETLINK_HEADER_LENGTH: usize = 16;
-/// Where the name of a table begins: after `struct nfgenmsg`, and the head of the first attribute.
+/// Where the name of a table begins: after `struct nfgenmsg`, and the header of the first attribute.
 const TABLE_NAME_OFFSET: usize = NETLINK_HEADER_LENGTH + 4 + 4;
 const END_OF_TRANSACTION: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWGEN) as u16;
 pub(crate) const NEW_ELEMENT: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_NEWSETELEM) as u16;
@@ -93,7 +93,7 @@ impl Transaction {
                 are_changed |= ended.changes_our_tables && !ended.is_ours;
             } else if let Some(name) = name {
                 self.changes_our_tables |= kind != NEW_ELEMENT && name.starts_with(b"basalt_");
-                self.is_ours |= name == MARKER.as_bytes();
+                self.is_ours |= name == MARKER_TABLE.as_bytes();
             }
             messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
@@ -123,8 +123,8 @@ mod tests {
         let step = |table| (END_OF_TRANSACTION - 1, table);
         let end = (END_OF_TRANSACTION, "");
         assert!(are_changed(&[step("basalt_lab"), step("filter"), end]));
-        assert!(are_changed(&[step(MARKER), end, step("basalt_lab"), step("basalt_lab"), end]));
-        assert!(!are_changed(&[step("basalt_lab"), step(MARKER), end]));
+        assert!(are_changed(&[step(MARKER_TABLE), end, step("basalt_lab"), step("basalt_lab"), end]));
+        assert!(!are_changed(&[step("basalt_lab"), step(MARKER_TABLE), end]));
         assert!(!are_changed(&[step("filter"), end]));
         assert!(!are_changed(&[(NEW_ELEMENT, "basalt__tenants"), end]));
         assert!(!are_changed(&[step("basalt_lab")]));

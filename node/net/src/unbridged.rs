@@ -5,12 +5,12 @@
 use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
 
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain};
 use crate::{Error, IfName, rates};
 
 /// The second underscore avoids a conflict with a bridge's table, `basalt_NAME`.
-const NAME: &str = "basalt__direct";
+const TABLE_NAME: &str = "basalt__direct";
 
 /// The kind of an interface without a bridge. The host accepts router advertisements from neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,29 +22,31 @@ pub enum Unbridged {
 
 pub(crate) async fn ensure(
     runner: &dyn CommandRunner,
-    state: &State,
+    state: &StateDirectory,
     all: &[(&IfName, Unbridged, Rates)],
 ) -> Result<(), Error> {
-    let dropping = |kinds: &[Unbridged], packets: &str| {
+    let drop_rule = |kinds: &[Unbridged], packets: &str| {
         let chosen = all.iter().filter(|(_, kind, _)| kinds.contains(kind));
         let names: Vec<String> = chosen.map(|(name, ..)| format!("\"{name}\"")).collect();
         Vec::from_iter((!names.is_empty()).then(|| format!("iifname {{ {} }} {packets} drop", names.join(", "))))
     };
-    let routers = dropping(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
-    let mut sent = dropping(&[Unbridged::Routed], "fib saddr . iif oif missing");
+    let routers = drop_rule(&[Unbridged::PointToPoint, Unbridged::Routed], "icmpv6 type nd-router-advert");
+    let mut sent = drop_rule(&[Unbridged::Routed], "fib saddr . iif oif missing");
     let mut received = Vec::new();
     for (name, _, limits) in all {
-        sent.extend(rates::sent(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
-        received.extend(rates::received(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));
+        sent.extend(rates::egress_rules(*limits).map(|rule| format!("iifname \"{name}\" {rule}")));
+        received.extend(rates::ingress_rule(*limits).map(|rule| format!("oifname \"{name}\" {rule}")));
     }
     let hooks = [("prerouting", sent), ("input", routers), ("postrouting", received)];
     let chains: Vec<String> = hooks
         .iter()
         .filter_map(|(hook, rules)| base_chain(hook, &format!("filter hook {hook} priority -300"), rules))
         .collect();
-    let of = IfName::new(NAME).expect("the table's name is a valid interface name");
+    let table_name = IfName::new(TABLE_NAME).expect("the table's name is a valid interface name");
     if !chains.is_empty() {
         state.create()?;
     }
-    Table { family: "inet", name: of.to_string(), state, of: &of }.ensure(runner, &chains).await
+    Table { family: "inet", name: table_name.to_string(), state, error_interface: &table_name }
+        .ensure(runner, &chains)
+        .await
 }

@@ -24,9 +24,9 @@ const RESULT_FILE: &str = "/run/basalt/kvm.json";
 /// Time limit, enough for QEMU to start on a busy host.
 const TEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Seconds after which a starting agent repeats a failed test: the host may have been too busy.
-const RETEST_AFTER: u64 = 3600;
+const RETEST_AFTER_SECS: u64 = 3600;
 /// QEMU's exit code after the guest wrote 42 to its exit port.
-const SUCCESS: i32 = (42 << 1) | 1;
+const SUCCESS_EXIT_CODE: i32 = (42 << 1) | 1;
 
 /// The result of a test, with the boot of the host that it belongs to.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,18 +38,20 @@ struct TestResult {
 }
 
 /// Runs the test, or uses the last result.
-pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, boot: &str) -> Accelerator {
+pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, boot_id: &str) -> Accelerator {
     if !fs::exists("/dev/kvm") {
         return Accelerator::Tcg;
     }
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let known = fs::read(RESULT_FILE).ok().and_then(|bytes| serde_json::from_slice::<TestResult>(&bytes).ok());
-    let works = match known.filter(|result| result.boot == boot && (result.works || result.at + RETEST_AFTER > now)) {
+    let saved_result = fs::read(RESULT_FILE).ok().and_then(|bytes| serde_json::from_slice::<TestResult>(&bytes).ok());
+    let works = match saved_result
+        .filter(|result| result.boot == boot_id && (result.works || result.at + RETEST_AFTER_SECS > now))
+    {
         Some(result) => result.works,
         None => {
             let works = test_guest_works(runner, qemu, directory, "kvm", "host").await;
             tracing::info!(works, "tested /dev/kvm with a guest");
-            if let Err(error) = save(&TestResult { boot: boot.to_owned(), works, at: now }) {
+            if let Err(error) = save_result(&TestResult { boot: boot_id.to_owned(), works, at: now }) {
                 tracing::warn!(%error, "cannot write {RESULT_FILE}; the next agent will test again");
             }
             works
@@ -58,16 +60,16 @@ pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &
     if works { Accelerator::Kvm } else { Accelerator::Tcg }
 }
 
-fn save(result: &TestResult) -> std::io::Result<()> {
-    let next = format!("{RESULT_FILE}.{}", std::process::id());
+fn save_result(result: &TestResult) -> std::io::Result<()> {
+    let temporary_path = format!("{RESULT_FILE}.{}", std::process::id());
     fs::create_dir_all("/run/basalt")?;
-    fs::write(&next, serde_json::to_vec(result)?)?;
-    fs::rename(next, RESULT_FILE)
+    fs::write(&temporary_path, serde_json::to_vec(result)?)?;
+    fs::rename(temporary_path, RESULT_FILE)
 }
 
 async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, accel: &str, cpu: &str) -> bool {
     let path = directory.join("probe.bin");
-    if let Err(error) = fs::write(&path, image()) {
+    if let Err(error) = fs::write(&path, test_firmware_image()) {
         tracing::warn!(%error, "cannot write the firmware for the KVM test");
         return false;
     }
@@ -76,20 +78,20 @@ async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &P
         .args(["-machine", "q35", "-accel", accel, "-cpu", cpu, "-m", "16", "-device", "isa-debug-exit"])
         .args(["-bios".to_owned(), path.to_string_lossy().into_owned()])
         .deadline(TEST_TIMEOUT);
-    let ended = runner.run(invocation).await;
-    matches!(ended, Err(error) if error.exit_code() == Some(SUCCESS))
+    let run_result = runner.run(invocation).await;
+    matches!(run_result, Err(error) if error.exit_code() == Some(SUCCESS_EXIT_CODE))
 }
 
 /// Returns the test firmware. It is mapped at 0xF0000 and just below 4 GiB; the reset vector is in its last 16 bytes.
-fn image() -> Vec<u8> {
+fn test_firmware_image() -> Vec<u8> {
     let mut image = vec![0; 0x10000];
-    image[..CODE.len()].copy_from_slice(&CODE);
+    image[..TEST_FIRMWARE_CODE.len()].copy_from_slice(&TEST_FIRMWARE_CODE);
     image[0xFFF0..0xFFF5].copy_from_slice(&[0xEA, 0x00, 0x00, 0x00, 0xF0]); // jmp F000:0000
     image
 }
 
 #[rustfmt::skip]
-const CODE: [u8; 0x7E] = [
+const TEST_FIRMWARE_CODE: [u8; 0x7E] = [
     0xFA,                                                 // cli
     0x31, 0xC0, 0x8E, 0xD8,                               // ds = 0
     0xC7, 0x06, 0x00, 0x10, 0x03, 0x20,                   // page tables for the first 2 MiB: [0x1000] = 0x2003

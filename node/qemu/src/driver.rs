@@ -38,8 +38,8 @@ use basalt_driver::host::record::{Directory, Stamp};
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
 use basalt_driver::host::{
-    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, instances, listed, stamps,
-    step,
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, list_instance_ids,
+    list_stamps, status_or_log, step_error,
 };
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
@@ -59,15 +59,15 @@ use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::PendingContacts;
-use cpu::KnownCpu;
-use events::Listeners;
+use cpu::HostCpuCache;
+use events::EventListeners;
 use migrate::Allocations;
 pub use migrate::holder;
-use pause::Calls;
-use returning::Returning;
+use pause::AgentCalls;
+use returning::ResumedGuests;
 
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
-const EVENTS: usize = 1024;
+const EVENT_QUEUE_CAPACITY: usize = 1024;
 /// How long to wait for QEMU's control socket while others use it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the console logs are checked for their size.
@@ -77,32 +77,32 @@ const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct Host {
     /// `STATE/qemu`.
-    root: PathBuf,
-    prefix: String,
+    engine_directory: PathBuf,
+    cgroup_prefix: String,
     runner: Arc<dyn CommandRunner>,
-    layout: Layout,
+    cgroup_layout: Layout,
     /// Guests whose agents must not be called until `contact` has reached them.
     pending_contacts: PendingContacts,
-    calls: Calls,
+    agent_calls: AgentCalls,
     /// Notified when the migration of any VM changes its state, or begins another round.
     migration_events: Notify,
-    allocations: Allocations,
+    migration_allocations: Allocations,
 }
 
 impl Host {
     fn directory(&self, id: InstanceId) -> Directory {
-        Directory::of(&self.root, id)
+        Directory::for_instance(&self.engine_directory, id)
     }
 
-    fn group(&self, id: InstanceId) -> Group<'_> {
-        Group::new(&self.layout, &self.prefix, &id.to_string())
+    fn cgroup(&self, id: InstanceId) -> Group<'_> {
+        Group::new(&self.cgroup_layout, &self.cgroup_prefix, &id.to_string())
     }
 
     /// The record of what a VM was started with.
-    fn vm_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
+    fn read_vm_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
         let record = fs::read(self.directory(id).file("machine.json"));
         let record = record.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        record.map_err(step(id, "read the VM's record"))
+        record.map_err(step_error(id, "read the VM's record"))
     }
 }
 
@@ -110,26 +110,26 @@ impl Host {
 #[derive(Debug)]
 pub struct QemuDriver {
     host: Arc<Host>,
-    boot: String,
+    boot_id: String,
     version: OnceCell<Version>,
     accelerator: OnceCell<Accelerator>,
-    known_cpu: KnownCpu,
-    returning: Returning,
+    host_cpu_cache: HostCpuCache,
+    resumed_guests: ResumedGuests,
     /// Machine types that QEMU had when it was last asked.
-    boards: Mutex<BTreeSet<String>>,
+    machine_types: Mutex<BTreeSet<String>>,
     /// Whether QEMU had SPICE when it was last asked, and no start has failed since.
     has_spice: AtomicBool,
     watcher: Watcher,
-    listeners: Listeners,
+    event_listeners: EventListeners,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
     /// Held from reading the list of a VM's layers until QEMU uses them. Separate from `locks`, which a shutdown holds
     /// for a long time.
     layer_locks: InstanceLocks,
     disk_clients: OnceLock<Arc<dyn basalt_driver::DiskClients>>,
-    sockets: Sockets,
+    guest_api_sockets: Sockets,
     /// Accepts guest API connections over the kernel's vsock.
-    kernel_calls: OnceLock<Task<()>>,
+    kernel_vsock_task: OnceLock<Task<()>>,
     /// Rotates the console logs until the driver is dropped.
     _rotation: Task<()>,
 }
@@ -140,40 +140,41 @@ impl QemuDriver {
     pub fn new(options: Options) -> Result<Self, Error> {
         let Options { state_dir, cgroup_prefix, runner, supervisor } = options;
         let root = create_engine_directory(&state_dir, "qemu")?;
-        let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
+        let layout =
+            Layout::read_from_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         if layout.is_empty() {
             return Err(Error::Host("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup".into()));
         }
-        let (sender, receiver) = mpsc::channel(EVENTS);
+        let (sender, receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
         let host = Arc::new(Host {
-            root,
-            prefix,
+            engine_directory: root,
+            cgroup_prefix: prefix,
             runner,
-            layout,
+            cgroup_layout: layout,
             pending_contacts: PendingContacts::default(),
-            calls: Calls::default(),
+            agent_calls: AgentCalls::default(),
             migration_events: Notify::new(),
-            allocations: Allocations::default(),
+            migration_allocations: Allocations::default(),
         });
         Ok(QemuDriver {
-            _rotation: spawn("qemu console logs", rotate(host.root.clone())),
-            listeners: Listeners::new(Arc::clone(&host), sender.clone()),
+            _rotation: spawn("qemu console logs", rotate_console_logs(host.engine_directory.clone())),
+            event_listeners: EventListeners::new(Arc::clone(&host), sender.clone()),
             host,
-            boot: boot_id()?,
+            boot_id: boot_id()?,
             version: OnceCell::new(),
             accelerator: OnceCell::new(),
-            known_cpu: KnownCpu::default(),
-            returning: Returning::default(),
-            boards: Mutex::default(),
+            host_cpu_cache: HostCpuCache::default(),
+            resumed_guests: ResumedGuests::default(),
+            machine_types: Mutex::default(),
             has_spice: AtomicBool::new(false),
             watcher: Watcher::new(supervisor, sender),
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),
             layer_locks: InstanceLocks::default(),
             disk_clients: OnceLock::new(),
-            sockets: Sockets::default(),
-            kernel_calls: OnceLock::new(),
+            guest_api_sockets: Sockets::default(),
+            kernel_vsock_task: OnceLock::new(),
         })
     }
 
@@ -181,54 +182,55 @@ impl QemuDriver {
         self.host.directory(id)
     }
 
-    fn group(&self, id: InstanceId) -> Group<'_> {
-        self.host.group(id)
+    fn cgroup(&self, id: InstanceId) -> Group<'_> {
+        self.host.cgroup(id)
     }
 
-    fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.directory(id).stamp().map_err(step(id, "read the record"))
+    fn read_stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
+        self.directory(id).read_stamp().map_err(step_error(id, "read the record"))
     }
 
     /// QEMU's version; the error says what to install.
     async fn version(&self) -> Result<Version, String> {
-        let ask = async || {
-            let path = probe::qemu().ok_or_else(probe::no_qemu)?;
-            let version = probe::version(&*self.host.runner, &path).await;
+        let query = async || {
+            let path = probe::find_qemu().ok_or_else(probe::no_qemu_message)?;
+            let version = probe::query_version(&*self.host.runner, &path).await;
             let version = version.map_err(|error| format!("QEMU does not run: {}", chain(&error)))?;
             version.ok_or_else(|| format!("{} does not report its version", path.display()))
         };
-        self.version.get_or_try_init(ask).await.copied()
+        self.version.get_or_try_init(query).await.copied()
     }
 
     async fn accelerator(&self) -> Accelerator {
-        let Some(path) = probe::qemu() else { return Accelerator::Tcg };
-        let ask = async || accelerator::choose(&*self.host.runner, &path, &self.host.root, &self.boot).await;
-        *self.accelerator.get_or_init(ask).await
+        let Some(path) = probe::find_qemu() else { return Accelerator::Tcg };
+        let detect =
+            async || accelerator::choose(&*self.host.runner, &path, &self.host.engine_directory, &self.boot_id).await;
+        *self.accelerator.get_or_init(detect).await
     }
 
     /// The process of a running guest.
-    async fn running(&self, id: InstanceId) -> Result<Process, Error> {
-        let stamp = self.stamp(id)?.ok_or(Error::NotFound { id })?;
+    async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
+        let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         self.discover(&stamp, !self.locks.is_locked(id)).await?.process.ok_or(Error::NotRunning { id })
     }
 
-    async fn qmp(&self, id: InstanceId) -> Result<Qmp, QmpError> {
+    async fn connect_qmp(&self, id: InstanceId) -> Result<Qmp, QmpError> {
         Qmp::connect(&self.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    async fn status(&self, stamp: &Stamp, wait: bool) -> Result<GuestStatus, Error> {
-        let seen = self.discover(stamp, wait).await?;
-        let (state, problem) = match seen.process {
+    async fn status(&self, stamp: &Stamp, may_resolve_start: bool) -> Result<GuestStatus, Error> {
+        let discovered = self.discover(stamp, may_resolve_start).await?;
+        let (state, problem) = match discovered.process {
             None => (State::Stopped, None),
-            Some(process) => self.state(stamp.id, process).await,
+            Some(process) => self.query_state(stamp.id, process).await,
         };
         let hangs = problem.as_ref().is_some_and(|problem| problem.cause == Cause::Unresponsive);
         let responds = state != State::Stopped && !hangs;
-        let lacks_device = responds && self.lacks_device(stamp.id).await;
-        let last = seen.last.as_ref();
-        let crash = || crash::reported(&self.directory(stamp.id)).map(|why| Problem::new(Cause::Crashed, why));
+        let lacks_device = responds && self.has_device_drift(stamp.id).await;
+        let last = discovered.last_start.as_ref();
+        let crash = || crash::read_reason(&self.directory(stamp.id)).map(|why| Problem::new(Cause::Crashed, why));
         let failure = match last {
-            Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?.map(Problem::other),
+            Some(last) if state == State::Stopped => self.read_exit_failure(stamp.id, last).await?.map(Problem::other),
             Some(_) => problem.or_else(crash),
             None => problem,
         };
@@ -238,20 +240,20 @@ impl QemuDriver {
             state,
             start: last.map_or(0, |last| last.start),
             generation: if lacks_device { Generation::default() } else { stamp.generation },
-            pid: if state == State::Stopped { None } else { seen.process.map(|process| process.pid) },
+            pid: if state == State::Stopped { None } else { discovered.process.map(|process| process.pid) },
             started_at: last.map(|last| last.at),
-            same_boot: last.is_some_and(|last| last.boot == self.boot),
+            started_in_this_boot: last.is_some_and(|last| last.boot == self.boot_id),
             failure,
         })
     }
 
     /// Returns the run state, and a description of the problem if QEMU has paused the VM by itself or does not respond.
-    async fn state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
-        let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
-        match asked.await {
+    async fn query_state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
+        let query = async { self.connect_qmp(id).await?.run(&QueryStatus {}).await };
+        match query.await {
             Ok(status) if status.status == RunState::Running => (State::Running, None),
-            Ok(status) => (State::Frozen, status.status.problem().map(Problem::other)),
-            Err(_) if !process.alive() => (State::Stopped, None),
+            Ok(status) => (State::Frozen, status.status.pause_reason().map(Problem::other)),
+            Err(_) if !process.is_alive() => (State::Stopped, None),
             // QEMU serves one connection at a time, which an operation may hold for long.
             Err(QmpError::Timeout { .. }) if !self.locks.is_locked(id) => {
                 (State::Running, Some(Problem::new(Cause::Unresponsive, UNRESPONSIVE)))
@@ -265,15 +267,15 @@ impl QemuDriver {
 }
 
 /// Maps an error of QMP to [`Error::Step`].
-fn qmp_error(id: InstanceId, doing: &'static str) -> impl FnOnce(QmpError) -> Error {
-    move |error| Error::Step { id, doing, detail: chain(&error), source: Some(Box::new(error)) }
+fn qmp_error(id: InstanceId, action: &'static str) -> impl FnOnce(QmpError) -> Error {
+    move |error| Error::Step { id, doing: action, detail: chain(&error), source: Some(Box::new(error)) }
 }
 
-async fn rotate(root: PathBuf) {
+async fn rotate_console_logs(root: PathBuf) {
     loop {
         tokio::time::sleep(ROTATE_INTERVAL).await;
-        for id in instances(&root).unwrap_or_default() {
-            if let Err(error) = console::rotate(&Directory::of(&root, id)) {
+        for id in list_instance_ids(&root).unwrap_or_default() {
+            if let Err(error) = console::rotate(&Directory::for_instance(&root, id)) {
                 tracing::warn!(instance = %id, %error, "cannot rotate a console log");
             }
         }
@@ -282,7 +284,7 @@ async fn rotate(root: PathBuf) {
 
 #[async_trait]
 impl InstanceDriver for QemuDriver {
-    fn has(&self, id: InstanceId) -> bool {
+    fn has_guest(&self, id: InstanceId) -> bool {
         fs::exists(self.directory(id).path())
     }
 
@@ -297,17 +299,17 @@ impl InstanceDriver for QemuDriver {
 
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
-        for stamp in stamps(&self.host.root, &self.locks)? {
-            all.extend(listed(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
+        for stamp in list_stamps(&self.host.engine_directory, &self.locks)? {
+            all.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
         Ok(all)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
-        let Some(stamp) = self.stamp(id)? else { return Ok(None) };
-        let found = self.status(&stamp, !self.locks.is_locked(id)).await?;
-        if found.state != State::Stopped || !(self.group(id).exists() || passthrough::is_held_by(id)) {
-            return Ok(Some(found));
+        let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
+        let guest_status = self.status(&stamp, !self.locks.is_locked(id)).await?;
+        if guest_status.state != State::Stopped || !(self.cgroup(id).exists() || passthrough::has_claims(id)) {
+            return Ok(Some(guest_status));
         }
         // The guest ended by itself, unless another operation has just started it again.
         if let Some(_lock) = self.locks.try_lock(id)
@@ -315,7 +317,7 @@ impl InstanceDriver for QemuDriver {
         {
             self.clean_up(id).await?;
         }
-        Ok(Some(found))
+        Ok(Some(guest_status))
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
@@ -330,13 +332,13 @@ impl InstanceDriver for QemuDriver {
 
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        let Some(stamp) = self.stamp(id)? else { return Ok(()) };
+        let Some(stamp) = self.read_stamp(id)? else { return Ok(()) };
         if mode.force {
             return self.kill_guest(&stamp).await;
         }
         if let Some(process) = self.discover(&stamp, true).await?.process {
-            let asked = self.ask_to_stop(id, process);
-            await_shutdown(id, mode, asked).await?;
+            let clean_shutdown = self.shut_down_cleanly(id, process);
+            await_shutdown(id, mode, clean_shutdown).await?;
         }
         self.clean_up(id).await
     }
@@ -351,12 +353,12 @@ impl InstanceDriver for QemuDriver {
 
     async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
-        if let Some(stamp) = self.stamp(id)? {
+        if let Some(stamp) = self.read_stamp(id)? {
             self.kill_guest(&stamp).await?;
         }
-        self.sockets.close(id);
+        self.guest_api_sockets.close(id);
         // The parent cgroups stay, empty or not: another guest may be about to start in them.
-        self.directory(id).remove().map_err(step(id, "remove the runtime directory"))
+        self.directory(id).remove().map_err(step_error(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
@@ -369,11 +371,11 @@ impl InstanceDriver for QemuDriver {
 
     fn writes_to(&self, id: InstanceId, source: &Path) -> bool {
         // Without its record, a running VM may have any disk.
-        let Ok(record) = self.host.vm_record(id) else { return true };
-        record.devices.is_some_and(|devices| devices.plugged.iter().any(|held| held.device.writes_to(source)))
+        let Ok(record) = self.host.read_vm_record(id) else { return true };
+        record.devices.is_some_and(|devices| devices.plugged.iter().any(|attached| attached.device.writes_to(source)))
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
         self.events.lock().take()
     }
 

@@ -1,6 +1,6 @@
 //! Asks QEMU which features a CPU model has on this host, with `query-cpu-model-expansion`.
 //!
-//! Each question runs a QEMU without a machine, which takes about 50 ms.
+//! Each query runs a QEMU without a machine, which takes about 50 ms.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,28 +17,28 @@ pub(crate) type Features = BTreeMap<String, bool>;
 
 /// A QEMU program with one of its accelerators.
 #[derive(Clone, Copy)]
-pub(crate) struct Expander<'a> {
+pub(crate) struct CpuModelExpander<'a> {
     pub(crate) runner: &'a dyn CommandRunner,
     pub(crate) qemu: &'a Path,
     pub(crate) accelerator: &'a str,
 }
 
-impl Expander<'_> {
+impl CpuModelExpander<'_> {
     /// Returns all features that QEMU knows, as they are in a model with these `flags`.
-    pub(crate) async fn features(self, model: &str, flags: &Features) -> Result<Features, String> {
+    pub(crate) async fn query_features(self, model: &str, flags: &Features) -> Result<Features, String> {
         self.expand("static", model, flags).await
     }
 
     /// Returns the properties of a model that has all Hyper-V enlightenments that the kernel supports.
-    pub(crate) async fn enlightened(self, model: &str) -> Result<Features, String> {
+    pub(crate) async fn query_enlightenments(self, model: &str) -> Result<Features, String> {
         self.expand("full", model, &[("hv-passthrough".to_owned(), true)].into()).await
     }
 
-    async fn expand(self, kind: &str, model: &str, flags: &Features) -> Result<Features, String> {
-        let arguments = json!({ "type": kind, "model": { "name": model, "props": flags } });
+    async fn expand(self, expansion_type: &str, model: &str, flags: &Features) -> Result<Features, String> {
+        let arguments = json!({ "type": expansion_type, "model": { "name": model, "props": flags } });
         let commands = [
             json!({ "execute": "qmp_capabilities" }),
-            json!({ "execute": "query-cpu-model-expansion", "arguments": arguments, "id": kind }),
+            json!({ "execute": "query-cpu-model-expansion", "arguments": arguments, "id": expansion_type }),
             json!({ "execute": "quit" }),
         ];
         let invocation = Invocation::new(self.qemu.to_string_lossy())
@@ -48,9 +48,9 @@ impl Expander<'_> {
             .deadline(TIMEOUT);
         let output = self.runner.run(invocation).await.map_err(|error| chain(&error))?.text();
         let mut messages = output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let answer = messages.find(|message| message["id"] == kind).unwrap_or_default();
-        let Some(properties) = answer["return"]["model"]["props"].as_object() else {
-            return Err(answer["error"]["desc"].as_str().unwrap_or("QEMU did not answer").to_owned());
+        let response = messages.find(|message| message["id"] == expansion_type).unwrap_or_default();
+        let Some(properties) = response["return"]["model"]["props"].as_object() else {
+            return Err(response["error"]["desc"].as_str().unwrap_or("QEMU did not answer").to_owned());
         };
         Ok(properties.iter().filter_map(|(name, value)| Some((name.clone(), value.as_bool()?))).collect())
     }

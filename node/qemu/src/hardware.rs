@@ -12,7 +12,7 @@
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
 //!          -- 1f  SATA: six disks and CDs, for systems without other drivers
 //! ```
-//! A VM that has run before keeps its earlier layout: see [`Recorded`].
+//! A VM that has run before keeps its earlier layout: see [`HardwareRecord`].
 
 pub(crate) mod arguments;
 mod boot;
@@ -32,120 +32,124 @@ use std::path::Path;
 use basalt_driver::{Error, FirmwareKind, GuestSpec, RemoteDisk, Vm};
 use basalt_layers::Chain;
 use basalt_model::device::USB_PORTS;
-use basalt_model::instance::VM_MEMORY;
+use basalt_model::instance::DEFAULT_VM_MEMORY;
 use serde_json::json;
 
 use crate::accelerator::Accelerator;
 use crate::firmware::{self, Firmware};
-use crate::passthrough::Owner;
+use crate::passthrough::ClaimingVm;
 use crate::probe::Version;
-use crate::screens::{Screens, VNC_SOCKET};
+use crate::screens::{ScreenProtocols, VNC_SOCKET};
 use crate::tpm;
 use crate::vsock::{self, Vsock};
-use arguments::{Arguments, escape, memory_backend, words};
-pub(crate) use basalt_vm::process::user;
-pub(crate) use device::{Device, Plugged};
-pub(crate) use drive::{Drive, REMOTE_NODE, guest_name};
+use arguments::{Arguments, escape_commas, memory_backend, split_shell_words};
+pub(crate) use basalt_vm::process::engine_user;
+pub(crate) use device::{Device, PluggedDevice};
+pub(crate) use drive::{Drive, REMOTE_NODE, name_in_guest};
 pub(crate) use features::HostCpu;
 pub(crate) use file_system::FileSystem;
-pub(crate) use headroom::{Headroom, MORE_MEMORY, processor_slots, processor_slots_here};
+pub(crate) use headroom::{Headroom, VIRTIO_MEM_ID, default_processor_slots, next_processor_slots};
 pub(crate) use interface::Interface;
-pub(crate) use interface::VHOST;
+pub(crate) use interface::VHOST_NET_PATH;
 pub(crate) use place::Devices;
 pub(crate) use processor::Processor;
-pub(crate) use recorded::{NEWEST_BOARD, Recorded};
+pub(crate) use recorded::{HardwareRecord, NEWEST_MACHINE_TYPE};
 
 /// The device at this port is plugged in again each time the guest reboots.
 pub(crate) const VSOCK_PORT: &str = "port-vsock";
 /// Name of the socket on which the guest's screen is served, in its runtime directory.
 pub(crate) const SCREEN_SOCKET: &str = "screen.sock";
 /// The first version in which `-run-with user=` replaces `-runas`.
-const RUN_WITH: Version = Version(9, 1, 0);
+const MIN_VERSION_FOR_RUN_WITH: Version = Version(9, 1, 0);
 
 /// Inputs of the command line besides the guest's spec.
 #[derive(Debug)]
-pub(crate) struct Setup<'a> {
+pub(crate) struct LaunchSettings<'a> {
     /// The guest's runtime directory.
     pub(crate) directory: &'a Path,
     pub(crate) version: Version,
     pub(crate) accelerator: Accelerator,
     /// What QEMU calls the machine type.
-    pub(crate) board: &'a str,
+    pub(crate) machine_type: &'a str,
     /// Options that change the host's processor into that of the VM.
-    pub(crate) processor: &'a str,
+    pub(crate) cpu_options: &'a str,
     /// The firmware, and the path of the guest's own variables.
     pub(crate) firmware: Option<(Firmware, &'a Path)>,
     pub(crate) vsock: &'a Vsock,
     /// Whether the kernel moves packets without QEMU (vhost-net).
-    pub(crate) vhost_net: bool,
+    pub(crate) has_vhost_net: bool,
     /// In which protocols QEMU serves the screen.
-    pub(crate) serves_screen: Screens,
+    pub(crate) screen_protocols: ScreenProtocols,
     pub(crate) devices: &'a Devices,
     /// The layers of its root disk, unless that is raw.
     pub(crate) layers: Option<&'a Chain>,
     pub(crate) remote_root: Option<&'a RemoteDisk>,
     /// The NUMA nodes of the host to which the memory is bound; empty for no binding.
-    pub(crate) nodes: &'a [u32],
-    /// Whether the VM comes from another host, and waits for its memory.
-    pub(crate) arrives: bool,
+    pub(crate) numa_nodes: &'a [u32],
+    /// Whether the VM waits for its memory, from another host or from a file.
+    pub(crate) resumes_from_memory: bool,
 }
 
 /// Describes a guest with these devices as the owner of passthrough devices.
-pub(crate) fn owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Owner {
-    let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
+pub(crate) fn passthrough_owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> ClaimingVm {
+    let functions = devices.into_iter().filter_map(Device::as_pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
-    Owner { id: guest.id, name: guest.hostname.clone(), user: user(guest.id), functions }
+    ClaimingVm { id: guest.id, name: guest.hostname.clone(), user: engine_user(guest.id), functions }
 }
 
 /// The guest's memory at its start, in bytes.
-pub(crate) fn memory(guest: &GuestSpec) -> u64 {
+pub(crate) fn boot_memory_bytes(guest: &GuestSpec) -> u64 {
     let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
     // QEMU needs whole pages, and users give whole megabytes.
     let page: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
-    guest.limits.memory.unwrap_or(VM_MEMORY) & !(page - 1)
+    guest.limits.memory.unwrap_or(DEFAULT_VM_MEMORY) & !(page - 1)
 }
 
 /// Whether `raw.qemu` replaces the firmware, or boots a kernel without it.
 pub(crate) fn replaces_firmware(vm: &Vm) -> Result<bool, Error> {
-    has_raw(vm, &["bios", "kernel"])
+    has_raw_option(vm, &["bios", "kernel"])
 }
 
 /// Whether `raw.qemu` chooses the processor.
 pub(crate) fn replaces_processor(vm: &Vm) -> Result<bool, Error> {
-    has_raw(vm, &["cpu"])
+    has_raw_option(vm, &["cpu"])
 }
 
 /// Whether `raw.qemu` serves the screen in its own way.
 pub(crate) fn replaces_spice(vm: &Vm) -> Result<bool, Error> {
-    has_raw(vm, &["spice"])
+    has_raw_option(vm, &["spice"])
 }
 
 /// Whether `raw.qemu` has a VNC server, or a display that may use OpenGL: QEMU does not start with that and VNC.
 pub(crate) fn replaces_vnc(vm: &Vm) -> Result<bool, Error> {
-    has_raw(vm, &["vnc", "spice", "display"])
+    has_raw_option(vm, &["vnc", "spice", "display"])
 }
 
 /// Whether `raw.qemu` has one of these options, which may begin with one or two hyphens.
-fn has_raw(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
-    let raw = words(vm.raw.as_deref().unwrap_or_default())?;
+fn has_raw_option(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
+    let raw = split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?;
     Ok(raw.iter().any(|word| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
         name.is_some_and(|name| options.contains(&name))
     }))
 }
 
-/// Returns the firmware of a VM, preferring the one recorded at its `last` start. `None` if QEMU's built-in BIOS or
+/// Returns the firmware of a VM, preferring the one recorded at its last start. `None` if QEMU's built-in BIOS or
 /// `raw.qemu` provides it.
-pub(crate) fn firmware(vm: &Vm, last: Option<&str>) -> Result<Option<Firmware>, Error> {
-    if replaces_firmware(vm)? { Ok(None) } else { firmware::of_vm(vm.firmware, last).map_err(Error::Host) }
+pub(crate) fn choose_firmware(vm: &Vm, last_recorded: Option<&str>) -> Result<Option<Firmware>, Error> {
+    if replaces_firmware(vm)? {
+        Ok(None)
+    } else {
+        firmware::choose_for_vm(vm.firmware, last_recorded).map_err(Error::Host)
+    }
 }
 
 /// QEMU's arguments for a guest.
-pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<String>, Error> {
+pub(crate) fn build_arguments(guest: &GuestSpec, setup: &LaunchSettings<'_>) -> Result<Vec<String>, Error> {
     let vm = guest.vm()?;
     let mut out = Arguments::default();
-    process(&mut out, guest, setup);
-    board(&mut out, guest, vm, setup);
+    add_process_options(&mut out, guest, setup);
+    add_machine_options(&mut out, guest, vm, setup);
     if setup.devices.iommu {
         // The IOMMU must precede all other devices. Interrupt remapping needs QEMU, not the kernel, to emulate the I/O
         // APIC.
@@ -154,10 +158,10 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
     }
     out.option("-uuid", vm.uuid.to_string());
     out.device(json!({ "driver": "vmgenid", "guid": vm.generation_id.to_string() }));
-    channels(&mut out, setup);
+    add_sockets(&mut out, setup);
     let ports = (0..setup.devices.ports).map(|n| format!("port{n}"));
-    let own = matches!(setup.vsock, Vsock::Program(_)).then(|| VSOCK_PORT.to_owned());
-    for (n, id) in ports.chain(own).enumerate() {
+    let vsock_port = matches!(setup.vsock, Vsock::Helper(_)).then(|| VSOCK_PORT.to_owned());
+    for (n, id) in ports.chain(vsock_port).enumerate() {
         let slot = 1 + n / 8;
         let function = n % 8;
         out.device(json!({
@@ -165,55 +169,55 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
             "addr": format!("{slot:x}.{function}"), "multifunction": function == 0,
         }));
     }
-    fixtures(&mut out, setup, vm);
-    extras(&mut out, setup);
-    controllers(&mut out, vm, setup.devices);
+    add_standard_devices(&mut out, setup, vm);
+    add_tpm_and_watchdog(&mut out, setup);
+    add_scsi_and_graphics(&mut out, vm, setup.devices);
     let order = boot::order(&setup.devices.plugged, &vm.boot_priorities);
     for plugged in &setup.devices.plugged {
         let position = order.iter().position(|first| *first == plugged);
-        plugged.add(&mut out, setup, position);
+        plugged.add_to_command_line(&mut out, setup, position);
     }
     // Last, so that they override the rest. Set by the administrator, and not checked.
-    out.0.extend(words(vm.raw.as_deref().unwrap_or_default())?);
+    out.0.extend(split_shell_words(vm.raw_qemu.as_deref().unwrap_or_default())?);
     Ok(out.0)
 }
 
-fn process(out: &mut Arguments, guest: &GuestSpec, setup: &Setup<'_>) {
-    let user = user(guest.id);
+fn add_process_options(out: &mut Arguments, guest: &GuestSpec, setup: &LaunchSettings<'_>) {
+    let user = engine_user(guest.id);
     out.flags(&["-S", "-nodefaults", "-no-user-config"]);
-    if setup.arrives {
+    if setup.resumes_from_memory {
         out.option("-incoming", "defer");
     }
     out.option("-display", "none");
-    out.option("-name", format!("guest={},debug-threads=on", escape(&guest.hostname)));
+    out.option("-name", format!("guest={},debug-threads=on", escape_commas(&guest.hostname)));
     out.option("-pidfile", setup.directory.join("pid").to_string_lossy());
     // QEMU opens what it needs as root, then switches to its own user, which may start no programs.
     out.option("-sandbox", "on,obsolete=deny,elevateprivileges=allow,spawn=deny,resourcecontrol=deny");
-    if setup.version >= RUN_WITH {
+    if setup.version >= MIN_VERSION_FOR_RUN_WITH {
         out.option("-run-with", format!("user={user}:{user}"));
     } else {
         out.option("-runas", format!("{user}:{user}"));
     }
 }
 
-fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
-    let memory = memory(guest);
+fn add_machine_options(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &LaunchSettings<'_>) {
+    let memory = boot_memory_bytes(guest);
     let processors = vm.processors;
     let (accelerator, processor) = match setup.accelerator {
-        Accelerator::Kvm => ("kvm", format!("host{}", setup.processor)),
+        Accelerator::Kvm => ("kvm", format!("host{}", setup.cpu_options)),
         Accelerator::Tcg => ("tcg", "max".to_owned()),
     };
     let options = format!("accel={accelerator},usb=off,vmport=off,memory-backend=memory");
-    out.option("-machine", format!("{},{options}", setup.board));
+    out.option("-machine", format!("{},{options}", setup.machine_type));
     out.option("-cpu", processor);
     match setup.devices.headroom {
         None => {
             out.option("-smp", format!("cpus={processors},sockets=1,cores={processors},threads=1"));
             out.option("-m", format!("{}M", memory >> 20));
         }
-        Some(Headroom { processors: most, memory: more }) => {
-            out.option("-smp", format!("cpus={processors},maxcpus={most},sockets=1,cores={most},threads=1"));
-            out.option("-m", format!("{}M,maxmem={}M", memory >> 20, (memory + more) >> 20));
+        Some(Headroom { processors: max_cpus, memory: extra_memory }) => {
+            out.option("-smp", format!("cpus={processors},maxcpus={max_cpus},sockets=1,cores={max_cpus},threads=1"));
+            out.option("-m", format!("{}M,maxmem={}M", memory >> 20, (memory + extra_memory) >> 20));
         }
     }
     if setup.devices.headroom.is_some() && setup.accelerator == Accelerator::Tcg {
@@ -233,7 +237,7 @@ fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
     out.option("-global", "ICH9-LPC.disable_s3=1");
     out.option("-smbios", "type=2,manufacturer=LinuxContainers,product=Incus");
     for (name, value) in &vm.smbios {
-        out.option("-smbios", format!("type=11,value={}", escape(&format!("{name}={value}"))));
+        out.option("-smbios", format!("type=11,value={}", escape_commas(&format!("{name}={value}"))));
     }
     if vm.windows && setup.devices.revision > 0 {
         out.option("-rtc", "base=localtime");
@@ -241,19 +245,20 @@ fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
     let Some((firmware, variables)) = setup.firmware else { return };
     let file = |path: &str| json!({ "driver": "file", "filename": path });
     let code = json!({ "driver": "raw", "node-name": "code", "read-only": true, "file": file(firmware.code) });
-    let own = json!({ "driver": "raw", "node-name": "variables", "file": file(&variables.to_string_lossy()) });
+    let variables_node =
+        json!({ "driver": "raw", "node-name": "variables", "file": file(&variables.to_string_lossy()) });
     out.option("-blockdev", code.to_string());
-    out.option("-blockdev", own.to_string());
+    out.option("-blockdev", variables_node.to_string());
     out.option("-machine", "pflash0=code,pflash1=variables");
-    if firmware.secure {
+    if firmware.has_secure_boot {
         // Only the firmware may write the variables, not the guest's operating system.
         out.option("-global", "driver=cfi.pflash01,property=secure,value=on");
     }
 }
 
 /// Sockets for QEMU's control and events, and for the guest's serial port and screen.
-fn channels(out: &mut Arguments, setup: &Setup<'_>) {
-    let file = |name: &str| escape(&setup.directory.join(name).to_string_lossy());
+fn add_sockets(out: &mut Arguments, setup: &LaunchSettings<'_>) {
+    let file = |name: &str| escape_commas(&setup.directory.join(name).to_string_lossy());
     out.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
     out.option("-mon", "chardev=qmp,mode=control");
     out.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", file("events.sock")));
@@ -262,21 +267,21 @@ fn channels(out: &mut Arguments, setup: &Setup<'_>) {
     let log = file("console.log");
     out.option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
     out.option("-serial", "chardev:console");
-    if setup.serves_screen.spice {
+    if setup.screen_protocols.spice {
         // SPICE is invisible to the guest. Video encoders would start programs, for which the sandbox kills QEMU.
         let options = "disable-ticketing=on,streaming-video=off";
         out.option("-spice", format!("unix=on,addr={},{options}", file(SCREEN_SOCKET)));
     }
-    if setup.serves_screen.vnc {
+    if setup.screen_protocols.vnc {
         out.option("-vnc", format!("unix:{}", file(VNC_SOCKET)));
     }
 }
 
 /// Devices on the board that a VM has only if its user wants them.
-fn extras(out: &mut Arguments, setup: &Setup<'_>) {
+fn add_tpm_and_watchdog(out: &mut Arguments, setup: &LaunchSettings<'_>) {
     if setup.devices.tpm.is_some() {
-        let control = tpm::control(setup.directory);
-        out.option("-chardev", format!("socket,id=tpm,path={}", escape(&control.to_string_lossy())));
+        let control = tpm::control_socket(setup.directory);
+        out.option("-chardev", format!("socket,id=tpm,path={}", escape_commas(&control.to_string_lossy())));
         out.option("-tpmdev", "emulator,id=tpm0,chardev=tpm");
         out.device(json!({ "driver": "tpm-crb", "tpmdev": "tpm0" }));
     }
@@ -286,51 +291,55 @@ fn extras(out: &mut Arguments, setup: &Setup<'_>) {
 }
 
 /// Devices that every VM has.
-fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
+fn add_standard_devices(out: &mut Arguments, setup: &LaunchSettings<'_>, vm: &Vm) {
     out.device(json!({ "driver": "vmcoreinfo" }));
     if setup.devices.headroom.is_some() {
         // Reports a crash of the guest's system. What happens next is up to that system.
         out.device(json!({ "driver": "pvpanic" }));
         out.option("-action", "panic=none");
     }
-    out.function(0, 0, json!({ "driver": "virtio-balloon-pci", "id": "balloon" }));
-    out.function(0, 1, json!({ "driver": "virtio-rng-pci", "id": "rng" }));
-    out.function(0, 2, json!({ "driver": "virtio-keyboard-pci", "id": "keyboard" }));
-    out.function(0, 3, json!({ "driver": "virtio-tablet-pci", "id": "tablet" }));
+    out.pci_function(0, 0, json!({ "driver": "virtio-balloon-pci", "id": "balloon" }));
+    out.pci_function(0, 1, json!({ "driver": "virtio-rng-pci", "id": "rng" }));
+    out.pci_function(0, 2, json!({ "driver": "virtio-keyboard-pci", "id": "keyboard" }));
+    out.pci_function(0, 3, json!({ "driver": "virtio-tablet-pci", "id": "tablet" }));
     match setup.vsock {
         Vsock::Kernel => {
             let device = json!({ "driver": "vhost-vsock-pci", "id": "vsock", "guest-cid": vm.vsock_id });
-            out.function(0, 4, device);
+            out.pci_function(0, 4, device);
         }
         // This device cannot be migrated: it was unplugged on the source, and is plugged in again afterwards.
-        Vsock::Program(_) if setup.arrives => {}
-        Vsock::Program(_) => {
-            let control = vsock::control(setup.directory);
-            out.option("-chardev", format!("socket,id=vsock,path={}", escape(&control.to_string_lossy())));
+        Vsock::Helper(_) if setup.resumes_from_memory => {}
+        Vsock::Helper(_) => {
+            let control = vsock::control_socket(setup.directory);
+            out.option("-chardev", format!("socket,id=vsock,path={}", escape_commas(&control.to_string_lossy())));
             out.device(json!({
                 "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock",
             }));
         }
         Vsock::Absent => {}
     }
-    out.function(0, 5, json!({ "driver": "virtio-serial-pci", "id": "serial" }));
+    out.pci_function(0, 5, json!({ "driver": "virtio-serial-pci", "id": "serial" }));
     // Images start the agent when they see its port, and the agent reports there that it is ready.
     for flavour in ["incus", "lxd"] {
         out.option("-chardev", format!("ringbuf,id={flavour},size=16"));
         let name = format!("org.linuxcontainers.{flavour}");
         out.device(json!({ "driver": "virtserialport", "bus": "serial.0", "name": name, "chardev": flavour }));
     }
-    out.function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
+    out.pci_function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
     if let Some(headroom) = setup.devices.headroom {
-        headroom.add(out, setup);
+        headroom.add_virtio_mem(out, setup);
     }
-    let share = escape(&vm.state.join("config").to_string_lossy());
+    let share = escape_commas(&vm.state_directory.join("config").to_string_lossy());
     out.option("-fsdev", format!("local,id=config,path={share},security_model=none,readonly=on"));
-    out.function(2, 0, json!({ "driver": "virtio-9p-pci", "id": "config", "fsdev": "config", "mount_tag": "config" }));
+    out.pci_function(
+        2,
+        0,
+        json!({ "driver": "virtio-9p-pci", "id": "config", "fsdev": "config", "mount_tag": "config" }),
+    );
 }
 
 /// Adds the SCSI controller and the graphics card. With a BIOS, guests may not find devices behind PCIe root ports.
-fn controllers(out: &mut Arguments, vm: &Vm, devices: &Devices) {
+fn add_scsi_and_graphics(out: &mut Arguments, vm: &Vm, devices: &Devices) {
     let mut scsi = json!({ "driver": "virtio-scsi-pci", "id": "scsi", "bus": "port1" });
     let card = if devices.standard_vga { "VGA" } else { "virtio-vga" };
     let mut graphics = json!({ "driver": card, "id": "graphics", "bus": "port3" });

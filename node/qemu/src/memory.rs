@@ -12,7 +12,7 @@ use basalt_runtime::{fs, ignore_missing};
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 
-const FILE: &str = "memory.zst";
+const MEMORY_FILE: &str = "memory.zst";
 /// The name of an incomplete file.
 const PARTIAL_FILE: &str = "memory.next";
 /// The fastest compression level, because the VM may be paused meanwhile.
@@ -20,26 +20,27 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// Size of the pieces that are compressed.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Limit on the header line, far above any that is written.
-const MAX_HEAD_BYTES: u64 = 1 << 20;
+const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 /// Writes a file until `memory` ends. It may take at most `limit` bytes.
 ///
 /// # Errors
 /// [`io::ErrorKind::FileTooLarge`] if it would take more.
-pub(crate) fn write(directory: &Path, head: &str, memory: impl Read, limit: Option<u64>) -> io::Result<()> {
+pub(crate) fn write(directory: &Path, header: &str, memory: impl Read, limit: Option<u64>) -> io::Result<()> {
     let path = directory.join(PARTIAL_FILE);
     ignore_missing(fs::remove_file(&path))?;
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let mut out = Encoder::new(Limited { file, left: limit.unwrap_or(u64::MAX) }, COMPRESSION_LEVEL)?;
+    let mut out =
+        Encoder::new(SizeLimitedFile { file, remaining_bytes: limit.unwrap_or(u64::MAX) }, COMPRESSION_LEVEL)?;
     out.include_checksum(true)?;
-    writeln!(out, "{head}")?;
+    writeln!(out, "{header}")?;
     io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, memory), &mut out)?;
     out.finish()?.file.sync_all()
 }
 
 /// Renames a completely written file to its final name.
-pub(crate) fn complete(directory: &Path) -> io::Result<()> {
-    fs::rename(directory.join(PARTIAL_FILE), directory.join(FILE))?;
+pub(crate) fn commit(directory: &Path) -> io::Result<()> {
+    fs::rename(directory.join(PARTIAL_FILE), directory.join(MEMORY_FILE))?;
     File::open(directory)?.sync_all()
 }
 
@@ -48,15 +49,15 @@ pub(crate) fn open(directory: &Path) -> io::Result<Option<(String, impl Read + u
     if !exists(directory)? {
         return Ok(None);
     }
-    let mut content = BufReader::with_capacity(CHUNK_BYTES, Decoder::new(File::open(directory.join(FILE))?)?);
-    let mut head = String::new();
-    (&mut content).take(MAX_HEAD_BYTES).read_line(&mut head)?;
-    Ok(Some((head, content)))
+    let mut content = BufReader::with_capacity(CHUNK_BYTES, Decoder::new(File::open(directory.join(MEMORY_FILE))?)?);
+    let mut header = String::new();
+    (&mut content).take(MAX_HEADER_BYTES).read_line(&mut header)?;
+    Ok(Some((header, content)))
 }
 
 /// Whether there is a complete file.
 pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(directory.join(FILE)) {
+    match fs::symlink_metadata(directory.join(MEMORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found?.is_file()),
     }
@@ -65,7 +66,7 @@ pub(crate) fn exists(directory: &Path) -> io::Result<bool> {
 /// Removes the file, complete or not.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.join(PARTIAL_FILE)))?;
-    match fs::remove_file(directory.join(FILE)) {
+    match fs::remove_file(directory.join(MEMORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => {
             removed?;
@@ -76,18 +77,18 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
 }
 
 /// A file that may only grow to a certain size.
-struct Limited {
+struct SizeLimitedFile {
     file: File,
-    left: u64,
+    remaining_bytes: u64,
 }
 
-impl Write for Limited {
+impl Write for SizeLimitedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if bytes.len() as u64 > self.left {
+        if bytes.len() as u64 > self.remaining_bytes {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         let written = self.file.write(bytes)?;
-        self.left -= written as u64;
+        self.remaining_bytes -= written as u64;
         Ok(written)
     }
 
@@ -114,7 +115,7 @@ mod tests {
         let memory = vec![7; 3 << 20];
         write(directory, "head", &memory[..], None).unwrap();
         assert_eq!(content(directory), None);
-        complete(directory).unwrap();
+        commit(directory).unwrap();
         assert_eq!(content(directory), Some(("head\n".to_owned(), memory.clone())));
         write(directory, "next", &memory[..9], None).unwrap();
         assert_eq!(content(directory).unwrap().1.len(), memory.len(), "the old one is still whole");
@@ -139,12 +140,12 @@ mod tests {
         let (directory, secret) = (directory.path().join("state"), directory.path().join("secret"));
         std::fs::create_dir(&directory).unwrap();
         std::fs::write(&secret, "").unwrap();
-        for name in [FILE, PARTIAL_FILE] {
+        for name in [MEMORY_FILE, PARTIAL_FILE] {
             std::os::unix::fs::symlink(&secret, directory.join(name)).unwrap();
         }
         assert_eq!(content(&directory), None);
         write(&directory, "head", &b"memory"[..], None).unwrap();
-        complete(&directory).unwrap();
+        commit(&directory).unwrap();
         assert_eq!((content(&directory).unwrap().1, std::fs::read(secret).unwrap()), (b"memory".to_vec(), Vec::new()));
     }
 
@@ -152,8 +153,8 @@ mod tests {
     fn a_damaged_file_is_noticed() {
         let directory = tempfile::tempdir().unwrap();
         write(directory.path(), "head", &vec![7; 3 << 20][..], None).unwrap();
-        complete(directory.path()).unwrap();
-        let path = directory.path().join(FILE);
+        commit(directory.path()).unwrap();
+        let path = directory.path().join(MEMORY_FILE);
         let whole = std::fs::read(&path).unwrap();
         std::fs::write(path, &whole[..whole.len() - 5]).unwrap();
         let (_, mut memory) = open(directory.path()).unwrap().unwrap();

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 
-use basalt_model::hardware::{Nodes, parse_set};
+use basalt_model::hardware::{NumaNodes, parse_set};
 use basalt_model::keys::instance::LIMITS_CPU_NODES;
 use basalt_runtime::fs;
 
-const DIRECTORY: &str = "/sys/devices/system/node";
+const SYSFS_NODES: &str = "/sys/devices/system/node";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
@@ -27,27 +27,28 @@ impl Topology {
     /// # Errors
     /// The kernel does not describe one of them.
     pub(crate) fn of_host() -> Result<Self, String> {
-        Self::read(Path::new(DIRECTORY))
+        Self::read(Path::new(SYSFS_NODES))
     }
 
     fn read(directory: &Path) -> Result<Self, String> {
-        let unknown = |name: &str, why: &dyn Display| {
+        let read_error = |name: &str, why: &dyn Display| {
             format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {why}")
         };
-        let text = |name: &str| fs::read_to_string(directory.join(name)).map_err(|error| unknown(name, &error));
-        let set = |name: &str| match text(name)?.trim() {
+        let read_text = |name: &str| fs::read_to_string(directory.join(name)).map_err(|error| read_error(name, &error));
+        let read_set = |name: &str| match read_text(name)?.trim() {
             // A node may have only memory.
             "" => Ok(Vec::new()),
-            list => parse_set(list).ok_or_else(|| unknown(name, &"it is not a set of numbers")),
+            list => parse_set(list).ok_or_else(|| read_error(name, &"it is not a set of numbers")),
         };
-        let node = |number: u32| {
+        let read_node = |number: u32| {
             let name = format!("node{number}/meminfo");
-            let figures = text(&name)?;
-            let kib = figures.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
-            let kib: u64 = kib.and_then(|kib| kib.parse().ok()).ok_or_else(|| unknown(&name, &"it has no MemTotal"))?;
-            Ok((number, Node { cpus: set(&format!("node{number}/cpulist"))?, memory: kib << 10 }))
+            let meminfo = read_text(&name)?;
+            let kib = meminfo.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+            let kib: u64 =
+                kib.and_then(|kib| kib.parse().ok()).ok_or_else(|| read_error(&name, &"it has no MemTotal"))?;
+            Ok((number, Node { cpus: read_set(&format!("node{number}/cpulist"))?, memory: kib << 10 }))
         };
-        set("online")?.into_iter().map(node).collect::<Result<_, String>>().map(Topology)
+        read_set("online")?.into_iter().map(read_node).collect::<Result<_, String>>().map(Topology)
     }
 
     /// Chooses the nodes for a VM with this `memory`. Other VMs have `used` bytes on each node.
@@ -55,26 +56,31 @@ impl Topology {
     /// # Errors
     /// A node does not exist on the host, or the nodes are too small: the kernel would kill the VM later, although
     /// other nodes have free memory.
-    pub(crate) fn choose(&self, wanted: &Nodes, memory: u64, used: &BTreeMap<u32, u64>) -> Result<Vec<u32>, String> {
-        let refused = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
+    pub(crate) fn choose(
+        &self,
+        configured: &NumaNodes,
+        memory: u64,
+        used: &BTreeMap<u32, u64>,
+    ) -> Result<Vec<u32>, String> {
+        let error_message = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
         let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));
-        let chosen = match wanted {
-            Nodes::Set(set) => set.clone(),
+        let chosen = match configured {
+            NumaNodes::Set(set) => set.clone(),
             // Reversed, so that the lowest node wins a tie: `max_by_key` returns the last maximum.
-            Nodes::Balanced => {
+            NumaNodes::Balanced => {
                 let best = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free);
                 vec![best.map_or(0, |(number, _)| *number)]
             }
         };
         if let Some(missing) = chosen.iter().find(|number| !self.0.contains_key(number)) {
             let all: Vec<String> = self.0.keys().map(u32::to_string).collect();
-            return Err(refused(format!("this member has no NUMA node {missing}, only [{}]", all.join(", "))));
+            return Err(error_message(format!("this member has no NUMA node {missing}, only [{}]", all.join(", "))));
         }
-        let has: u64 = chosen.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
-        if has < memory {
-            Err(refused(format!(
+        let total_bytes: u64 = chosen.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
+        if total_bytes < memory {
+            Err(error_message(format!(
                 "{chosen:?} has {} MiB of the {} MiB needed: name more nodes",
-                has >> 20,
+                total_bytes >> 20,
                 memory >> 20
             )))
         } else {

@@ -30,7 +30,7 @@ const SYSFS: &str = "/sys";
 
 /// The VM that takes devices.
 #[derive(Debug, Clone)]
-pub(crate) struct Owner {
+pub(crate) struct ClaimingVm {
     pub(crate) id: InstanceId,
     /// The instance name, for the error that another VM gets if it wants the same device.
     pub(crate) name: String,
@@ -48,53 +48,57 @@ pub(crate) enum HostDevice {
 }
 
 /// Finds the hardware for the device `name`. `None` if it is not there, and the VM can do without it.
-pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<HostDevice>, String> {
+pub(crate) fn find(name: &str, configured: &Passthrough) -> Result<Option<HostDevice>, String> {
     let sysfs = Path::new(SYSFS);
-    Ok(match wanted {
-        Passthrough::Pci(address) => Some(HostDevice::Pci(PciDevice::at(sysfs, name, *address)?)),
-        Passthrough::Gpu(filter) => Some(HostDevice::Pci(PciDevice::card(sysfs, name, filter)?)),
+    Ok(match configured {
+        Passthrough::Pci(address) => Some(HostDevice::Pci(PciDevice::find_at_address(sysfs, name, *address)?)),
+        Passthrough::Gpu(filter) => Some(HostDevice::Pci(PciDevice::find_graphics_card(sysfs, name, filter)?)),
         Passthrough::Usb(filter) => UsbDevice::find(sysfs, name, filter)?.map(HostDevice::Usb),
     })
 }
 
-/// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`give_back`].
-pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: HostDevice) -> Result<(), String> {
+/// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`return_to_host`].
+pub(crate) async fn take_from_host(
+    runner: &dyn CommandRunner,
+    owner: &ClaimingVm,
+    device: HostDevice,
+) -> Result<(), String> {
     let owner = owner.clone();
     let sysfs = Path::new(SYSFS);
     let taken = match device {
         HostDevice::Pci(device) => {
             // A failure is harmless if the driver is built in. Otherwise, the next step reports that it is missing.
-            if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
+            if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::VFIO_DRIVER)).await {
                 tracing::debug!(%error, "cannot load the PCI passthrough driver");
             }
-            spawn_blocking("qemu passthrough", move || device.take(sysfs, &Claims::of_host(), &owner)).await
+            spawn_blocking("qemu passthrough", move || device.take_from_host(sysfs, &Claims::of_host(), &owner)).await
         }
         HostDevice::Usb(device) => {
-            spawn_blocking("qemu passthrough", move || device.take(&Claims::of_host(), &owner)).await
+            spawn_blocking("qemu passthrough", move || device.claim_for_vm(&Claims::of_host(), &owner)).await
         }
     };
     taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
 }
 
 /// Lets QEMU lock all memory of its VM, which PCI devices access by DMA.
-pub(crate) async fn allow_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
+pub(crate) async fn allow_memory_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
     let limit = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
     runner.run(limit).await.map(drop)
 }
 
-/// Returns a VM's devices to the host, except for those in `keeps`. QEMU must have closed the others. Idempotent.
-pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Result<()> {
+/// Returns a VM's devices to the host, except for those in `still_used`. QEMU must have closed the others. Idempotent.
+pub(crate) async fn return_to_host(id: InstanceId, still_used: &[HostDevice]) -> io::Result<()> {
     let claims = Claims::of_host();
-    let kept: BTreeSet<String> = keeps.iter().flat_map(claimed).collect();
-    let mut held = claims.of_vm(id);
-    held.retain(|(key, _)| !kept.contains(key));
-    if held.is_empty() {
+    let kept: BTreeSet<String> = still_used.iter().flat_map(claim_keys).collect();
+    let mut to_release = claims.of_vm(id);
+    to_release.retain(|(key, _)| !kept.contains(key));
+    if to_release.is_empty() {
         return Ok(());
     }
     let work = move || {
-        held.into_iter().try_for_each(|(key, claim)| {
-            pci::give_back(Path::new(SYSFS), &claim.functions)?;
-            claim.usb.iter().try_for_each(|device| device.give_back(Path::new(SYSFS)))?;
+        to_release.into_iter().try_for_each(|(key, claim)| {
+            pci::return_to_host(Path::new(SYSFS), &claim.functions)?;
+            claim.usb.iter().try_for_each(|device| device.return_to_host(Path::new(SYSFS)))?;
             claims.remove(&key)
         })
     };
@@ -102,29 +106,29 @@ pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Resul
 }
 
 /// Whether a VM has claimed any host device.
-pub(crate) fn is_held_by(id: InstanceId) -> bool {
+pub(crate) fn has_claims(id: InstanceId) -> bool {
     !Claims::of_host().of_vm(id).is_empty()
 }
 
 /// The claims that a device needs.
-fn claimed(device: &HostDevice) -> Vec<String> {
+fn claim_keys(device: &HostDevice) -> Vec<String> {
     match device {
-        HostDevice::Pci(device) => device.functions.iter().map(|function| pci::key(function.group)).collect(),
-        HostDevice::Usb(device) => vec![device.key()],
+        HostDevice::Pci(device) => device.functions.iter().map(|function| pci::claim_key(function.group)).collect(),
+        HostDevice::Usb(device) => vec![device.claim_key()],
     }
 }
 
 /// The text of a file in sysfs, if it is there.
-fn attribute(device: &Path, name: &str) -> Option<String> {
+fn read_attribute(device: &Path, name: &str) -> Option<String> {
     Some(fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
 }
 
 /// The entries of a sysfs directory, sorted. Empty for a bus that the host does not have.
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> =
+fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> =
         fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 fn file_name(path: &Path) -> String {
@@ -132,22 +136,23 @@ fn file_name(path: &Path) -> String {
 }
 
 /// Refuses a device through which the host has its own disks or network: it would lose them without a warning.
-fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
+fn check_unused_by_host(sysfs: &Path, device: &Path) -> Result<(), String> {
     use std::os::unix::fs::OpenOptionsExt;
 
     let Ok(device) = device.canonicalize() else { return Ok(()) };
-    let is_behind = |entry: &PathBuf| entry.canonicalize().is_ok_and(|entry| entry.starts_with(&device));
-    for interface in entries(&sysfs.join("class/net")).into_iter().filter(is_behind) {
-        let flags = attribute(&interface, "flags").and_then(|flags| u32::from_str_radix(flags.get(2..)?, 16).ok());
+    let is_below_device = |entry: &PathBuf| entry.canonicalize().is_ok_and(|entry| entry.starts_with(&device));
+    for interface in sorted_entries(&sysfs.join("class/net")).into_iter().filter(is_below_device) {
+        let flags = read_attribute(&interface, "flags").and_then(|flags| u32::from_str_radix(flags.get(2..)?, 16).ok());
         if flags.is_some_and(|flags| flags & nix::libc::IFF_UP.unsigned_abs() != 0) {
             let name = file_name(&interface);
             return Err(format!("this member uses it as interface {name}: bring it down first"));
         }
     }
-    let disks = entries(&sysfs.join("block"));
+    let disks = sorted_entries(&sysfs.join("block"));
     // The kernel may show the disks of an NVMe controller elsewhere, with a link to the controller.
-    let is_held = |disk: &PathBuf| is_behind(disk) || entries(&disk.join("device")).iter().any(is_behind);
-    for name in disks.iter().filter(|disk| is_held(disk)).map(|disk| file_name(disk)) {
+    let belongs_to_device =
+        |disk: &PathBuf| is_below_device(disk) || sorted_entries(&disk.join("device")).iter().any(is_below_device);
+    for name in disks.iter().filter(|disk| belongs_to_device(disk)).map(|disk| file_name(disk)) {
         // Mounts, swap, pools and arrays all hold their disks exclusively, see open(2).
         let opened =
             std::fs::File::options().read(true).custom_flags(nix::libc::O_EXCL).open(Path::new("/dev").join(&name));

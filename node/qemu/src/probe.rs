@@ -15,7 +15,7 @@ use crate::firmware::{self, Firmware};
 use crate::vsock::{self, Vsock};
 
 /// The guests' architecture is the host's.
-const QEMU: &str = "qemu-system-x86_64";
+const QEMU_PROGRAM: &str = "qemu-system-x86_64";
 
 /// QEMU's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,43 +28,46 @@ impl std::fmt::Display for Version {
 }
 
 /// Path of QEMU.
-pub(crate) fn qemu() -> Option<PathBuf> {
-    find_program(QEMU)
+pub(crate) fn find_qemu() -> Option<PathBuf> {
+    find_program(QEMU_PROGRAM)
 }
 
 /// Message with the remedy for a missing QEMU.
-pub(crate) fn no_qemu() -> String {
-    format!("{QEMU} is missing: apt-get install qemu-system-x86")
+pub(crate) fn no_qemu_message() -> String {
+    format!("{QEMU_PROGRAM} is missing: apt-get install qemu-system-x86")
 }
 
 /// Runs QEMU for its version.
-pub(crate) async fn version(runner: &dyn CommandRunner, qemu: &Path) -> Result<Option<Version>, ExecError> {
-    Ok(parse_version(&ask(runner, qemu, &["--version"]).await?))
+pub(crate) async fn query_version(runner: &dyn CommandRunner, qemu: &Path) -> Result<Option<Version>, ExecError> {
+    Ok(parse_version(&run_qemu(runner, qemu, &["--version"]).await?))
 }
 
 /// Runs QEMU for the machine types that it has.
-pub(crate) async fn boards(runner: &dyn CommandRunner, qemu: &Path) -> Result<BTreeSet<String>, ExecError> {
-    Ok(parse_boards(&ask(runner, qemu, &["-machine", "help"]).await?))
+pub(crate) async fn query_machine_types(
+    runner: &dyn CommandRunner,
+    qemu: &Path,
+) -> Result<BTreeSet<String>, ExecError> {
+    Ok(parse_machine_types(&run_qemu(runner, qemu, &["-machine", "help"]).await?))
 }
 
 /// Whether QEMU can serve the screens of VMs, with SPICE. That may be a package of its own.
 pub(crate) async fn has_spice(runner: &dyn CommandRunner, qemu: &Path) -> bool {
-    match ask(runner, qemu, &["-spice", "help"]).await {
+    match run_qemu(runner, qemu, &["-spice", "help"]).await {
         Ok(_) => true,
         // QEMU also exits with 1 after listing the options, but then prints no error.
         Err(error) => error.exit_code() == Some(1) && error.stderr().trim().is_empty(),
     }
 }
 
-async fn ask(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -> Result<String, ExecError> {
-    let asked =
+async fn run_qemu(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -> Result<String, ExecError> {
+    let command =
         Invocation::new(qemu.to_string_lossy()).args(arguments.iter().copied()).deadline(Duration::from_secs(20));
-    Ok(runner.run(asked).await?.text())
+    Ok(runner.run(command).await?.text())
 }
 
 /// Checks that the host has enough huge pages for a VM with this memory.
 pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
-    let free = free_huge_pages(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
+    let free = free_huge_page_bytes(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
     if memory <= free {
         return Ok(());
     }
@@ -77,7 +80,7 @@ pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
 }
 
 /// Bytes in huge pages that nobody uses, or has reserved.
-fn free_huge_pages(meminfo: &str) -> u64 {
+fn free_huge_page_bytes(meminfo: &str) -> u64 {
     let value = |name: &str| {
         let number = meminfo.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
         number.unwrap_or(0_u64)
@@ -85,7 +88,7 @@ fn free_huge_pages(meminfo: &str) -> u64 {
     value("HugePages_Free:").saturating_sub(value("HugePages_Rsvd:")) * value("Hugepagesize:") * 1024
 }
 
-fn parse_boards(text: &str) -> BTreeSet<String> {
+fn parse_machine_types(text: &str) -> BTreeSet<String> {
     text.lines().skip(1).filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
@@ -95,11 +98,11 @@ fn parse_version(text: &str) -> Option<Version> {
     Some(Version(numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)))
 }
 
-fn no_vsock() -> String {
+fn no_vsock_message() -> String {
     format!(
         "no /dev/vhost-vsock, so agents in virtual machines cannot be reached: modprobe vhost_vsock or, if that \
          module is missing, {}",
-        vsock::INSTALL
+        vsock::INSTALL_COMMAND
     )
 }
 
@@ -107,13 +110,13 @@ fn no_vsock() -> String {
 pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) -> Probe {
     let exists = |path: &str| fs::exists(path);
     let vsock = Vsock::of_host() != Vsock::Absent;
-    let agent = agent::program().is_ok();
+    let agent = agent::find_agent_program().is_ok();
     let has_firmware = [true, false].map(Firmware::is_installed);
     let tap = exists("/dev/net/tun");
     let kvm = accelerator == Accelerator::Kvm;
     let mut problems = Vec::new();
-    let mut need = |has: bool, what: &str| problems.extend((!has).then(|| what.to_owned()));
-    need(
+    let mut require = |is_present: bool, problem: &str| problems.extend((!is_present).then(|| problem.to_owned()));
+    require(
         kvm,
         if exists("/dev/kvm") {
             "/dev/kvm cannot run ordinary guests, so virtual machines are emulated and slow: enable nested \
@@ -123,12 +126,12 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
                  and load kvm_intel or kvm_amd"
         },
     );
-    need(has_firmware[0], &firmware::missing(true));
-    need(has_firmware[1], &firmware::missing(false));
-    need(agent, "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent");
-    need(vsock, &no_vsock());
-    need(tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
-    need(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");
+    require(has_firmware[0], &firmware::missing_message(true));
+    require(has_firmware[1], &firmware::missing_message(false));
+    require(agent, "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent");
+    require(vsock, &no_vsock_message());
+    require(tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
+    require(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");
     let version = match version {
         Ok(version) if has_firmware.contains(&true) => Some(version.to_string()),
         Ok(_) => None,
@@ -141,7 +144,7 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     Probe {
         version,
         missing: problems,
-        features: features.into_iter().map(|(name, has)| (name.to_owned(), has)).collect(),
+        features: features.into_iter().map(|(name, is_present)| (name.to_owned(), is_present)).collect(),
     }
 }
 
@@ -162,15 +165,15 @@ mod tests {
 
     #[test]
     fn warnings_and_docs_name_the_same_command() {
-        assert!(no_vsock().ends_with(vsock::INSTALL));
-        assert!(include_str!("../../docs/vms.md").contains(vsock::INSTALL));
+        assert!(no_vsock_message().ends_with(vsock::INSTALL_COMMAND));
+        assert!(include_str!("../../docs/vms.md").contains(vsock::INSTALL_COMMAND));
     }
 
     #[test]
     fn reserved_huge_pages_are_not_free() {
         let meminfo = "MemTotal:  16 kB\nHugePages_Total:   512\nHugePages_Free:    500\nHugePages_Rsvd:      100\n\
                        HugePages_Surp:    0\nHugepagesize:       2048 kB\nHugetlb:  1048576 kB\n";
-        assert_eq!((free_huge_pages(meminfo), free_huge_pages("")), (800 << 20, 0));
+        assert_eq!((free_huge_page_bytes(meminfo), free_huge_page_bytes("")), (800 << 20, 0));
         assert!(check_huge_pages(1 << 60).unwrap_err().contains("vm.nr_hugepages"));
     }
 
@@ -178,7 +181,7 @@ mod tests {
     fn machine_types_are_listed() {
         let boards = "Supported VMs are:\npc-q35-7.2           Standard PC (Q35 + ICH9, 2009)\n\
                       q35                  Standard PC (Q35 + ICH9, 2009) (alias of pc-q35-7.2)\n";
-        assert_eq!(parse_boards(boards), ["pc-q35-7.2", "q35"].map(str::to_owned).into());
+        assert_eq!(parse_machine_types(boards), ["pc-q35-7.2", "q35"].map(str::to_owned).into());
     }
 
     #[tokio::test]

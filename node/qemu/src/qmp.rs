@@ -32,7 +32,7 @@ pub(crate) use command::{
 };
 
 /// How long QEMU may take to answer. Its main loop may be held up by a slow disk.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts to connect: the queue of waiting clients is short.
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest line in bytes, far above any answer to the commands used here.
@@ -57,21 +57,21 @@ pub(crate) enum QmpError {
     #[error("QEMU did not answer {command} within {after:?}")]
     Timeout { command: &'static str, after: Duration },
     #[error("the guest did not release it in time: it may be booting or paused")]
-    InUse,
+    NotReleased,
     #[error(
         "the guest did not release its vsock device in time: it may be booting, paused, or missing PCI hot-plug drivers"
     )]
-    KeepsVsock,
+    VsockNotReleased,
 }
 
 impl QmpError {
     /// Whether QEMU refused a command because it does not have the object.
-    fn is_missing(&self) -> bool {
+    fn is_object_missing(&self) -> bool {
         self.refusal_matches(|text| text.ends_with("not found") || text.starts_with("Failed to find"))
     }
 
     /// Whether QEMU refused an unplug because one is already pending, or the guest is still initializing the device.
-    fn is_pending(&self) -> bool {
+    fn is_unplug_pending(&self) -> bool {
         self.refusal_matches(|text| text.contains("in the process of unplug") || text.contains("guest is busy"))
     }
 
@@ -86,12 +86,12 @@ impl QmpError {
     }
 
     /// Whether nobody listens on the socket that QEMU was to connect to.
-    pub(crate) fn is_unserved(&self) -> bool {
+    pub(crate) fn is_socket_unserved(&self) -> bool {
         self.refusal_matches(|text| text.contains("Failed to connect"))
     }
 
-    fn refusal_matches(&self, is_meant: impl Fn(&str) -> bool) -> bool {
-        matches!(self, QmpError::Refused { text, .. } if is_meant(text))
+    fn refusal_matches(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        matches!(self, QmpError::Refused { text, .. } if predicate(text))
     }
 }
 
@@ -100,15 +100,15 @@ impl QmpError {
 pub(crate) struct Qmp {
     stream: BufReader<UnixStream>,
     /// The beginning of the next message.
-    line: Vec<u8>,
+    partial_line: Vec<u8>,
     /// Devices that the guest has released since the connection was made, by name and by path.
-    released: BTreeSet<String>,
+    released_devices: BTreeSet<String>,
 }
 
 impl Qmp {
     /// Connects, and waits for QEMU's greeting for at most `limit`.
     pub(crate) async fn connect(socket: &Path, limit: Duration) -> Result<Self, QmpError> {
-        let greeted = async {
+        let handshake = async {
             let stream = loop {
                 match UnixStream::connect(socket).await {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -117,41 +117,42 @@ impl Qmp {
                     other => break other?,
                 }
             };
-            let mut qmp = Qmp { stream: BufReader::new(stream), line: Vec::new(), released: BTreeSet::new() };
+            let mut qmp =
+                Qmp { stream: BufReader::new(stream), partial_line: Vec::new(), released_devices: BTreeSet::new() };
             // The greeting: commands sent before it would be lost.
-            qmp.message().await?;
-            qmp.ask(&command::Capabilities {}, None).await?;
+            qmp.next_message().await?;
+            qmp.send_and_receive(&command::Capabilities {}, None).await?;
             Ok(qmp)
         };
-        timeout(limit, greeted).await.unwrap_or(Err(QmpError::Timeout { command: "the connection", after: limit }))
+        timeout(limit, handshake).await.unwrap_or(Err(QmpError::Timeout { command: "the connection", after: limit }))
     }
 
     /// Runs a command and returns its answer.
     pub(crate) async fn run<C: Command>(&mut self, command: &C) -> Result<C::Answer, QmpError> {
-        self.run_with(command, None).await
+        self.run_with_descriptor(command, None).await
     }
 
     /// Runs a command that takes a file.
-    pub(crate) async fn run_with<C: Command>(
+    pub(crate) async fn run_with_descriptor<C: Command>(
         &mut self,
         command: &C,
         file: Option<&File>,
     ) -> Result<C::Answer, QmpError> {
-        if let Ok(answer) = timeout(ANSWER_TIMEOUT, self.ask(command, file)).await {
-            return answer;
+        if let Ok(response) = timeout(RESPONSE_TIMEOUT, self.send_and_receive(command, file)).await {
+            return response;
         }
         // Close the connection, or the next command would mistake the late answer for its own.
         let _ = self.stream.shutdown().await;
-        Err(QmpError::Timeout { command: C::NAME, after: ANSWER_TIMEOUT })
+        Err(QmpError::Timeout { command: C::NAME, after: RESPONSE_TIMEOUT })
     }
 
     /// Runs a command that removes an object. A missing one is a success.
-    pub(crate) async fn remove<C: Command>(&mut self, command: &C) -> Result<(), QmpError> {
-        let begun = Instant::now();
+    pub(crate) async fn run_removal<C: Command>(&mut self, command: &C) -> Result<(), QmpError> {
+        let started_at = Instant::now();
         loop {
             match self.run(command).await {
-                Err(error) if error.is_missing() => return Ok(()),
-                Err(error) if error.is_busy() && begun.elapsed() < BUSY_TIMEOUT => {}
+                Err(error) if error.is_object_missing() => return Ok(()),
+                Err(error) if error.is_busy() && started_at.elapsed() < BUSY_TIMEOUT => {}
                 other => return other.map(drop),
             }
             tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
@@ -164,65 +165,65 @@ impl Qmp {
         file: &File,
         node: impl FnOnce(&str) -> Value + Send,
     ) -> Result<(), QmpError> {
-        self.run_on(file, |filename| BlockdevAdd { node: node(&filename) }).await.map(drop)
+        self.run_with_fdset(file, |filename| BlockdevAdd { node: node(&filename) }).await.map(drop)
     }
 
-    /// Passes `file` to QEMU, and runs the command that `named` builds from the name under which QEMU can open it.
-    pub(crate) async fn run_on<C: Command>(
+    /// Passes `file` to QEMU, and runs a command that is built from the name under which QEMU can open it.
+    pub(crate) async fn run_with_fdset<C: Command>(
         &mut self,
         file: &File,
-        named: impl FnOnce(String) -> C + Send,
+        build_command: impl FnOnce(String) -> C + Send,
     ) -> Result<C::Answer, QmpError> {
-        let fdset_id = self.run_with(&command::AddFd {}, Some(file)).await?.fdset_id;
-        let answer = self.run(&named(format!("/dev/fdset/{fdset_id}"))).await;
+        let fdset_id = self.run_with_descriptor(&command::AddFd {}, Some(file)).await?.fdset_id;
+        let response = self.run(&build_command(format!("/dev/fdset/{fdset_id}"))).await;
         self.run(&command::RemoveFd { fdset_id }).await?;
-        answer
+        response
     }
 
     /// Asks the guest to release a device, named by its ID or path, and waits until it has. A missing device is a success.
     pub(crate) async fn unplug(&mut self, id: &str, limit: Duration) -> Result<(), QmpError> {
-        self.released.remove(id);
-        let begun = Instant::now();
+        self.released_devices.remove(id);
+        let started_at = Instant::now();
         loop {
             match self.run(&DeviceDel { id: id.to_owned() }).await {
-                Err(error) if error.is_missing() => return Ok(()),
-                Err(error) if !error.is_pending() => return Err(error),
+                Err(error) if error.is_object_missing() => return Ok(()),
+                Err(error) if !error.is_unplug_pending() => return Err(error),
                 Ok(_) | Err(_) => {}
             }
             match timeout(RELEASE_RETRY_INTERVAL.min(limit), self.wait_for_release(id)).await {
                 Ok(released) => return released,
-                Err(_) if begun.elapsed() < limit => {}
-                Err(_) => return Err(QmpError::InUse),
+                Err(_) if started_at.elapsed() < limit => {}
+                Err(_) => return Err(QmpError::NotReleased),
             }
         }
     }
 
     async fn wait_for_release(&mut self, id: &str) -> Result<(), QmpError> {
-        while !self.released.contains(id) {
-            self.message().await?;
+        while !self.released_devices.contains(id) {
+            self.next_message().await?;
         }
         Ok(())
     }
 
     /// The next event. Skips answers.
-    pub(crate) async fn event(&mut self) -> Result<String, QmpError> {
+    pub(crate) async fn next_event(&mut self) -> Result<String, QmpError> {
         loop {
-            if let Message::Event { event, .. } = self.message().await? {
+            if let Message::Event { event, .. } = self.next_message().await? {
                 return Ok(event);
             }
         }
     }
 
-    async fn ask<C: Command>(&mut self, command: &C, file: Option<&File>) -> Result<C::Answer, QmpError> {
+    async fn send_and_receive<C: Command>(&mut self, command: &C, file: Option<&File>) -> Result<C::Answer, QmpError> {
         let mut line = serde_json::to_vec(&json!({ "execute": C::NAME, "arguments": command }))?;
         line.push(b'\n');
         let sent = match file {
-            Some(file) => self.send_with(&line, file).await?,
+            Some(file) => self.send_with_descriptor(&line, file).await?,
             None => 0,
         };
         self.stream.write_all(&line[sent..]).await?;
         loop {
-            match self.message().await? {
+            match self.next_message().await? {
                 Message::Answer { value } => return Ok(serde_json::from_value(value)?),
                 Message::Refusal { error } => {
                     return Err(QmpError::Refused { command: C::NAME, text: error.desc });
@@ -233,7 +234,7 @@ impl Qmp {
     }
 
     /// Sends the start of a line together with a descriptor. Returns the number of bytes sent.
-    async fn send_with(&self, line: &[u8], file: &File) -> io::Result<usize> {
+    async fn send_with_descriptor(&self, line: &[u8], file: &File) -> io::Result<usize> {
         let stream = self.stream.get_ref();
         let send = || -> io::Result<usize> {
             let text = [IoSlice::new(line)];
@@ -245,18 +246,18 @@ impl Qmp {
     }
 
     /// The next message. Cancel-safe.
-    async fn message(&mut self) -> Result<Message, QmpError> {
-        (&mut self.stream).take(MAX_LINE).read_until(b'\n', &mut self.line).await?;
-        if self.line.last() != Some(&b'\n') {
+    async fn next_message(&mut self) -> Result<Message, QmpError> {
+        (&mut self.stream).take(MAX_LINE).read_until(b'\n', &mut self.partial_line).await?;
+        if self.partial_line.last() != Some(&b'\n') {
             return Err(QmpError::Closed);
         }
-        let message: Message = serde_json::from_slice(&std::mem::take(&mut self.line))?;
+        let message: Message = serde_json::from_slice(&std::mem::take(&mut self.partial_line))?;
         if let Message::Event { event, data } = &message
             && event == "DEVICE_DELETED"
         {
             // Devices that QEMU created itself have a path, but no id.
             let names = ["device", "path"].iter().filter_map(|key| data[key].as_str());
-            self.released.extend(names.map(str::to_owned));
+            self.released_devices.extend(names.map(str::to_owned));
         }
         Ok(message)
     }
@@ -333,8 +334,11 @@ mod tests {
     #[test]
     fn a_socket_without_a_server_is_distinguished_from_other_refusals() {
         let refused = |text: &str| QmpError::Refused { command: ChardevAdd::NAME, text: text.to_owned() };
-        assert!(refused("Failed to add chardev 'vsock': Failed to connect to '/x': Connection refused").is_unserved());
-        assert!(!refused("Chardev with id 'vsock' already exists").is_unserved());
+        assert!(
+            refused("Failed to add chardev 'vsock': Failed to connect to '/x': Connection refused")
+                .is_socket_unserved()
+        );
+        assert!(!refused("Chardev with id 'vsock' already exists").is_socket_unserved());
     }
 
     #[tokio::test]
@@ -343,7 +347,7 @@ mod tests {
         let path = directory.path().join("events.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let answer = "{\"return\": {}}\r\n{\"event\": \"RESET\", \"data\": {\"guest\": true}, \"timestamp\": {}}\r\n";
-        let client = async { Qmp::connect(&path, LIMIT).await.unwrap().event().await.unwrap() };
+        let client = async { Qmp::connect(&path, LIMIT).await.unwrap().next_event().await.unwrap() };
         let answers = [answer];
         let (_, event) = tokio::join!(server(listener, "{\"QMP\": {}}\r\n", &answers), client);
         assert_eq!(event, "RESET");
@@ -373,7 +377,7 @@ mod tests {
             }
             for _ in 0..2 {
                 let late = qmp.unplug("a", Duration::from_millis(10)).await.unwrap_err();
-                assert!(matches!(late, QmpError::InUse), "{late}");
+                assert!(matches!(late, QmpError::NotReleased), "{late}");
             }
             let refused = qmp.unplug("a", LIMIT).await.unwrap_err();
             assert!(refused.to_string().ends_with("does not support hotplugging"), "{refused}");
@@ -391,7 +395,7 @@ mod tests {
         let busy = "{\"error\": {\"class\": \"GenericError\", \"desc\": \"Chardev 'vsock' is busy\"}}\r\n";
         let client = async {
             let mut qmp = Qmp::connect(&path, LIMIT).await.unwrap();
-            qmp.remove(&ChardevRemove { id: "vsock".into() }).await.unwrap();
+            qmp.run_removal(&ChardevRemove { id: "vsock".into() }).await.unwrap();
         };
         let answers = [done, busy, busy, done];
         let (asked, ()) = tokio::join!(server(listener, "{\"QMP\": {}}\r\n", &answers), client);

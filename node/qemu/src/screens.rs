@@ -11,7 +11,7 @@ const KEYMAP: &str = "share/qemu/keymaps/en-us";
 
 /// Which protocols are served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Screens {
+pub(crate) struct ScreenProtocols {
     pub(crate) spice: bool,
     pub(crate) vnc: bool,
 }

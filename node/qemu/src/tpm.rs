@@ -12,24 +12,24 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchow
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_model::instance::VM_TPM;
+use basalt_model::instance::VM_TPM_DIRECTORY;
 use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 const PROGRAM: &str = "swtpm";
 /// Script that enters the state directory while still root: the guest's user cannot traverse its parents.
-const ENTER: &str = r#"cd "$1"; shift; exec "$@""#;
+const CHDIR_AND_EXEC_SCRIPT: &str = r#"cd "$1"; shift; exec "$@""#;
 /// The loaded AppArmor profiles, as lines of `NAME (MODE)`.
-const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
+const APPARMOR_PROFILES_PATH: &str = "/sys/kernel/security/apparmor/profiles";
 
 /// The host's program; the error says what to install.
-pub(crate) fn program() -> Result<PathBuf, String> {
+pub(crate) fn find_swtpm() -> Result<PathBuf, String> {
     let missing = || format!("this member has no {PROGRAM}, which emulates TPMs: apt-get install {PROGRAM}");
     find_program(PROGRAM).ok_or_else(missing)
 }
 
 /// Socket on which QEMU connects to the program.
-pub(crate) fn control(directory: &Path) -> PathBuf {
+pub(crate) fn control_socket(directory: &Path) -> PathBuf {
     directory.join("tpm/control")
 }
 
@@ -39,8 +39,8 @@ pub(crate) struct Tpm<'a> {
     /// The guest's runtime directory.
     pub(crate) directory: &'a Path,
     /// The directory for the VM's state.
-    pub(crate) state: &'a Path,
-    pub(crate) groups: &'a [PathBuf],
+    pub(crate) state_directory: &'a Path,
+    pub(crate) cgroup_procs_files: &'a [PathBuf],
     /// The user that QEMU runs as.
     pub(crate) user: u32,
 }
@@ -48,39 +48,39 @@ pub(crate) struct Tpm<'a> {
 impl Tpm<'_> {
     /// Starts the program, and waits until QEMU can connect.
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
-        let failed = |source: io::Error| ExecError::Io { program: PROGRAM.to_owned(), source };
-        let program = program().map_err(|_| ExecError::NotFound { program: PROGRAM.to_owned() })?;
-        let state = self.state.join(VM_TPM);
-        own_state(&state, self.user).map_err(failed)?;
-        let control = control(self.directory);
-        make_directory(&self.directory.join("tpm"), self.user).map_err(failed)?;
+        let io_error = |source: io::Error| ExecError::Io { program: PROGRAM.to_owned(), source };
+        let program = find_swtpm().map_err(|_| ExecError::NotFound { program: PROGRAM.to_owned() })?;
+        let state = self.state_directory.join(VM_TPM_DIRECTORY);
+        chown_state_directory(&state, self.user).map_err(io_error)?;
+        let control = control_socket(self.directory);
+        create_user_directory(&self.directory.join("tpm"), self.user).map_err(io_error)?;
         let log = self.directory.join("tpm.log");
-        let null = fs::open("/dev/null").map_err(failed)?.into();
-        let profiles = fs::read_to_string(PROFILES).unwrap_or_default();
-        let command = command(&program, &state, &control, self.user, &profiles);
-        Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
+        let null = fs::open("/dev/null").map_err(io_error)?.into();
+        let profiles = fs::read_to_string(APPARMOR_PROFILES_PATH).unwrap_or_default();
+        let command = swtpm_command(&program, &state, &control, self.user, &profiles);
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(PROGRAM, &control, &log).await
     }
 }
 
-fn command(program: &Path, state: &Path, control: &Path, user: u32, profiles: &str) -> Vec<String> {
+fn swtpm_command(program: &Path, state: &Path, control: &Path, user: u32, profiles: &str) -> Vec<String> {
     let program = program.to_string_lossy();
     let state = state.to_string_lossy();
     let uid = format!("--reuid={user}");
     let gid = format!("--regid={user}");
     let control = format!("type=unixio,path={}", control.display());
-    let enter = ["/bin/sh", "-ec", ENTER, "sh", &*state];
-    let rights = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
+    let enter = ["/bin/sh", "-ec", CHDIR_AND_EXEC_SCRIPT, "sh", &*state];
+    let drop_privileges = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
     let serve = [&*program, "socket", "--tpm2", "--tpmstate", "dir=.", "--terminate", "--ctrl", &*control];
     // Ubuntu's profile allows only libvirt's directories. Without it, the program is confined as on Debian, by its user.
     let mut names = profiles.lines().filter_map(|line| line.rsplit_once(" (")).map(|(name, _)| name);
     let profile = names.any(|name| name == PROGRAM || name == program).then_some("--apparmor-profile=unconfined");
-    enter.into_iter().chain(rights).chain(profile).chain(serve).map(str::to_owned).collect()
+    enter.into_iter().chain(drop_privileges).chain(profile).chain(serve).map(str::to_owned).collect()
 }
 
 /// Makes the guest's user, whose uid differs in a copy of the VM, the owner of the state directory. A link in it could
 /// lead anywhere, so only regular files with one link are changed.
-fn own_state(directory: &Path, user: u32) -> io::Result<()> {
+fn chown_state_directory(directory: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| {
         match DirBuilder::new().mode(0o700).create(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -88,8 +88,8 @@ fn own_state(directory: &Path, user: u32) -> io::Result<()> {
         }
         for entry in std::fs::read_dir(directory)? {
             let entry = entry?;
-            let found = entry.metadata()?;
-            if found.is_file() && found.nlink() == 1 {
+            let entry_metadata = entry.metadata()?;
+            if entry_metadata.is_file() && entry_metadata.nlink() == 1 {
                 lchown(entry.path(), Some(user), Some(user))?;
             }
         }
@@ -98,7 +98,7 @@ fn own_state(directory: &Path, user: u32) -> io::Result<()> {
     })
 }
 
-fn make_directory(path: &Path, user: u32) -> io::Result<()> {
+fn create_user_directory(path: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| {
         DirBuilder::new().mode(0o700).create(path)?;
         chown(path, Some(user), Some(user))
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_profile_of_the_distribution_is_not_entered() {
         let before_program = |profiles: &str| {
-            let all = command(Path::new("/usr/bin/swtpm"), Path::new("/s"), Path::new("/c"), 7, profiles);
+            let all = swtpm_command(Path::new("/usr/bin/swtpm"), Path::new("/s"), Path::new("/c"), 7, profiles);
             all[all.iter().position(|word| word == "/usr/bin/swtpm").unwrap() - 1].clone()
         };
         for profiles in ["lxc-start (enforce)\nswtpm (enforce)\n", "/usr/bin/swtpm (complain)\n"] {
@@ -136,16 +136,16 @@ mod tests {
     fn the_state_belongs_to_the_guest() {
         require!(not_root());
         let volume = tempfile::tempdir().unwrap();
-        let directory = volume.path().join(VM_TPM);
+        let directory = volume.path().join(VM_TPM_DIRECTORY);
         let elsewhere = volume.path().join("hardware.json");
         let own = elsewhere.parent().unwrap().metadata().unwrap().uid();
         let user = own + 7;
         std::fs::write(&elsewhere, "").unwrap();
-        own_state(&directory, user).unwrap();
+        chown_state_directory(&directory, user).unwrap();
         std::fs::write(directory.join("tpm2-00.permall"), "secret").unwrap();
         std::fs::hard_link(&elsewhere, directory.join("hard")).unwrap();
         std::os::unix::fs::symlink(&elsewhere, directory.join("soft")).unwrap();
-        own_state(&directory, user).unwrap();
+        chown_state_directory(&directory, user).unwrap();
         let owner = |path: &Path| path.metadata().unwrap().uid();
         assert_eq!(
             [owner(&directory), owner(&directory.join("tpm2-00.permall")), owner(&elsewhere)],
@@ -157,17 +157,18 @@ mod tests {
     #[tokio::test]
     async fn the_program_has_no_rights_of_its_own() {
         const USER: u32 = 0x7000_0077;
-        require!(not_root().or_else(|| program().err()));
+        require!(not_root().or_else(|| find_swtpm().err()));
         let directory = tempfile::tempdir().unwrap();
         let volume = tempfile::tempdir().unwrap();
         std::fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();
         std::fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
-        let tpm = Tpm { directory: directory.path(), state: volume.path(), groups: &[], user: USER };
+        let tpm =
+            Tpm { directory: directory.path(), state_directory: volume.path(), cgroup_procs_files: &[], user: USER };
         tpm.start(&HostRunner).await.unwrap();
         // The socket exists a moment before the program listens.
         let connected = async {
             loop {
-                match UnixStream::connect(control(directory.path())).await {
+                match UnixStream::connect(control_socket(directory.path())).await {
                     Ok(stream) => break stream,
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
@@ -183,6 +184,6 @@ mod tests {
         let ids = [USER; 4].map(|id| id.to_string()).join("\t");
         assert_eq!([field("Uid:"), field("Gid:"), field("Groups:"), field("NoNewPrivs:")], [&*ids, &*ids, "", "1"]);
         assert_eq!([field("CapPrm:"), field("CapEff:")], ["0000000000000000"; 2]);
-        assert_eq!(working, volume.path().canonicalize().unwrap().join(VM_TPM));
+        assert_eq!(working, volume.path().canonicalize().unwrap().join(VM_TPM_DIRECTORY));
     }
 }

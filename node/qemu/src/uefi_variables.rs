@@ -14,20 +14,24 @@ use std::path::Path;
 use basalt_model::instance::is_uefi_variables;
 
 /// Offset of the length of the firmware volume header.
-const HEADER_LENGTH: usize = 0x30;
+const HEADER_LENGTH_OFFSET: usize = 0x30;
 const GUID_BYTES: usize = 16;
 const STORE_HEADER_BYTES: usize = 28;
 /// Unused flash memory.
 const ERASED: u8 = 0xff;
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// The name of the key exchange key, in UTF-16. Secure boot is off without one.
-const KEK: &[u8] = b"K\0E\0K\0\0\0";
+const KEK_NAME: &[u8] = b"K\0E\0K\0\0\0";
 
-/// Returns `template` with the variables of another such file in the directory `state`, if one fits. For `secure` boot,
+/// Returns `template` with the variables of another such file in `state_directory`, if one fits. For secure boot,
 /// it must have keys.
-pub(crate) fn adopted(state: &Path, template: &[u8], secure: bool) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn inherit_from_other_build(
+    state_directory: &Path,
+    template: &[u8],
+    has_secure_boot: bool,
+) -> io::Result<Option<Vec<u8>>> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(state)? {
+    for entry in std::fs::read_dir(state_directory)? {
         let entry = entry?;
         if !is_uefi_variables(entry.file_name().as_bytes()) {
             continue;
@@ -40,8 +44,8 @@ pub(crate) fn adopted(state: &Path, template: &[u8], secure: bool) -> io::Result
     files.sort();
     for (_, path) in files.into_iter().rev() {
         let other = std::fs::read(path)?;
-        let has_keys = other.windows(KEK.len()).any(|name| name == KEK);
-        if (has_keys || !secure)
+        let has_keys = other.windows(KEK_NAME.len()).any(|name| name == KEK_NAME);
+        if (has_keys || !has_secure_boot)
             && let Some(merged) = with_variables_of(&other, template)
         {
             return Ok(Some(merged));
@@ -51,8 +55,8 @@ pub(crate) fn adopted(state: &Path, template: &[u8], secure: bool) -> io::Result
 }
 
 /// Returns the GUID that identifies the format of a file's variables, and where they are.
-fn store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
-    let start = usize::from(u16::from_le_bytes(*file.get(HEADER_LENGTH..)?.first_chunk()?));
+fn locate_store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
+    let start = usize::from(u16::from_le_bytes(*file.get(HEADER_LENGTH_OFFSET..)?.first_chunk()?));
     let size = u32::from_le_bytes(*file.get(start + GUID_BYTES..)?.first_chunk()?);
     let variables = start + STORE_HEADER_BYTES..start.checked_add(usize::try_from(size).ok()?)?;
     file.get(variables.clone())?;
@@ -60,17 +64,17 @@ fn store(file: &[u8]) -> Option<(&[u8], Range<usize>)> {
 }
 
 fn with_variables_of(other: &[u8], template: &[u8]) -> Option<Vec<u8>> {
-    let (other_format, variables) = store(other)?;
-    let (format, place) = store(template)?;
+    let (other_format, variables) = locate_store(other)?;
+    let (format, area) = locate_store(template)?;
     let variables = &other[variables];
     let used = variables.iter().rposition(|byte| *byte != ERASED).map_or(0, |last| last + 1);
-    if other_format != format || used > place.len() {
+    if other_format != format || used > area.len() {
         return None;
     }
     let mut merged = template.to_vec();
-    let place = &mut merged[place];
-    place.fill(ERASED);
-    place[..used].copy_from_slice(&variables[..used]);
+    let area = &mut merged[area];
+    area.fill(ERASED);
+    area[..used].copy_from_slice(&variables[..used]);
     Some(merged)
 }
 
@@ -82,7 +86,7 @@ mod tests {
 
     fn file(size: u32, variables: &[u8]) -> Vec<u8> {
         let mut file = vec![ERASED; START + size as usize + 64];
-        file[HEADER_LENGTH..][..2].copy_from_slice(&0x48u16.to_le_bytes());
+        file[HEADER_LENGTH_OFFSET..][..2].copy_from_slice(&0x48u16.to_le_bytes());
         file[START..][..GUID_BYTES].fill(7);
         file[START + GUID_BYTES..][..4].copy_from_slice(&size.to_le_bytes());
         file[START + STORE_HEADER_BYTES..][..variables.len()].copy_from_slice(variables);
@@ -95,12 +99,12 @@ mod tests {
         let template = file(200, b"the keys of the distribution");
         let adopt = |other: &[u8], secure| {
             std::fs::write(state.path().join("qemu.nvram"), other).unwrap();
-            adopted(state.path(), &template, secure).unwrap()
+            inherit_from_other_build(state.path(), &template, secure).unwrap()
         };
         for size in [100, 400] {
             assert_eq!(adopt(&file(size, b"boot order"), false), Some(file(200, b"boot order")));
         }
-        assert_eq!(adopt(&file(100, KEK), true), Some(file(200, KEK)));
+        assert_eq!(adopt(&file(100, KEK_NAME), true), Some(file(200, KEK_NAME)));
         assert_eq!(adopt(&file(100, b"boot order"), true), None, "secure boot would be off");
         assert_eq!(adopt(&file(400, &[1; 300]), false), None, "they do not fit");
         for damaged in [&b""[..], &file(100, b"x")[..120], &[0; 300]] {

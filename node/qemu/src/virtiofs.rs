@@ -17,29 +17,29 @@ use basalt_runtime::{CommandRunner, ExecError, block_in_place, fs, ignore_missin
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 /// Where packages install the program, out of the search path.
-const PROGRAMS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
+const PROGRAM_PATHS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
 
 /// Script that bind-mounts the directory, then runs the server. Other guests may write to its parents, so the script
 /// checks that the path has no symbolic link. It mounts its working directory, which cannot be swapped after the check.
-const MOUNT: &str = r#"source=$1 place=$2 options=$3; shift 3
+const MOUNT_SCRIPT: &str = r#"source=$1 place=$2 options=$3; shift 3
 cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a link" >&2; exit 1; }
 mkdir -p "$place"; mount -c --bind . "$place"; mount -c --make-private "$place"
 mount -c -o "remount,bind,$options" "$place"; cd /; exec "$@""#;
 
 /// The host's program.
-pub(crate) fn program() -> Option<PathBuf> {
-    PROGRAMS.iter().map(PathBuf::from).find(|path| fs::is_file(path)).or_else(|| find_program("virtiofsd"))
+pub(crate) fn find_virtiofsd() -> Option<PathBuf> {
+    PROGRAM_PATHS.iter().map(PathBuf::from).find(|path| fs::is_file(path)).or_else(|| find_program("virtiofsd"))
 }
 
 /// Socket for the device at a port of the VM with this runtime directory.
-pub(crate) fn socket(directory: &Path, port: usize) -> PathBuf {
+pub(crate) fn socket_path(directory: &Path, port: usize) -> PathBuf {
     directory.join(format!("fs{port}.sock"))
 }
 
 /// Stops a server to which QEMU never connected, as after a crash of the agent. virtiofsd exits after its first client,
 /// so connecting is enough.
-pub(crate) fn dismiss(directory: &Path, port: usize) {
-    drop(UnixStream::connect(socket(directory, port)));
+pub(crate) fn stop_unconnected_server(directory: &Path, port: usize) {
+    drop(UnixStream::connect(socket_path(directory, port)));
 }
 
 /// The server of one directory.
@@ -47,7 +47,7 @@ pub(crate) fn dismiss(directory: &Path, port: usize) {
 pub(crate) struct Server<'a> {
     /// The guest's runtime directory.
     pub(crate) directory: &'a Path,
-    pub(crate) groups: &'a [PathBuf],
+    pub(crate) cgroup_procs_files: &'a [PathBuf],
     /// The user that QEMU runs as.
     pub(crate) user: u32,
     pub(crate) port: usize,
@@ -59,31 +59,32 @@ pub(crate) struct Server<'a> {
 impl Server<'_> {
     /// Starts the program, and waits until QEMU can connect.
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
-        let program = program().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
+        let program = find_virtiofsd().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
         let program = program.to_string_lossy().into_owned();
-        let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let socket = socket(self.directory, self.port);
+        let io_error = |source: io::Error| ExecError::Io { program: program.clone(), source };
+        let socket = socket_path(self.directory, self.port);
         let name = format!("fs{}", self.port);
-        let place = self.directory.join(&name);
+        let mount_point = self.directory.join(&name);
         let log = self.directory.join(format!("{name}.log"));
         for old in [&socket, &log] {
-            ignore_missing(fs::remove_file(old)).map_err(failed)?;
+            ignore_missing(fs::remove_file(old)).map_err(io_error)?;
         }
         let text = |path: &Path| path.to_string_lossy().into_owned();
         // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
-        let mount = ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT, "sh"].map(str::to_owned);
+        let mount =
+            ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT_SCRIPT, "sh"].map(str::to_owned);
         let options = if self.readonly { "ro" } else { "rw" };
-        let directory = [text(self.source), text(&place), options.to_owned()];
+        let script_arguments = [text(self.source), text(&mount_point), options.to_owned()];
         let serve = [
             program.clone(),
             format!("--socket-path={}", socket.display()),
             "-o".to_owned(),
-            format!("source={},xattr", place.display()),
+            format!("source={},xattr", mount_point.display()),
         ];
-        let command = mount.into_iter().chain(directory).chain(serve).collect();
-        let null = fs::open("/dev/null").map_err(failed)?.into();
-        Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
+        let command = mount.into_iter().chain(script_arguments).chain(serve).collect();
+        let null = fs::open("/dev/null").map_err(io_error)?.into();
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(&program, &socket, &log).await?;
-        block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(failed)
+        block_in_place(|| chown(&socket, Some(self.user), Some(self.user))).map_err(io_error)
     }
 }

@@ -22,15 +22,15 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 pub(crate) use listener::Listener;
 
 /// How to get the program. Cargo's usual directory is none of those in which programs are looked for.
-pub(crate) const INSTALL: &str = "cargo install --root /usr/local vhost-device-vsock";
+pub(crate) const INSTALL_COMMAND: &str = "cargo install --root /usr/local vhost-device-vsock";
 /// The directory of the sockets, in the guest's runtime directory.
-const SOCKETS: &str = "vsock";
+const SOCKET_DIRECTORY: &str = "vsock";
 
 /// Provider of vsock on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Vsock {
     Kernel,
-    Program(PathBuf),
+    Helper(PathBuf),
     Absent,
 }
 
@@ -39,49 +39,49 @@ impl Vsock {
         if fs::exists("/dev/vhost-vsock") {
             return Vsock::Kernel;
         }
-        find_program("vhost-device-vsock").map_or(Vsock::Absent, Vsock::Program)
+        find_program("vhost-device-vsock").map_or(Vsock::Absent, Vsock::Helper)
     }
 }
 
 /// Whether a helper program provides vsock for the guest with this runtime directory, even if it has exited.
-pub(crate) fn has_program(directory: &Path) -> bool {
-    fs::exists(directory.join(SOCKETS))
+pub(crate) fn uses_helper(directory: &Path) -> bool {
+    fs::exists(directory.join(SOCKET_DIRECTORY))
 }
 
 /// Socket on which QEMU connects to the program.
-pub(crate) fn control(directory: &Path) -> PathBuf {
-    directory.join(SOCKETS).join("control")
+pub(crate) fn control_socket(directory: &Path) -> PathBuf {
+    directory.join(SOCKET_DIRECTORY).join("control")
 }
 
 /// Socket through which the agent inside the guest is reached.
-pub(crate) fn guest(directory: &Path) -> PathBuf {
-    directory.join(SOCKETS).join("guest")
+pub(crate) fn guest_socket(directory: &Path) -> PathBuf {
+    directory.join(SOCKET_DIRECTORY).join("guest")
 }
 
 /// Socket to which the guest's connections to this port of its host go.
-pub(crate) fn host(directory: &Path, port: u32) -> PathBuf {
-    directory.join(SOCKETS).join(format!("guest_{port}"))
+pub(crate) fn host_port_socket(directory: &Path, port: u32) -> PathBuf {
+    directory.join(SOCKET_DIRECTORY).join(format!("guest_{port}"))
 }
 
 /// The vsock program of one guest.
 #[derive(Debug)]
-pub(crate) struct Backend<'a> {
+pub(crate) struct VsockHelper<'a> {
     pub(crate) program: &'a Path,
     /// The guest's runtime directory.
     pub(crate) directory: &'a Path,
-    pub(crate) groups: &'a [PathBuf],
+    pub(crate) cgroup_procs_files: &'a [PathBuf],
     pub(crate) user: u32,
-    pub(crate) id: u32,
+    pub(crate) guest_cid: u32,
 }
 
-impl Backend<'_> {
+impl VsockHelper<'_> {
     /// Starts the program, or one in place of another that has ended, and waits until QEMU can connect.
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let program = self.program.to_string_lossy().into_owned();
-        let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
+        let io_error = |source: io::Error| ExecError::Io { program: program.clone(), source };
         let log = self.directory.join("vsock.log");
-        make_directory(&self.directory.join(SOCKETS), self.user).map_err(failed)?;
-        ignore_missing(fs::remove_file(control(self.directory))).map_err(failed)?;
+        ensure_user_directory(&self.directory.join(SOCKET_DIRECTORY), self.user).map_err(io_error)?;
+        ignore_missing(fs::remove_file(control_socket(self.directory))).map_err(io_error)?;
         let user = self.user;
         let command = vec![
             "setpriv".to_owned(),
@@ -90,17 +90,17 @@ impl Backend<'_> {
             "--clear-groups".to_owned(),
             "--no-new-privs".to_owned(),
             program.clone(),
-            format!("--guest-cid={}", self.id),
-            format!("--socket={}", control(self.directory).display()),
-            format!("--uds-path={}", guest(self.directory).display()),
+            format!("--guest-cid={}", self.guest_cid),
+            format!("--socket={}", control_socket(self.directory).display()),
+            format!("--uds-path={}", guest_socket(self.directory).display()),
         ];
-        let null = fs::open("/dev/null").map_err(failed)?.into();
-        Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
-        wait_for_socket(&program, &control(self.directory), &log).await
+        let null = fs::open("/dev/null").map_err(io_error)?.into();
+        Launch { cgroup_files: self.cgroup_procs_files, log: &log, socket: null, command }.run(runner).await?;
+        wait_for_socket(&program, &control_socket(self.directory), &log).await
     }
 }
 
-fn make_directory(path: &Path, user: u32) -> io::Result<()> {
+fn ensure_user_directory(path: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| match std::fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         Ok(()) | Err(_) => chown(path, Some(user), Some(user)),
@@ -121,21 +121,22 @@ mod tests {
         let directory = directory.path();
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["setsid"], Answer::ok(""));
-        std::fs::create_dir(directory.join(SOCKETS)).unwrap();
-        for left in [control(directory), host(directory, 8445)] {
+        std::fs::create_dir(directory.join(SOCKET_DIRECTORY)).unwrap();
+        for left in [control_socket(directory), host_port_socket(directory, 8445)] {
             std::fs::write(left, "").unwrap();
         }
         let listen = async {
-            while control(directory).exists() {
+            while control_socket(directory).exists() {
                 tokio::task::yield_now().await;
             }
-            std::fs::write(control(directory), "").unwrap();
+            std::fs::write(control_socket(directory), "").unwrap();
         };
         let user = nix::unistd::getuid().as_raw();
-        let backend = Backend { program: Path::new("/vsock"), directory, groups: &[], user, id: 5 };
+        let backend =
+            VsockHelper { program: Path::new("/vsock"), directory, cgroup_procs_files: &[], user, guest_cid: 5 };
         let both = async { tokio::join!(backend.start(&runner), listen).0 };
         tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().unwrap();
         assert!(runner.argvs()[0].contains(&"--guest-cid=5".to_owned()));
-        assert!(host(directory, 8445).exists(), "the guest's calls arrive there");
+        assert!(host_port_socket(directory, 8445).exists(), "the guest's calls arrive there");
     }
 }

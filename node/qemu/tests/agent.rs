@@ -35,7 +35,7 @@ fn client(bed: &TestBed, guest: &GuestSpec) -> Agent {
     } else {
         Transport::Kernel(vm.vsock_id)
     };
-    Agent::new(guest.id, transport, &Keys::load_or_make(&vm.state).unwrap()).unwrap()
+    Agent::new(guest.id, transport, &Keys::load_or_make(&vm.state_directory).unwrap()).unwrap()
 }
 
 async fn sh(driver: &QemuDriver, id: InstanceId, script: &str) -> String {
@@ -46,15 +46,15 @@ async fn sh(driver: &QemuDriver, id: InstanceId, script: &str) -> String {
 
 /// Checks that a stopped guest has no agent.
 pub(crate) async fn is_absent(bed: &TestBed, guest: &GuestSpec) {
-    assert!(matches!(client(bed, guest).server().await, Err(agent::Error::Absent)));
+    assert!(matches!(client(bed, guest).server_info().await, Err(agent::Error::Absent)));
 }
 
 /// Checks each kind of call to the agent.
 pub(crate) async fn serves(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let agent = client(bed, guest);
     let id = guest.id;
-    let server = agent.server().await.unwrap();
-    assert!(agent::program().unwrap().ends_with(&server.name), "{server:?}");
+    let server = agent.server_info().await.unwrap();
+    assert!(agent::find_agent_program().unwrap().ends_with(&server.name), "{server:?}");
 
     sh(driver, id, "ip address add 10.0.2.15/24 dev enp5s0").await;
     let state = agent.state().await.unwrap();
@@ -66,7 +66,7 @@ pub(crate) async fn serves(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec
     timeout(Duration::from_secs(60), check_terminal_sizes(access(driver), id)).await.unwrap();
 
     // The first packet of the protocol, and its answer: length, VERSION, 3.
-    let mut files = agent.files().await.unwrap();
+    let mut files = agent.open_sftp().await.unwrap();
     files.write_all(&[0, 0, 0, 5, 1, 0, 0, 0, 3]).await.unwrap();
     let mut answer = [0; 9];
     files.read_exact(&mut answer).await.unwrap();
@@ -83,10 +83,10 @@ pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, gu
     // The guest gets no CPU time.
     let qemu = testing::status(driver, id).await.pid.unwrap().to_string();
     run("kill", &["-STOP", &qemu]).await;
-    let asked = timeout(Duration::from_millis(500), agent.server()).await;
+    let asked = timeout(Duration::from_millis(500), agent.server_info()).await;
     run("kill", &["-CONT", &qemu]).await;
     assert!(!matches!(asked, Ok(Ok(_))), "{asked:?}");
-    agent.server().await.expect("the agent answers after a caller has given up");
+    agent.server_info().await.expect("the agent answers after a caller has given up");
 
     for delay in [20, 60] {
         let pause = async {
@@ -97,7 +97,7 @@ pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, gu
         let (_report, paused) = tokio::join!(driver.links(id), pause);
         paused.unwrap();
         driver.resume(id).await.unwrap();
-        agent.server().await.expect("the agent answers after a pause");
+        agent.server_info().await.expect("the agent answers after a pause");
     }
     drop(stdin);
     assert_eq!(timeout(Duration::from_secs(60), process.wait()).await.unwrap().unwrap(), 0);
@@ -124,7 +124,7 @@ pub(crate) async fn runs_a_program_despite_a_late_connection(bed: &TestBed, gues
             }));
         }
     });
-    let keys = Keys::load_or_make(&guest.vm().unwrap().state).unwrap();
+    let keys = Keys::load_or_make(&guest.vm().unwrap().state_directory).unwrap();
     let agent = Agent::new(guest.id, Transport::Program(proxy), &keys).unwrap();
     let script = "echo >>/run/runs; exit $(wc -l </run/runs)";
     let (_io, mut process) = agent.exec(testing::request(&["sh", "-c", script])).await.unwrap();

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_driver::host::{find_program, instances};
+use basalt_driver::host::{find_program, list_instance_ids};
 use basalt_driver::{
     Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Nic, Vm, testing,
 };
 use basalt_model::InstanceId;
 use basalt_model::device::{DiskLimits, NicBus};
-use basalt_model::hardware::Nodes;
+use basalt_model::hardware::NumaNodes;
 use basalt_model::instance::StopMode;
 use basalt_qemu::QemuDriver;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
@@ -57,7 +57,8 @@ fn missing_requirement(image_builder: &Path) -> Option<String> {
     }
     let firmware = ["/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_CODE_4M.ms.fd"].map(Path::new);
     let file = firmware.into_iter().chain([image_builder]).find(|path| !path.exists());
-    file.map(|path| format!("{} is missing", path.display())).or_else(|| agent::program().err().map(|e| e.to_string()))
+    file.map(|path| format!("{} is missing", path.display()))
+        .or_else(|| agent::find_agent_program().err().map(|e| e.to_string()))
 }
 
 /// A state directory and a network namespace for VMs. Kills the VMs that a failed test leaves.
@@ -106,8 +107,8 @@ impl TestBed {
             uuid: Uuid::new_v4(),
             generation_id: Uuid::new_v4(),
             disk: self.directory.path().join("disk"),
-            files: state.join("files"),
-            state,
+            rendered_templates: state.join("files"),
+            state_directory: state,
             firmware: FirmwareKind::Uefi,
             processors: 1,
             vsock_id: 4242,
@@ -115,7 +116,7 @@ impl TestBed {
             nic_buses: [("eth1".to_owned(), NicBus::E1000e), ("eth2".to_owned(), NicBus::Usb)].into(),
             agent_cd: Some("agent".to_owned()),
             iommu: true,
-            nodes: Some(Nodes::Balanced),
+            numa_nodes: Some(NumaNodes::Balanced),
             ..Vm::default()
         };
         let spec = testing::spec(InstanceId(Uuid::new_v4()), "v1", Guest::Vm(vm));
@@ -143,7 +144,7 @@ impl Drop for TestBed {
         let kill = move || {
             tokio::runtime::Runtime::new().unwrap().block_on(async move {
                 let driver = new_driver(&root, &prefix);
-                for id in instances(&root.join("state/qemu")).unwrap() {
+                for id in list_instance_ids(&root.join("state/qemu")).unwrap() {
                     driver.destroy(id).await.unwrap();
                 }
             });

@@ -27,7 +27,7 @@ async fn console_log(driver: &QemuDriver, id: InstanceId) -> String {
 /// Checks that a failure before the guest runs leaves it stopped, and says why.
 async fn refusals(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let mut bad = guest.clone();
-    vm(&mut bad).raw = Some("-device no-such-device".into());
+    vm(&mut bad).raw_qemu = Some("-device no-such-device".into());
     let error = driver.start(&bad).await.unwrap_err().to_string();
     assert!(error.contains("'no-such-device' is not a valid device model name"), "{error}");
     let mut bad = guest.clone();
@@ -126,7 +126,7 @@ async fn directories_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpe
     let mut more = guest.clone();
     let within = "sub".into();
     let path = Some("/srv/files".into());
-    more.disks.push(Disk { device: "files".into(), source, within, path, ..Disk::default() });
+    more.disks.push(Disk { device: "files".into(), source, subpath: within, path, ..Disk::default() });
     let deadline = Deadline::of(driver, guest.id).await;
     let script = "cat /srv/files/file 2>/dev/null; echo > /srv/files/new && rm /srv/files/new && echo ' written'";
     for (guest, expected) in [(&more, "of the host written\n"), (guest, "")] {
@@ -150,7 +150,7 @@ async fn saves_its_state(driver: &QemuDriver, guest: &mut GuestSpec) {
     let frozen = driver.files().unwrap().quiesce(guest.id).await.expect("its file systems can be frozen");
     driver.pause(guest.id).await.unwrap();
     driver.resume(guest.id).await.unwrap();
-    assert!(frozen.end().await);
+    assert!(frozen.thaw().await);
     testing::saving(driver, guest).await;
     assert_eq!(boot(guest.id).await, before);
 }
@@ -178,7 +178,7 @@ fn add_disk(bed: &TestBed, guest: &mut GuestSpec, file: &str, bus: DiskBus) {
 async fn needs_its_machine_type(driver: &QemuDriver, guest: &GuestSpec) {
     let mut renewed = guest.clone();
     vm(&mut renewed).hardware_version = Some("2".into());
-    let path = vm(&mut renewed).state.join("hardware.json");
+    let path = vm(&mut renewed).state_directory.join("hardware.json");
     let recorded = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, recorded.replace("pc-q35-", "pc-q35-9")).unwrap();
     let refused = driver.prepare(guest).await.unwrap_err();
@@ -285,7 +285,7 @@ async fn a_vm_from_start_to_end() {
     guest.nics.push(nic(2));
     add_disk(&bed, &mut guest, "d.img", DiskBus::Usb);
     driver.prepare(&guest).await.unwrap();
-    let mut events = driver.events().unwrap();
+    let mut events = driver.take_events().unwrap();
     let kill = async |found: GuestStatus| drop(run("kill", &["-9", &found.pid.unwrap().to_string()]).await);
     testing::exit_event(&driver, &mut events, id, kill).await;
     let why = status(&driver, id).await.failure.expect("why it ended").text;

@@ -6,14 +6,14 @@ use basalt_port::remote::{Offer, OfferedFile, RemoteImage};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::error::Error;
-use crate::fetch::{Answer, Fetcher, ServerAccess};
+use crate::fetch::{Fetcher, OpenResponse, ServerAccess};
 use crate::url::Url;
 
-pub(super) async fn look(
+pub(super) async fn look_up(
     fetcher: &Fetcher,
     access: &ServerAccess,
     url: &Url,
-    wanted: &RemoteImage,
+    requested: &RemoteImage,
     architectures: &[String],
 ) -> Result<Offer, Error> {
     let answer = fetcher.head(access, url, &client_headers(architectures)).await;
@@ -22,21 +22,23 @@ pub(super) async fn look(
         other => other,
     })?;
     let hash = header(&answer, "image-hash");
-    let hash =
-        hash.map(|h| Fingerprint::new(h).map_err(|e| Error::broken(url, format!("image hash: {e}")))).transpose()?;
-    let given = Some(wanted.name.as_str()).filter(|name| !name.is_empty());
-    let given = given.map(|f| Fingerprint::new(f).map_err(|e| Error::refused(url, e))).transpose()?;
-    if let (Some(hash), Some(given)) = (&hash, &given)
-        && hash != given
+    let hash = hash
+        .map(|h| Fingerprint::new(h).map_err(|e| Error::invalid_response(url, format!("image hash: {e}"))))
+        .transpose()?;
+    let requested_fingerprint = Some(requested.name.as_str()).filter(|name| !name.is_empty());
+    let requested_fingerprint =
+        requested_fingerprint.map(|f| Fingerprint::new(f).map_err(|e| Error::refused(url, e))).transpose()?;
+    if let (Some(hash), Some(requested_fingerprint)) = (&hash, &requested_fingerprint)
+        && hash != requested_fingerprint
     {
-        return Err(Error::broken(url, format!("offers image {hash}, not {given}")));
+        return Err(Error::invalid_response(url, format!("offers image {hash}, not {requested_fingerprint}")));
     }
     let image = match header(&answer, "image-url") {
         Some(text) => Url::parse(text)?,
         None => url.clone(),
     };
     Ok(Offer {
-        fingerprint: given.or(hash),
+        fingerprint: requested_fingerprint.or(hash),
         files: vec![OfferedFile {
             url: format!("https://{}{}", image.authority(), image.path()),
             sha256: None,
@@ -59,6 +61,6 @@ fn client_headers(architectures: &[String]) -> HeaderMap {
     headers
 }
 
-fn header<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
+fn header<'a>(answer: &'a OpenResponse, name: &str) -> Option<&'a str> {
     ["incus-", "lxd-"].iter().find_map(|prefix| answer.headers.get(format!("{prefix}{name}"))?.to_str().ok())
 }

@@ -2,7 +2,7 @@
 //! limit.
 
 use basalt_model::Fingerprint;
-use basalt_port::remote::{Notify, Offer, OfferedFile};
+use basalt_port::remote::{Offer, OfferedFile, ProgressCallback};
 use basalt_storage::image::{ImageInfo, Import};
 use basalt_types::multipart;
 use http::HeaderMap;
@@ -10,7 +10,7 @@ use http::header::CONTENT_TYPE;
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
-use crate::fetch::{Answer, Fetcher, ServerAccess};
+use crate::fetch::{Fetcher, OpenResponse, ServerAccess};
 use crate::meter::Meter;
 use crate::url::Url;
 
@@ -18,22 +18,29 @@ use crate::url::Url;
 pub(super) struct Download<'a> {
     import: Import,
     limit: u64,
-    notify: Notify<'a>,
+    notify: ProgressCallback<'a>,
 }
 
 impl<'a> Download<'a> {
     /// Writes at most `limit` bytes to `import`.
-    pub(super) fn new(import: Import, limit: u64, notify: Notify<'a>) -> Self {
+    pub(super) fn new(import: Import, limit: u64, notify: ProgressCallback<'a>) -> Self {
         Download { import, limit, notify }
     }
 
     /// Downloads all files of the offer, in the order that the fingerprint covers them.
-    pub(super) async fn files(&mut self, fetcher: &Fetcher, access: &ServerAccess, offer: &Offer) -> Result<(), Error> {
+    pub(super) async fn download_all(
+        &mut self,
+        fetcher: &Fetcher,
+        access: &ServerAccess,
+        offer: &Offer,
+    ) -> Result<(), Error> {
         for (index, file) in offer.files.iter().enumerate() {
             let url = Url::parse(&file.url)?;
             let answer = fetcher.get(access, &url, &HeaderMap::new()).await;
             let answer = answer.map_err(|error| match error {
-                Error::Missing(url) => Error::Broken { url, why: "is listed by the server but missing".into() },
+                Error::Missing(url) => {
+                    Error::InvalidResponse { url, why: "is listed by the server but missing".into() }
+                }
                 other => other,
             })?;
             let what = match (index, offer.files.len()) {
@@ -43,11 +50,11 @@ impl<'a> Download<'a> {
             if index > 0 {
                 self.import.start_rootfs().await.map_err(Error::Store)?;
             }
-            let kind = answer.text(&CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
+            let kind = answer.header_text(&CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
             if offer.files.len() == 1 && kind.starts_with("multipart/form-data") {
-                self.parts(answer).await?
+                self.read_multipart(answer).await?
             } else {
-                self.file(answer, file, what).await?
+                self.read_file(answer, file, what).await?
             }
         }
         Ok(())
@@ -58,8 +65,13 @@ impl<'a> Download<'a> {
         self.import.finish(expected).await.map_err(Error::Store)
     }
 
-    async fn file(&mut self, mut answer: Answer, file: &OfferedFile, what: &'static str) -> Result<(), Error> {
-        let total = file.size.or(answer.length());
+    async fn read_file(
+        &mut self,
+        mut answer: OpenResponse,
+        file: &OfferedFile,
+        what: &'static str,
+    ) -> Result<(), Error> {
+        let total = file.size.or(answer.content_length());
         self.check_size_limit(&answer.url, total.unwrap_or(0))?;
         let mut meter = Meter::new(what, total, self.notify);
         let mut hash = Sha256::new();
@@ -67,7 +79,7 @@ impl<'a> Download<'a> {
         while let Some(bytes) = answer.chunk().await? {
             count += bytes.len() as u64;
             if file.size.is_some_and(|size| count > size) {
-                return Err(Error::broken(
+                return Err(Error::invalid_response(
                     &answer.url,
                     format!("is longer than the {} bytes announced", file.size.unwrap_or(0)),
                 ));
@@ -78,36 +90,41 @@ impl<'a> Download<'a> {
             meter.add(bytes.len());
         }
         if let Some(size) = file.size.filter(|size| *size != count) {
-            return Err(Error::broken(&answer.url, format!("has {count} bytes, not the {size} announced")));
+            return Err(Error::invalid_response(&answer.url, format!("has {count} bytes, not the {size} announced")));
         }
-        let found = basalt_port::secret::hex(&hash.finalize());
-        if let Some(wanted) = file.sha256.as_ref().filter(|wanted| wanted.as_str() != found) {
-            return Err(Error::broken(&answer.url, format!("its sha256 is {found}, not {wanted}")));
+        let actual_hash = basalt_port::secret::hex(&hash.finalize());
+        if let Some(expected_hash) = file.sha256.as_ref().filter(|expected_hash| expected_hash.as_str() != actual_hash)
+        {
+            return Err(Error::invalid_response(
+                &answer.url,
+                format!("its sha256 is {actual_hash}, not {expected_hash}"),
+            ));
         }
         meter.end();
         Ok(())
     }
 
     /// Reads a split image as other servers export it: metadata and root in one multipart form.
-    async fn parts(&mut self, answer: Answer) -> Result<(), Error> {
+    async fn read_multipart(&mut self, answer: OpenResponse) -> Result<(), Error> {
         let url = answer.url.clone();
-        let total = answer.length();
+        let total = answer.content_length();
         self.check_size_limit(&url, total.unwrap_or(0))?;
-        let content_type = answer.text(&CONTENT_TYPE).unwrap_or_default().to_owned();
+        let content_type = answer.header_text(&CONTENT_TYPE).unwrap_or_default().to_owned();
         let chunks = futures_util::stream::try_unfold(answer, |mut answer| async move {
             Ok(answer.chunk().await?.map(|bytes| (bytes, answer)))
         });
-        let mut form = multipart::Reader::new(Box::pin(chunks), &content_type, |why| Error::broken(&url, why))?;
+        let mut form =
+            multipart::Reader::new(Box::pin(chunks), &content_type, |why| Error::invalid_response(&url, why))?;
         let mut meter = Meter::new("rootfs", total, self.notify);
-        let mut seen = 0;
-        while let Some(part) = form.part().await? {
-            match (part.name.as_str(), seen) {
+        let mut part_count = 0;
+        while let Some(part) = form.next_part().await? {
+            match (part.name.as_str(), part_count) {
                 ("metadata", 0) => {}
                 ("rootfs" | "rootfs.img", 1) => self.import.start_rootfs().await.map_err(Error::Store)?,
-                (other, _) => return Err(Error::broken(&url, format!("sent an unexpected part {other:?}"))),
+                (other, _) => return Err(Error::invalid_response(&url, format!("sent an unexpected part {other:?}"))),
             }
-            seen += 1;
-            while let Some(bytes) = form.chunk().await? {
+            part_count += 1;
+            while let Some(bytes) = form.next_chunk().await? {
                 self.check_size_limit(&url, bytes.len() as u64)?;
                 self.import.write(&bytes).await.map_err(Error::Store)?;
                 meter.add(bytes.len());
@@ -117,8 +134,8 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
-    fn check_size_limit(&self, url: &Url, more: u64) -> Result<(), Error> {
-        if self.import.size().saturating_add(more) <= self.limit {
+    fn check_size_limit(&self, url: &Url, additional_bytes: u64) -> Result<(), Error> {
+        if self.import.size().saturating_add(additional_bytes) <= self.limit {
             Ok(())
         } else {
             Err(Error::refused(url, format!("is larger than images.remote_size_limit ({} bytes)", self.limit)))

@@ -1,7 +1,7 @@
 //! Errors of requests to image servers.
 
 use basalt_port::PortError;
-use basalt_step::user_error::answer;
+use basalt_step::user_error::redact_for_response;
 use basalt_storage::ErrorKind;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum Error {
     Unreachable { url: String, why: String },
     /// The server sent an invalid answer: a bad status, a wrong hash, too much data, too little.
     #[error("{url}: {why}")]
-    Broken { url: String, why: String },
+    InvalidResponse { url: String, why: String },
     /// A problem on this host.
     #[error("{0}")]
     Host(String),
@@ -33,17 +33,17 @@ impl Error {
         Error::Unreachable { url: url.to_string(), why: why.to_string() }
     }
 
-    pub fn broken(url: &impl ToString, why: impl ToString) -> Self {
-        Error::Broken { url: url.to_string(), why: why.to_string() }
+    pub fn invalid_response(url: &impl ToString, why: impl ToString) -> Self {
+        Error::InvalidResponse { url: url.to_string(), why: why.to_string() }
     }
 }
 
 impl From<Error> for PortError {
     fn from(error: Error) -> Self {
-        let text = answer(basalt_runtime::chain(&error));
+        let text = redact_for_response(basalt_runtime::chain(&error));
         match error {
             Error::Missing(what) => PortError::NotFound(what),
-            Error::Refused { .. } | Error::Broken { .. } => PortError::Invalid(text),
+            Error::Refused { .. } | Error::InvalidResponse { .. } => PortError::Invalid(text),
             Error::Unreachable { .. } => PortError::Unavailable(text),
             Error::Host(_) => PortError::Internal(text),
             Error::Store(error) => match error.kind() {

@@ -37,7 +37,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
 const PROXIED_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit from the request to the head of the answer.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one chunk of a body.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a body that is read as a whole.
@@ -62,12 +62,12 @@ pub struct ServerAccess {
 pub struct Fetcher {
     ca_file: Option<PathBuf>,
     /// Loaded on first use: some hosts never pull an image.
-    trusted: OnceCell<Arc<ClientConfig>>,
+    default_tls: OnceCell<Arc<ClientConfig>>,
 }
 
 /// An answer whose body has not been read yet. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct Answer {
+pub struct OpenResponse {
     /// Final URL, after redirects.
     pub url: Url,
     pub(super) headers: HeaderMap,
@@ -84,34 +84,44 @@ pub(super) struct Connection {
 
 impl Fetcher {
     pub fn new(ca_file: Option<PathBuf>) -> Self {
-        Fetcher { ca_file, trusted: OnceCell::new() }
+        Fetcher { ca_file, default_tls: OnceCell::new() }
     }
 
     /// Returns TLS settings for a server that presents exactly `certificate` (PEM), or, if that is empty, one of a
     /// trusted authority.
-    pub async fn tls(&self, certificate: &str) -> Result<Arc<ClientConfig>, Error> {
+    pub async fn tls_config(&self, certificate: &str) -> Result<Arc<ClientConfig>, Error> {
         if certificate.is_empty() {
-            return self.trusted.get_or_try_init(|| trusted(self.ca_file.clone())).await.cloned();
+            return self.default_tls.get_or_try_init(|| load_trusted_roots(self.ca_file.clone())).await.cloned();
         }
-        let pin = basalt_client::pem_fingerprint(certificate).and_then(|pin| basalt_client::pinned(&pin, None));
+        let pin = basalt_client::pem_fingerprint(certificate).and_then(|pin| basalt_client::pinned_config(&pin, None));
         pin.map(Arc::new).map_err(|error| Error::Refused { url: "certificate".into(), why: error.to_string() })
     }
 
     /// Requests `url` and follows redirects. Any status but success is an error; "not found" has its own variant.
-    pub(super) async fn get(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
+    pub(super) async fn get(
+        &self,
+        access: &ServerAccess,
+        url: &Url,
+        headers: &HeaderMap,
+    ) -> Result<OpenResponse, Error> {
         self.request_with_redirects(access, Method::GET, url, headers).await
     }
 
     /// Requests only the headers, otherwise like `get`.
-    pub(super) async fn head(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
+    pub(super) async fn head(
+        &self,
+        access: &ServerAccess,
+        url: &Url,
+        headers: &HeaderMap,
+    ) -> Result<OpenResponse, Error> {
         self.request_with_redirects(access, Method::HEAD, url, headers).await
     }
 
     /// Sends a GET without a deadline for the answer; the caller sets one.
-    pub(super) async fn wait(&self, access: &ServerAccess, url: &Url) -> Result<Answer, Error> {
+    pub(super) async fn get_without_deadline(&self, access: &ServerAccess, url: &Url) -> Result<OpenResponse, Error> {
         let request = Request::get("/").body(Body::empty()).map_err(|e| Error::refused(url, e))?;
         let (status, answer) = Connection::open(access, url).await?.send(url, request, None).await?;
-        if status.is_success() { Ok(answer) } else { Err(failure(status, answer).await) }
+        if status.is_success() { Ok(answer) } else { Err(status_error(status, answer).await) }
     }
 
     /// Opens a websocket. `url` has its path in the server's API.
@@ -130,14 +140,18 @@ impl Fetcher {
             .header(SEC_WEBSOCKET_KEY, generate_key())
             .body(Body::empty())
             .map_err(|e| Error::refused(url, e))?;
-        let sent = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await;
+        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
         let sent = sent.map_err(|_| Error::unreachable(url, "no answer in time"))?;
         let response = sent.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (head, body) = response.into_parts();
-            let answer =
-                Answer { url: url.clone(), headers: head.headers, body, connection: Connection { sender, _driver } };
-            return Err(failure(head.status, answer).await);
+            let answer = OpenResponse {
+                url: url.clone(),
+                headers: head.headers,
+                body,
+                connection: Connection { sender, _driver },
+            };
+            return Err(status_error(head.status, answer).await);
         }
         hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
     }
@@ -148,32 +162,36 @@ impl Fetcher {
         method: Method,
         url: &Url,
         headers: &HeaderMap,
-    ) -> Result<Answer, Error> {
-        let mut now = url.clone();
+    ) -> Result<OpenResponse, Error> {
+        let mut current_url = url.clone();
         for _ in 0..=MAX_REDIRECTS {
             let request = Request::builder().method(method.clone()).body(Body::empty());
-            let mut request = request.map_err(|e| Error::refused(&now, e))?;
+            let mut request = request.map_err(|e| Error::refused(&current_url, e))?;
             request.headers_mut().extend(headers.clone());
-            let (status, answer) = self.once(access, &now, request).await?;
+            let (status, answer) = self.send_without_redirects(access, &current_url, request).await?;
             if status.is_success() {
                 return Ok(answer);
             }
             if !matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308) {
-                return Err(failure(status, answer).await);
+                return Err(status_error(status, answer).await);
             }
             let location = answer.headers.get(LOCATION).and_then(|v| v.to_str().ok());
-            now = now.redirected(location.ok_or_else(|| Error::broken(&now, "redirects without a valid location"))?)?;
+            current_url =
+                current_url
+                    .resolve_redirect(location.ok_or_else(|| {
+                        Error::invalid_response(&current_url, "redirects without a valid location")
+                    })?)?;
         }
-        Err(Error::broken(url, format!("more than {MAX_REDIRECTS} redirects")))
+        Err(Error::invalid_response(url, format!("more than {MAX_REDIRECTS} redirects")))
     }
 
     /// Sends one request with its body, and returns the answer with any status. Does not follow redirects.
-    pub async fn once(
+    pub async fn send_without_redirects(
         &self,
         access: &ServerAccess,
         url: &Url,
         request: Request<Body>,
-    ) -> Result<(StatusCode, Answer), Error> {
+    ) -> Result<(StatusCode, OpenResponse), Error> {
         Connection::open(access, url).await?.request(url, request).await
     }
 }
@@ -194,9 +212,9 @@ impl Connection {
     }
 
     /// Sends a request with the usual deadline.
-    pub(super) async fn request(self, url: &Url, request: Request<Body>) -> Result<(StatusCode, Answer), Error> {
+    pub(super) async fn request(self, url: &Url, request: Request<Body>) -> Result<(StatusCode, OpenResponse), Error> {
         // No deadline for uploads: they take as long as the image needs.
-        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(TIMEOUT);
+        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(RESPONSE_TIMEOUT);
         self.send(url, request, deadline).await
     }
 
@@ -205,7 +223,7 @@ impl Connection {
         url: &Url,
         mut request: Request<Body>,
         deadline: Option<Duration>,
-    ) -> Result<(StatusCode, Answer), Error> {
+    ) -> Result<(StatusCode, OpenResponse), Error> {
         *request.uri_mut() = url.path().parse().map_err(|_| Error::refused(url, "is not a path"))?;
         let host = HeaderValue::from_str(&url.authority()).map_err(|e| Error::refused(url, e))?;
         request.headers_mut().insert(HOST, host);
@@ -219,7 +237,7 @@ impl Connection {
             }
         };
         let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?.into_parts();
-        Ok((head.status, Answer { url: url.clone(), headers: head.headers, body, connection: self }))
+        Ok((head.status, OpenResponse { url: url.clone(), headers: head.headers, body, connection: self }))
     }
 }
 
@@ -248,17 +266,17 @@ async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>,
         let opened = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT_TIMEOUT).await;
         return opened.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
     }
-    let mut last = Error::unreachable(url, "its name has no address");
+    let mut last_error = Error::unreachable(url, "its name has no address");
     for address in addresses {
         match https::open(address, name.clone(), access.tls.clone(), CONNECT_TIMEOUT).await {
             Ok(opened) => return Ok(opened),
-            Err(error) => last = Error::unreachable(url, basalt_runtime::chain(&error)),
+            Err(error) => last_error = Error::unreachable(url, basalt_runtime::chain(&error)),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-async fn failure(status: StatusCode, answer: Answer) -> Error {
+async fn status_error(status: StatusCode, answer: OpenResponse) -> Error {
     let url = answer.url.clone();
     if status == StatusCode::NOT_FOUND {
         return Error::Missing(url.to_string());
@@ -267,10 +285,10 @@ async fn failure(status: StatusCode, answer: Answer) -> Error {
     let message = answer.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
     let message =
         message.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
-    Error::broken(&url, format!("answered {status}{message}"))
+    Error::invalid_response(&url, format!("answered {status}{message}"))
 }
 
-async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
+async fn load_trusted_roots(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
     let read = move || {
         let mut roots = RootCertStore::empty();
         let host = rustls_native_certs::load_native_certs();
@@ -296,15 +314,15 @@ async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
     spawn_blocking("read certificate authorities", read).await.map_err(|e| Error::Host(e.to_string()))?
 }
 
-impl Answer {
+impl OpenResponse {
     /// Returns a header as text.
-    pub(super) fn text(&self, name: &HeaderName) -> Option<&str> {
+    pub(super) fn header_text(&self, name: &HeaderName) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
     /// Returns the length of the body, if the server sent it.
-    pub(super) fn length(&self) -> Option<u64> {
-        self.text(&CONTENT_LENGTH)?.parse().ok()
+    pub(super) fn content_length(&self) -> Option<u64> {
+        self.header_text(&CONTENT_LENGTH)?.parse().ok()
     }
 
     /// Returns the next bytes of the body.
@@ -314,7 +332,10 @@ impl Answer {
             match frame.await.map_err(|_| Error::unreachable(&self.url, "it stalled"))? {
                 None => return Ok(None),
                 Some(Err(error)) => {
-                    return Err(Error::broken(&self.url, format!("ended early: {}", basalt_runtime::chain(&error))));
+                    return Err(Error::invalid_response(
+                        &self.url,
+                        format!("ended early: {}", basalt_runtime::chain(&error)),
+                    ));
                 }
                 Some(Ok(frame)) => {
                     if let Ok(bytes) = frame.into_data() {
@@ -326,7 +347,7 @@ impl Answer {
     }
 
     /// Returns the whole body, at most `limit` bytes.
-    pub(super) async fn whole(mut self, limit: usize) -> Result<Vec<u8>, Error> {
+    pub(super) async fn read_body(mut self, limit: usize) -> Result<Vec<u8>, Error> {
         let url = self.url.clone();
         let read = tokio::time::timeout(BODY_TIMEOUT, self.read_to_end(limit)).await;
         read.map_err(|_| Error::unreachable(&url, "the download timed out"))?
@@ -334,11 +355,11 @@ impl Answer {
 
     /// Like `whole`, but only each chunk has a deadline.
     pub(super) async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, Error> {
-        let announced = self.length().and_then(|length| usize::try_from(length).ok());
+        let announced = self.content_length().and_then(|length| usize::try_from(length).ok());
         let mut all = Vec::with_capacity(announced.unwrap_or(0).min(limit));
         while let Some(bytes) = self.chunk().await? {
             if all.len() + bytes.len() > limit {
-                return Err(Error::broken(&self.url, format!("is larger than {limit} bytes")));
+                return Err(Error::invalid_response(&self.url, format!("is larger than {limit} bytes")));
             }
             all.extend_from_slice(&bytes);
         }
@@ -348,6 +369,7 @@ impl Answer {
     /// Parses the whole body as JSON, at most `limit` bytes.
     pub(super) async fn json<T: DeserializeOwned>(self, limit: usize) -> Result<T, Error> {
         let url = self.url.clone();
-        serde_json::from_slice(&self.whole(limit).await?).map_err(|e| Error::broken(&url, format!("bad JSON: {e}")))
+        serde_json::from_slice(&self.read_body(limit).await?)
+            .map_err(|e| Error::invalid_response(&url, format!("bad JSON: {e}")))
     }
 }

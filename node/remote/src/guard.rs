@@ -20,8 +20,8 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)
 /// The address is refused. The text has the reason and the key that can allow it.
 pub(super) fn check_address(address: IpAddr, allowed: &[IpNet]) -> Result<(), String> {
     let what = match address {
-        IpAddr::V4(v4) => kind_v4(v4),
-        IpAddr::V6(v6) => kind_v6(v6),
+        IpAddr::V4(v4) => refused_kind_v4(v4),
+        IpAddr::V6(v6) => refused_kind_v6(v6),
     };
     match what {
         Some(_) if allowed.iter().any(|net| net.contains(&address)) => Ok(()),
@@ -32,7 +32,7 @@ pub(super) fn check_address(address: IpAddr, allowed: &[IpNet]) -> Result<(), St
 
 /// Checks the server that a request names against the list of its project.
 pub(super) fn check_server(url: &Url, policy: &ServerPolicy) -> Result<(), String> {
-    let Some(listed) = &policy.listed else { return Ok(()) };
+    let Some(listed) = &policy.allowed_servers else { return Ok(()) };
     if is_listed(url, policy) {
         return Ok(());
     }
@@ -50,7 +50,8 @@ pub(super) fn check_address_for_project(url: &Url, address: IpAddr, policy: &Ser
 }
 
 fn is_listed(url: &Url, policy: &ServerPolicy) -> bool {
-    let mut listed = policy.listed.iter().flatten().filter_map(|server| Url::parse(&format!("https://{server}")).ok());
+    let mut listed =
+        policy.allowed_servers.iter().flatten().filter_map(|server| Url::parse(&format!("https://{server}")).ok());
     listed.any(|server| server.authority() == url.authority())
 }
 
@@ -60,7 +61,7 @@ fn is_public(address: IpAddr) -> bool {
             // Carrier-grade NAT, protocol assignments, benchmarks, and the reserved range.
             let is_special =
                 matches!(v4.octets(), [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..] | [240..=255, ..]);
-            kind_v4(v4).is_none() && !v4.is_private() && !is_special
+            refused_kind_v4(v4).is_none() && !v4.is_private() && !is_special
         }
         IpAddr::V6(v6) => match embedded_v4(v6) {
             Some(v4) => is_public(v4.into()),
@@ -70,7 +71,7 @@ fn is_public(address: IpAddr) -> bool {
     }
 }
 
-fn kind_v4(address: Ipv4Addr) -> Option<&'static str> {
+fn refused_kind_v4(address: Ipv4Addr) -> Option<&'static str> {
     if address.is_loopback() {
         Some("a loopback address")
     } else if address.is_link_local() {
@@ -86,7 +87,7 @@ fn kind_v4(address: Ipv4Addr) -> Option<&'static str> {
     }
 }
 
-fn kind_v6(address: Ipv6Addr) -> Option<&'static str> {
+fn refused_kind_v6(address: Ipv6Addr) -> Option<&'static str> {
     if address.is_loopback() {
         Some("a loopback address")
     } else if address.is_unicast_link_local() {
@@ -98,7 +99,7 @@ fn kind_v6(address: Ipv6Addr) -> Option<&'static str> {
     } else if address == METADATA_V6 {
         Some("the address of a metadata service")
     } else {
-        embedded_v4(address).and_then(kind_v4)
+        embedded_v4(address).and_then(refused_kind_v4)
     }
 }
 
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn tenants_reach_private_addresses_only_of_listed_servers() {
-        let policy = ServerPolicy { listed: Some(["Mirror.invalid:443".to_owned()].into()), public_only: true };
+        let policy =
+            ServerPolicy { allowed_servers: Some(["Mirror.invalid:443".to_owned()].into()), public_only: true };
         let allows = |url: &str, address: &str| {
             check_address_for_project(&Url::parse(url).unwrap(), address.parse().unwrap(), &policy).is_ok()
         };

@@ -25,7 +25,7 @@ pub(crate) type Driver = http1::Connection<TokioIo<TlsStream<BufReader<TcpStream
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("connection timed out")]
-    Late,
+    TimedOut,
     #[error(transparent)]
     Connect(#[from] io::Error),
     #[error(transparent)]
@@ -58,5 +58,5 @@ pub(crate) async fn open_over(
         let stream = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, tcp)).await?;
         Ok(http1::handshake(TokioIo::new(stream)).await?)
     };
-    tokio::time::timeout(deadline, connect).await.map_err(|_| Error::Late)?
+    tokio::time::timeout(deadline, connect).await.map_err(|_| Error::TimedOut)?
 }

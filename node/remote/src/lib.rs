@@ -41,7 +41,7 @@ use basalt_model::{Cluster, ClusterState, NodeId};
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{ListedImage, Notify, Offer, PushTarget, RemoteImage, Remotes, ServerPolicy};
+use basalt_port::remote::{ListedImage, Offer, ProgressCallback, PushTarget, RemoteImage, Remotes, ServerPolicy};
 
 use crate::image_facts::facts;
 use error::Error;
@@ -69,18 +69,18 @@ impl NodeRemotes {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
-            tls: self.fetcher.tls(certificate).await?,
+            tls: self.fetcher.tls_config(certificate).await?,
             allowed,
-            proxies: Proxies::of(&view.config),
+            proxies: Proxies::from_config(&view.config),
             policy: policy.clone(),
         })
     }
 
     /// Returns access to the server of an image, if the project may use it.
-    async fn access_to(&self, wanted: &RemoteImage) -> Result<ServerAccess, Error> {
-        let url = Url::parse(&wanted.source.server)?;
-        guard::check_server(&url, &wanted.policy).map_err(|why| Error::refused(&url, why))?;
-        self.access(&wanted.source.certificate, &wanted.policy).await
+    async fn access_to(&self, image: &RemoteImage) -> Result<ServerAccess, Error> {
+        let url = Url::parse(&image.source.server)?;
+        guard::check_server(&url, &image.policy).map_err(|why| Error::refused(&url, why))?;
+        self.access(&image.source.certificate, &image.policy).await
     }
 
     /// Checks the host of a URL against the address rules, without connecting.
@@ -99,52 +99,57 @@ impl NodeRemotes {
     }
 
     fn architectures(&self) -> Vec<String> {
-        architectures(&self.cluster.view(), self.cluster.standing().me)
+        architectures(&self.cluster.view(), self.cluster.raft_status().me)
     }
 
-    async fn found(&self, wanted: &RemoteImage) -> Result<Offer, Error> {
-        let access = self.access_to(wanted).await?;
-        let base = Url::parse(&wanted.source.server)?;
-        match wanted.source.protocol {
+    async fn find_offer(&self, image: &RemoteImage) -> Result<Offer, Error> {
+        let access = self.access_to(image).await?;
+        let base = Url::parse(&image.source.server)?;
+        match image.source.protocol {
             Protocol::Simplestreams => {
                 let query = simplestreams::Query {
-                    name: &wanted.name,
-                    kind: wanted.source.kind.unwrap_or(basalt_model::instance::Kind::Container),
+                    name: &image.name,
+                    kind: image.source.kind.unwrap_or(basalt_model::instance::Kind::Container),
                     architectures: &self.architectures(),
                     squashfs: basalt_storage::image::squashfs_readable(),
                 };
-                let products = simplestreams::products(&self.fetcher, &access, &base).await?;
+                let products = simplestreams::fetch_products(&self.fetcher, &access, &base).await?;
                 simplestreams::find(&products, &base, &query)
             }
-            Protocol::Lxd | Protocol::Incus => server::look(&self.fetcher, &access, &base, wanted).await,
-            Protocol::Direct => direct::look(&self.fetcher, &access, &base, wanted, &self.architectures()).await,
+            Protocol::Lxd | Protocol::Incus => server::look_up(&self.fetcher, &access, &base, image).await,
+            Protocol::Direct => direct::look_up(&self.fetcher, &access, &base, image, &self.architectures()).await,
         }
     }
 }
 
 #[async_trait]
 impl Remotes for NodeRemotes {
-    fn check(&self, url: &str) -> Result<(), PortError> {
+    fn check_url(&self, url: &str) -> Result<(), PortError> {
         self.check_address(&Url::parse(url)?)
     }
 
-    async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
-        Ok(self.found(wanted).await?)
+    async fn look_up(&self, image: &RemoteImage) -> Result<Offer, PortError> {
+        Ok(self.find_offer(image).await?)
     }
 
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError> {
         let base = Url::parse(server)?;
         guard::check_server(&base, policy).map_err(|why| Error::refused(&base, why))?;
         let access = self.access("", policy).await?;
-        let products = simplestreams::products(&self.fetcher, &access, &base).await?;
+        let products = simplestreams::fetch_products(&self.fetcher, &access, &base).await?;
         Ok(simplestreams::list(&products, &base, &self.architectures(), basalt_storage::image::squashfs_readable()))
     }
 
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
-        let access = self.access_to(wanted).await?;
+    async fn pull(
+        &self,
+        image: &RemoteImage,
+        offer: &Offer,
+        notify: ProgressCallback<'_>,
+    ) -> Result<ImageFacts, PortError> {
+        let access = self.access_to(image).await?;
         let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
         let mut download = download::Download::new(import, self.size_limit(), notify);
-        download.files(&self.fetcher, &access, offer).await?;
+        download.download_all(&self.fetcher, &access, offer).await?;
         if let Some(fingerprint) = &offer.fingerprint {
             self.image_cache.protect(fingerprint.clone(), &self.cluster.view());
         }
@@ -154,12 +159,12 @@ impl Remotes for NodeRemotes {
         Ok(facts(info))
     }
 
-    async fn push(&self, image: &Image, target: &PushTarget, notify: Notify<'_>) -> Result<(), PortError> {
+    async fn push(&self, image: &Image, target: &PushTarget, notify: ProgressCallback<'_>) -> Result<(), PortError> {
         let access = self.access(&target.certificate, &target.policy).await?;
         let view = self.cluster.view();
         let files = self
             .image_cache
-            .files(self.cluster.standing().me, image, |node| view.online(node))
+            .ensure_files(self.cluster.raft_status().me, image, |node| view.is_online(node))
             .await
             .map_err(|why| PortError::Unavailable(why.to_string()))?;
         Ok(push::send(&self.fetcher, &access, image, &files, target, notify).await?)
@@ -171,7 +176,7 @@ impl Remotes for NodeRemotes {
 fn architectures(state: &ClusterState, me: NodeId) -> Vec<String> {
     let of_members = || state.members.values().map(|member| member.announced.architecture.as_str());
     let configured = cluster::IMAGES_DEFAULT_ARCHITECTURE.of(&state.config);
-    let configured = configured.filter(|wanted| of_members().any(|found| found == *wanted));
+    let configured = configured.filter(|image| of_members().any(|found| found == *image));
     let mine = state.members.get(&me).map(|member| member.announced.architecture.as_str());
     let mut all: Vec<String> = Vec::new();
     for architecture in configured.into_iter().chain(mine).chain(of_members()) {

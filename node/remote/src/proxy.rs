@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use crate::url::Url;
 
 /// Longest answer of a proxy in bytes.
-const MAX_ANSWER: usize = 16 * 1024;
+const MAX_RESPONSE_SIZE: usize = 16 * 1024;
 
 /// The proxy for image servers, if there is one.
 #[derive(Debug, Clone, Default)]
@@ -30,7 +30,7 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    pub fn of(config: &BTreeMap<String, String>) -> Self {
+    pub fn from_config(config: &BTreeMap<String, String>) -> Self {
         let ignored = cluster::CORE_PROXY_IGNORE_HOSTS.of(config).unwrap_or_default();
         let ignored = ignored.split(',').map(|host| host.trim().to_ascii_lowercase());
         let ignored = ignored.filter(|host| !host.is_empty()).collect();
@@ -76,7 +76,7 @@ pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let mut answer = Vec::new();
     // The server sends nothing before the TLS handshake, so none of its bytes are consumed here.
     while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        if answer.len() > MAX_ANSWER || stream.read_buf(&mut answer).await? == 0 {
+        if answer.len() > MAX_RESPONSE_SIZE || stream.read_buf(&mut answer).await? == 0 {
             return Err(io::Error::other("the proxy's response is not valid HTTP"));
         }
     }
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn hosts_that_do_not_need_the_proxy() {
         let proxies = |ignored: &str| {
-            Proxies::of(&map(&[("core.proxy_https", "proxy:3128"), ("core.proxy_ignore_hosts", ignored)]))
+            Proxies::from_config(&map(&[("core.proxy_https", "proxy:3128"), ("core.proxy_ignore_hosts", ignored)]))
         };
         let some = proxies("example.org, .lab,192.0.2.0/24,2001:db8::1");
         for direct in

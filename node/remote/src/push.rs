@@ -5,11 +5,11 @@ use std::time::Duration;
 use axum::body::Body;
 use basalt_model::image::Image;
 use basalt_model::instance::Kind;
-use basalt_port::remote::{Notify, PushTarget};
+use basalt_port::remote::{ProgressCallback, PushTarget};
 use basalt_storage::image::ImageFiles;
 use basalt_types::envelope::Envelope;
-use basalt_types::escaped;
 use basalt_types::operation::Operation;
+use basalt_types::percent_encode;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use tokio_util::io::ReaderStream;
 
 use crate::error::Error;
-use crate::fetch::{Answer, Fetcher, ServerAccess};
+use crate::fetch::{Fetcher, OpenResponse, ServerAccess};
 use crate::server::query;
 use crate::url::Url;
 
@@ -31,11 +31,11 @@ pub(super) async fn send(
     image: &Image,
     files: &ImageFiles,
     target: &PushTarget,
-    notify: Notify<'_>,
+    notify: ProgressCallback<'_>,
 ) -> Result<(), Error> {
     let base = Url::parse(&target.server)?;
-    let url = base.below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
-    let mut request = form(image, files).await?;
+    let url = base.join_below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
+    let mut request = build_request(image, files).await?;
     let value = |text: &str| HeaderValue::from_str(text).map_err(|e| Error::refused(&url, e));
     for prefix in ["x-lxd-", "x-incus-"] {
         let mut set = |name: &str, text: &str| -> Result<(), Error> {
@@ -49,41 +49,43 @@ pub(super) async fn send(
         set("type", image.kind.as_str())?;
         if let Some(profiles) = &image.profiles {
             let names: Vec<String> =
-                profiles.iter().map(|name| format!("profile={}", escaped(name.as_str()))).collect();
+                profiles.iter().map(|name| format!("profile={}", percent_encode(name.as_str()))).collect();
             set("profiles", &names.join("&"))?;
         }
     }
     notify(format!("Sending the image to {base}"));
-    let (status, answer) = fetcher.once(access, &url, request).await?;
-    let operation = operation(status, answer).await?;
+    let (status, answer) = fetcher.send_without_redirects(access, &url, request).await?;
+    let operation = read_operation(status, answer).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
-    let secret = escaped(secret.unwrap_or(&target.secret));
-    let wait = base.below(&format!("1.0/operations/{}/wait?secret={secret}", escaped(&operation.id)))?;
-    let asked = async { fetcher.wait(access, &wait).await?.json::<Envelope<Operation>>(MAX_RESPONSE_SIZE).await };
+    let secret = percent_encode(secret.unwrap_or(&target.secret));
+    let wait = base.join_below(&format!("1.0/operations/{}/wait?secret={secret}", percent_encode(&operation.id)))?;
+    let asked = async {
+        fetcher.get_without_deadline(access, &wait).await?.json::<Envelope<Operation>>(MAX_RESPONSE_SIZE).await
+    };
     let late = |_| Error::unreachable(&wait, "it did not confirm the image in time");
     let ended = tokio::time::timeout(VERIFICATION_TIMEOUT, asked).await.map_err(late)??;
     match ended.metadata {
         Some(operation) if operation.status_code == 200 => Ok(()),
-        Some(operation) => Err(Error::broken(&base, operation.err)),
-        None => Err(Error::broken(&base, ended.error)),
+        Some(operation) => Err(Error::invalid_response(&base, operation.err)),
+        None => Err(Error::invalid_response(&base, ended.error)),
     }
 }
 
-async fn operation(status: StatusCode, answer: Answer) -> Result<Operation, Error> {
+async fn read_operation(status: StatusCode, answer: OpenResponse) -> Result<Operation, Error> {
     let url = answer.url.clone();
     let envelope: Envelope<Operation> = answer.json(MAX_RESPONSE_SIZE).await?;
     match envelope.metadata {
         Some(operation) if status == StatusCode::ACCEPTED => Ok(operation),
-        Some(_) | None => Err(Error::broken(&url, format!("answered {status}: {}", envelope.error))),
+        Some(_) | None => Err(Error::invalid_response(&url, format!("answered {status}: {}", envelope.error))),
     }
 }
 
 /// Builds the request, whose body streams from the files.
-async fn form(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error> {
+async fn build_request(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error> {
     let (meta, meta_size) = open(&files.metadata).await?;
     let Some(rootfs) = &files.rootfs else {
         let mut request = Request::post("/").body(Body::from_stream(meta)).map_err(|e| Error::Host(e.to_string()))?;
-        headers(request.headers_mut(), "application/octet-stream", meta_size)?;
+        set_content_headers(request.headers_mut(), "application/octet-stream", meta_size)?;
         return Ok(request);
     };
     let (root, root_size) = open(rootfs).await?;
@@ -105,11 +107,11 @@ async fn form(image: &Image, files: &ImageFiles) -> Result<Request<Body>, Error>
     let one = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
     let body = one(first).chain(meta).chain(one(second)).chain(root).chain(one(end));
     let mut request = Request::post("/").body(Body::from_stream(body)).map_err(|e| Error::Host(e.to_string()))?;
-    headers(request.headers_mut(), &format!("multipart/form-data; boundary={boundary}"), size)?;
+    set_content_headers(request.headers_mut(), &format!("multipart/form-data; boundary={boundary}"), size)?;
     Ok(request)
 }
 
-fn headers(headers: &mut HeaderMap, kind: &str, length: u64) -> Result<(), Error> {
+fn set_content_headers(headers: &mut HeaderMap, kind: &str, length: u64) -> Result<(), Error> {
     let kind = HeaderValue::from_str(kind).map_err(|e| Error::Host(e.to_string()))?;
     headers.insert(CONTENT_TYPE, kind);
     headers.insert(CONTENT_LENGTH, HeaderValue::from(length));

@@ -27,7 +27,8 @@ impl Https for NodeRemotes {
         request.headers_mut().entry(USER_AGENT).or_insert(CLIENT_NAME);
         let exchange = async {
             let access = self.access("", &ServerPolicy::default()).await?;
-            let (status, mut answer) = self.fetcher.once(&access, &url, request.map(Body::from)).await?;
+            let (status, mut answer) =
+                self.fetcher.send_without_redirects(&access, &url, request.map(Body::from)).await?;
             let mut response = Response::new(answer.read_to_end(MAX_RESPONSE_SIZE).await?);
             *response.status_mut() = status;
             *response.headers_mut() = answer.headers;

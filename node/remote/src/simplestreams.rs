@@ -36,12 +36,16 @@ pub(super) struct Query<'a> {
 }
 
 /// Downloads the catalog of a server.
-pub(super) async fn products(fetcher: &Fetcher, access: &ServerAccess, base: &Url) -> Result<Vec<Product>, Error> {
-    let index: Index = json(fetcher, access, &base.below("streams/v1/index.json")?).await?;
+pub(super) async fn fetch_products(
+    fetcher: &Fetcher,
+    access: &ServerAccess,
+    base: &Url,
+) -> Result<Vec<Product>, Error> {
+    let index: Index = fetch_json(fetcher, access, &base.join_below("streams/v1/index.json")?).await?;
     let files = index.index.into_values().filter(|entry| entry.datatype == "image-downloads");
     let mut products = Vec::new();
     for entry in files.take(MAX_PRODUCT_FILES) {
-        let file: Products = json(fetcher, access, &base.below(&entry.path)?).await?;
+        let file: Products = fetch_json(fetcher, access, &base.join_below(&entry.path)?).await?;
         products.extend(file.products.into_values());
     }
     Ok(products)
@@ -79,14 +83,18 @@ pub(super) fn list(products: &[Product], base: &Url, architectures: &[String], s
 
 /// Parses the date at the start of a serial such as `20260202_13:00`.
 fn build_date(serial: &str) -> Option<Timestamp> {
-    Some(date(&format!("{}-{}-{}", serial.get(..4)?, serial.get(4..6)?, serial.get(6..8)?)))
+    Some(parse_date(&format!("{}-{}-{}", serial.get(..4)?, serial.get(4..6)?, serial.get(6..8)?)))
 }
 
-async fn json<T: serde::de::DeserializeOwned>(fetcher: &Fetcher, access: &ServerAccess, url: &Url) -> Result<T, Error> {
+async fn fetch_json<T: serde::de::DeserializeOwned>(
+    fetcher: &Fetcher,
+    access: &ServerAccess,
+    url: &Url,
+) -> Result<T, Error> {
     match fetcher.get(access, url, &HeaderMap::new()).await {
         Ok(answer) => answer.json(MAX_CATALOG_SIZE).await,
         Err(Error::Missing(url)) => {
-            Err(Error::Broken { url, why: "is missing: this is not a simplestreams server".into() })
+            Err(Error::InvalidResponse { url, why: "is missing: this is not a simplestreams server".into() })
         }
         Err(other) => Err(other),
     }
@@ -174,13 +182,13 @@ struct Build<'a> {
 /// # Errors
 /// No image matches, or the matching ones cannot be used here.
 pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Result<Offer, Error> {
-    let mut named = false;
+    let mut has_alias_match = false;
     for architecture in query.architectures {
         for product in products.iter().filter(|p| kernel_name(&p.arch) == *architecture) {
             if !product.has_alias(query.name) {
                 continue;
             }
-            named = true;
+            has_alias_match = true;
             for (serial, version) in product.versions.iter().rev() {
                 if let Some(build) = version.builds(query).into_iter().next() {
                     return product.offer(base, serial, version, &build);
@@ -188,17 +196,17 @@ pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Resul
             }
         }
     }
-    if let Some(offer) = by_fingerprint(products, base, query) {
+    if let Some(offer) = find_by_fingerprint(products, base, query) {
         return offer;
     }
-    Err(Error::Missing(if named {
+    Err(Error::Missing(if has_alias_match {
         format!("Image {:?} on {base} with a usable {} build", query.name, query.kind.as_str())
     } else {
         format!("Image {:?} for {} on {base}", query.name, query.architectures.join(" or "))
     }))
 }
 
-fn by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> Option<Result<Offer, Error>> {
+fn find_by_fingerprint(products: &[Product], base: &Url, query: &Query<'_>) -> Option<Result<Offer, Error>> {
     if query.name.len() < SHORTEST_PREFIX || !query.name.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
@@ -228,9 +236,10 @@ impl Product {
     fn offer(&self, base: &Url, serial: &str, version: &Version, build: &Build<'_>) -> Result<Offer, Error> {
         let file = |item: &Item| {
             let sha256 = Fingerprint::new(item.sha256.as_str());
-            let sha256 = sha256.map_err(|_| Error::broken(base, format!("provides no sha256 for {}", item.path)))?;
+            let sha256 =
+                sha256.map_err(|_| Error::invalid_response(base, format!("provides no sha256 for {}", item.path)))?;
             let size = Some(item.size).filter(|size| *size > 0);
-            Ok(OfferedFile { url: full(&base.below(&item.path)?), sha256: Some(sha256), size })
+            Ok(OfferedFile { url: url_with_query(&base.join_below(&item.path)?), sha256: Some(sha256), size })
         };
         let mut files = vec![file(build.metadata)?];
         if let Some(root) = build.root {
@@ -243,7 +252,7 @@ impl Product {
             filename: build.metadata.path.rsplit('/').next().unwrap_or_default().to_owned(),
             // The server offers the image to everyone, so it may be public here too.
             public: true,
-            expires_at: date(&self.support_eol),
+            expires_at: parse_date(&self.support_eol),
         })
     }
 
@@ -297,7 +306,7 @@ impl Version {
         let mut builds = Vec::new();
         for metadata in ["incus.tar.xz", "lxd.tar.xz"].into_iter().flat_map(of) {
             for root in roots.iter().flat_map(|ftype| of(ftype)) {
-                let hashes = metadata.combined(&root.ftype);
+                let hashes = metadata.combined_hashes(&root.ftype);
                 if let Some(fingerprint) = hashes.iter().find_map(|hash| Fingerprint::new(*hash).ok()) {
                     builds.push(Build { metadata, root: Some(root), fingerprint });
                 }
@@ -316,7 +325,7 @@ impl Version {
 
 impl Item {
     /// Returns the fields that may contain the combined hash with a root of type `root`.
-    fn combined(&self, root: &str) -> [&str; 2] {
+    fn combined_hashes(&self, root: &str) -> [&str; 2] {
         match root {
             "squashfs" => [&self.combined_squashfs_sha256, ""],
             "root.tar.xz" => [&self.combined_rootxz_sha256, &self.combined_sha256],
@@ -329,7 +338,7 @@ impl Item {
 }
 
 /// Returns the URL with its query, which errors omit.
-fn full(url: &Url) -> String {
+fn url_with_query(url: &Url) -> String {
     format!("https://{}{}", url.authority(), url.path())
 }
 
@@ -346,7 +355,7 @@ fn kernel_name(architecture: &str) -> &str {
 }
 
 /// Parses a date such as `2029-05-31`; anything else means never.
-fn date(text: &str) -> Timestamp {
+fn parse_date(text: &str) -> Timestamp {
     basalt_port::clock::parse(&format!("{text}T00:00:00Z")).unwrap_or(Timestamp::NEVER)
 }
 

@@ -70,8 +70,8 @@ impl Url {
     }
 
     /// Returns the URL of a file below this directory.
-    pub(super) fn below(&self, relative: &str) -> Result<Self, Error> {
-        let bad = |why: &str| Error::broken(self, format!("references a file {relative:?} that {why}"));
+    pub(super) fn join_below(&self, relative: &str) -> Result<Self, Error> {
+        let bad = |why: &str| Error::invalid_response(self, format!("references a file {relative:?} that {why}"));
         let path = relative.split('?').next().unwrap_or_default();
         if path.starts_with('/') || path.contains("://") || path.split('/').any(|part| matches!(part, "" | "." | ".."))
         {
@@ -83,7 +83,7 @@ impl Url {
 
     /// Returns the URL that a redirect leads to: an absolute one, or one relative to this one (RFC 3986, 5.2). It is
     /// judged like any other.
-    pub(super) fn redirected(&self, location: &str) -> Result<Self, Error> {
+    pub(super) fn resolve_redirect(&self, location: &str) -> Result<Self, Error> {
         let location = location.split('#').next().unwrap_or_default();
         if location.is_empty() || has_scheme(location) {
             return Url::parse(location);
@@ -95,12 +95,12 @@ impl Url {
             Some((path, query)) => (path, format!("?{query}")),
             None => (location, String::new()),
         };
-        let here = self.path.split('?').next().unwrap_or_default();
-        let directory = here.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let current_path = self.path.split('?').next().unwrap_or_default();
+        let directory = current_path.rsplit_once('/').map_or("", |(directory, _)| directory);
         let path = match path {
-            "" => here.to_owned(),
-            path if path.starts_with('/') => without_dots(path),
-            path => without_dots(&format!("{directory}/{path}")),
+            "" => current_path.to_owned(),
+            path if path.starts_with('/') => remove_dot_segments(path),
+            path => remove_dot_segments(&format!("{directory}/{path}")),
         };
         Url::parse(&format!("https://{}{path}{query}", self.authority()))
     }
@@ -114,22 +114,22 @@ fn has_scheme(reference: &str) -> bool {
 }
 
 /// Resolves `.` and `..` in an absolute path.
-fn without_dots(path: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
+fn remove_dot_segments(path: &str) -> String {
+    let mut segments: Vec<&str> = Vec::new();
     let mut parts = path.split('/').skip(1).peekable();
     while let Some(part) = parts.next() {
         match part {
             "." | ".." => {
                 if part == ".." {
-                    kept.pop();
+                    segments.pop();
                 }
                 // A trailing `.` or `..` names a directory, so the path ends with a slash.
-                kept.extend(parts.peek().is_none().then_some(""));
+                segments.extend(parts.peek().is_none().then_some(""));
             }
-            part => kept.push(part),
+            part => segments.push(part),
         }
     }
-    format!("/{}", kept.join("/"))
+    format!("/{}", segments.join("/"))
 }
 
 #[cfg(test)]
@@ -153,10 +153,13 @@ mod tests {
     #[test]
     fn files_stay_below_their_directory() {
         let base = Url::parse("https://h/releases/").unwrap();
-        assert_eq!(base.below("streams/v1/a.json").unwrap().to_string(), "https://h/releases/streams/v1/a.json");
-        assert_eq!(base.below("a/20240101_13:00/r.squashfs").unwrap().path(), "/releases/a/20240101_13:00/r.squashfs");
+        assert_eq!(base.join_below("streams/v1/a.json").unwrap().to_string(), "https://h/releases/streams/v1/a.json");
+        assert_eq!(
+            base.join_below("a/20240101_13:00/r.squashfs").unwrap().path(),
+            "/releases/a/20240101_13:00/r.squashfs"
+        );
         for bad in ["", "/x", "../x", "a/../../x", "https://evil/x", "a//b", "a b"] {
-            assert!(base.below(bad).is_err(), "{bad:?}");
+            assert!(base.join_below(bad).is_err(), "{bad:?}");
         }
     }
 
@@ -175,15 +178,15 @@ mod tests {
             ("?r", "/a/b?r"),
             ("20240101_13:00/root", "/a/20240101_13:00/root"),
         ] {
-            let url = base.redirected(location).unwrap();
+            let url = base.resolve_redirect(location).unwrap();
             assert_eq!((url.host(), url.port(), url.path()), ("h", 8443, path), "{location}");
         }
         for location in ["https://other/b", "//other/b"] {
-            let url = base.redirected(location).unwrap();
+            let url = base.resolve_redirect(location).unwrap();
             assert_eq!((url.host(), url.port(), url.path()), ("other", 443, "/b"), "{location}");
         }
         for bad in ["http://other/", "file:///x", "//user@other/", "", "#a", "a b"] {
-            assert!(base.redirected(bad).is_err(), "{bad:?}");
+            assert!(base.resolve_redirect(bad).is_err(), "{bad:?}");
         }
     }
 }

@@ -196,27 +196,27 @@ pub trait CommandRunner: Send + Sync + fmt::Debug {
 
     /// Starts a command with stdin (unless the invocation includes it) and stdout as pipes. The deadline applies to the
     /// whole run: allow for the entire stream.
-    async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError>;
+    async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError>;
 
     /// Starts a command on the given stdin, stdout and stderr, for terminals and interactive programs. No deadline
     /// applies: it runs until it ends, is signalled, or the handle is dropped.
-    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<Attached, ExecError>;
+    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<AttachedCommand, ExecError>;
 }
 
 /// A running command with piped stdin and stdout. Dropping it kills the child's process group.
 #[derive(Debug)]
-pub struct Streaming {
+pub struct StreamingCommand {
     /// Write end; absent if the invocation included its stdin, or once taken.
     pub stdin: Option<ChildStdin>,
     /// Read end; absent when taken.
     pub stdout: Option<ChildStdout>,
-    end: Task<Result<(), ExecError>>,
+    completion: Task<Result<(), ExecError>>,
 }
 
-impl Streaming {
+impl StreamingCommand {
     /// Closes the pipe ends that were not taken, and waits for the command to end. A non-zero exit code is an error.
     pub async fn wait(self) -> Result<(), ExecError> {
-        let Self { stdin, stdout, end } = self;
+        let Self { stdin, stdout, completion: end } = self;
         drop((stdin, stdout));
         join_command(end).await
     }
@@ -224,12 +224,12 @@ impl Streaming {
 
 /// A running command on descriptors from the caller. Dropping it kills the child's process group.
 #[derive(Debug)]
-pub struct Attached {
+pub struct AttachedCommand {
     pid: i32,
-    end: Task<Result<ExitStatus, ExecError>>,
+    completion: Task<Result<ExitStatus, ExecError>>,
 }
 
-impl Attached {
+impl AttachedCommand {
     /// The child's pid, valid until it ends.
     pub fn pid(&self) -> i32 {
         self.pid
@@ -239,7 +239,7 @@ impl Attached {
     pub fn signal(&self, signal: i32) -> io::Result<()> {
         let signal = nix::sys::signal::Signal::try_from(signal)?;
         // 0 would address our own group.
-        if self.pid <= 0 || self.end.is_finished() {
+        if self.pid <= 0 || self.completion.is_finished() {
             return Err(io::Error::from_raw_os_error(nix::libc::ESRCH));
         }
         Ok(nix::sys::signal::killpg(nix::unistd::Pid::from_raw(self.pid), signal)?)
@@ -247,7 +247,7 @@ impl Attached {
 
     /// Waits for the command to end, with any exit status. Dropping this future kills the child's process group.
     pub async fn wait(self) -> Result<ExitStatus, ExecError> {
-        join_command(self.end).await
+        join_command(self.completion).await
     }
 }
 

@@ -19,32 +19,32 @@ pub type Chunk = io::Result<Vec<u8>>;
 
 /// The blocking end of a stream.
 #[derive(Debug)]
-pub struct Feed {
+pub struct BlockingReader {
     chunks: mpsc::Receiver<Chunk>,
     chunk: Vec<u8>,
-    at: usize,
-    ended: bool,
+    position: usize,
+    has_ended: bool,
     /// Bytes that have arrived.
     pub received: Arc<AtomicU64>,
 }
 
-pub fn feed() -> (mpsc::Sender<Chunk>, Feed) {
+pub fn blocking_channel() -> (mpsc::Sender<Chunk>, BlockingReader) {
     let (sender, chunks) = mpsc::channel(CHANNEL_CAPACITY);
-    (sender, Feed { chunks, chunk: Vec::new(), at: 0, ended: false, received: Arc::default() })
+    (sender, BlockingReader { chunks, chunk: Vec::new(), position: 0, has_ended: false, received: Arc::default() })
 }
 
-impl Read for Feed {
+impl Read for BlockingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.at == self.chunk.len() && !self.ended {
+        if self.position == self.chunk.len() && !self.has_ended {
             let next = self.chunks.blocking_recv().unwrap_or_else(|| Err(sender_error("the transfer was aborted")));
             self.chunk = next?;
-            self.at = 0;
-            self.ended = self.chunk.is_empty();
+            self.position = 0;
+            self.has_ended = self.chunk.is_empty();
             self.received.fetch_add(self.chunk.len() as u64, Ordering::Relaxed);
         }
-        let length = buffer.len().min(self.chunk.len() - self.at);
-        buffer[..length].copy_from_slice(&self.chunk[self.at..self.at + length]);
-        self.at += length;
+        let length = buffer.len().min(self.chunk.len() - self.position);
+        buffer[..length].copy_from_slice(&self.chunk[self.position..self.position + length]);
+        self.position += length;
         Ok(length)
     }
 }
@@ -56,13 +56,13 @@ pub async fn pump(
     to: &mpsc::Sender<Chunk>,
     mut on_progress: impl FnMut(u64),
 ) -> Infallible {
-    while let Ok(space) = to.reserve().await {
+    while let Ok(permit) = to.reserve().await {
         let mut chunk = Vec::with_capacity(CHUNK_SIZE);
         let read = tokio::time::timeout(IDLE_TIMEOUT, input.read_buf(&mut chunk)).await;
         let read = read.unwrap_or_else(|_| Err(sender_error("the sender stopped sending data")));
         let has_more = matches!(read, Ok(1..));
         on_progress(chunk.len() as u64);
-        space.send(read.map(|_| chunk));
+        permit.send(read.map(|_| chunk));
         if !has_more {
             break;
         }
@@ -83,7 +83,7 @@ mod tests {
     async fn a_stream_arrives_in_parts() {
         let bytes: Vec<u8> = (0..1_000_000u32).map(|number| number as u8).collect();
         let mut input = bytes.as_slice();
-        let (chunks, mut feed) = feed();
+        let (chunks, mut feed) = blocking_channel();
         let mut half = vec![0; bytes.len() / 2];
         for part in 0..2 {
             let read = tokio::task::spawn_blocking(move || feed.read_exact(&mut half).map(|()| (feed, half)));

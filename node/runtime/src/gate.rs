@@ -22,7 +22,7 @@ struct Inner {
 
 #[derive(Debug, Default)]
 struct Guards {
-    next: u64,
+    last_id: u64,
     names: BTreeMap<u64, &'static str>,
 }
 
@@ -42,9 +42,9 @@ impl Gate {
     /// Enters the gate, until the guard is dropped.
     pub fn enter(&self, name: &'static str) -> Guard {
         let id = self.inner.change(|guards| {
-            guards.next += 1;
-            guards.names.insert(guards.next, name);
-            guards.next
+            guards.last_id += 1;
+            guards.names.insert(guards.last_id, name);
+            guards.last_id
         });
         Guard { inner: Arc::clone(&self.inner), id, name, _outer: None }
     }
@@ -65,13 +65,13 @@ impl Gate {
     }
 
     /// Waits until there are no guards. Cancel-safe.
-    pub async fn empty(&self) {
+    pub async fn wait_until_empty(&self) {
         // The sender lives in `self`, so the channel cannot close while we wait.
         let _ = self.inner.count.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Waits until no guard has this name. Cancel-safe.
-    pub async fn without(&self, name: &'static str) {
+    pub async fn wait_until_released(&self, name: &'static str) {
         let mut count = self.inner.count.subscribe();
         while self.names().contains(&name) {
             // The sender lives in `self`, so the channel cannot close.
@@ -101,7 +101,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn within(mut self, outer: Guard) -> Self {
+    pub(crate) fn with_outer_guard(mut self, outer: Guard) -> Self {
         self._outer = Some(Box::new(outer));
         self
     }
@@ -127,14 +127,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waits_for_the_last_guard() {
         let gate = Gate::new();
-        gate.empty().await;
+        gate.wait_until_empty().await;
         let a = gate.enter("a");
         let b = gate.enter("b");
         assert_eq!((gate.names(), gate.len()), (vec!["a", "b"], 2));
         drop(a);
-        assert!(tokio::time::timeout(Duration::from_secs(1), gate.empty()).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_secs(1), gate.wait_until_empty()).await.is_err());
         drop(b);
-        gate.empty().await;
+        gate.wait_until_empty().await;
         assert!(gate.is_empty());
     }
 
@@ -145,8 +145,8 @@ mod tests {
         let second = gate.enter("a");
         let _other = gate.enter("b");
         drop(first);
-        assert!(tokio::time::timeout(Duration::from_secs(1), gate.without("a")).await.is_err());
-        tokio::join!(gate.without("a"), async { drop(second) });
+        assert!(tokio::time::timeout(Duration::from_secs(1), gate.wait_until_released("a")).await.is_err());
+        tokio::join!(gate.wait_until_released("a"), async { drop(second) });
         assert_eq!(gate.names(), ["b"]);
     }
 }

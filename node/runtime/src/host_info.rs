@@ -20,20 +20,20 @@ impl HostInfo {
     /// Reads uname(2), /etc/os-release and /proc/meminfo. Values that cannot be read stay empty.
     pub fn read() -> Self {
         let uname = nix::sys::utsname::uname();
-        let word = |s: &std::ffi::OsStr| s.to_string_lossy().into_owned();
+        let to_text = |s: &std::ffi::OsStr| s.to_string_lossy().into_owned();
         let (kernel, kernel_version, architecture, hostname) = match &uname {
-            Ok(u) => (word(u.sysname()), word(u.release()), word(u.machine()), word(u.nodename())),
+            Ok(u) => (to_text(u.sysname()), to_text(u.release()), to_text(u.machine()), to_text(u.nodename())),
             Err(_) => Default::default(),
         };
         let release = os_release();
-        let from = |key: &str| release.get(key).cloned().unwrap_or_default();
+        let release_value = |key: &str| release.get(key).cloned().unwrap_or_default();
         HostInfo {
             hostname,
             kernel,
             kernel_version,
             architecture,
-            os_name: from("NAME"),
-            os_version: from("VERSION_ID"),
+            os_name: release_value("NAME"),
+            os_version: release_value("VERSION_ID"),
             cpus: crate::block_in_place(std::thread::available_parallelism).map_or(1, |n| n.get() as u32),
             memory: meminfo("MemTotal").unwrap_or(0),
         }
@@ -57,21 +57,21 @@ pub fn meminfo(key: &str) -> Option<u64> {
 }
 
 /// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without ZFS in the kernel.
-pub fn zfs_cache() -> u64 {
+pub fn zfs_cache_bytes() -> u64 {
     crate::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| reclaimable_arc_size(&text))
 }
 
 /// Returns the reclaimable size of the ZFS ARC in bytes: its size above its minimum.
 fn reclaimable_arc_size(arcstats: &str) -> u64 {
-    let figure = |name: &str| -> Option<u64> {
+    let statistic = |name: &str| -> Option<u64> {
         let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
         line.split_whitespace().nth(2)?.parse().ok()
     };
-    figure("size").unwrap_or(0).saturating_sub(figure("c_min").unwrap_or(0))
+    statistic("size").unwrap_or(0).saturating_sub(statistic("c_min").unwrap_or(0))
 }
 
 /// Returns the 1-minute load average.
-pub fn load1() -> f64 {
+pub fn load_average() -> f64 {
     let text = crate::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
 }

@@ -8,7 +8,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Closes all files but the standard streams. They would reach every program that this one starts, also those in guests.
 /// Call it while this program has no other threads, and has opened nothing itself.
-pub fn close() -> io::Result<()> {
+pub fn close_files() -> io::Result<()> {
     let number = |file: io::Result<DirEntry>| Ok(file?.file_name().to_string_lossy().parse::<RawFd>().ok());
     let open = std::fs::read_dir("/proc/self/fd")?.map(number).collect::<io::Result<Vec<_>>>()?;
     for file in open.into_iter().flatten().filter(|file| *file > 2) {

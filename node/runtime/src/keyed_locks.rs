@@ -18,7 +18,7 @@ impl<K, L> Default for KeyedLocks<K, L> {
 
 impl<K: Ord, L: Default> KeyedLocks<K, L> {
     /// Returns the lock of a key, not yet locked.
-    pub fn of(&self, key: K) -> Arc<L> {
+    pub fn lock_for(&self, key: K) -> Arc<L> {
         let mut all = self.0.lock();
         if let Some(lock) = all.get(&key).and_then(Weak::upgrade) {
             return lock;
@@ -33,12 +33,12 @@ impl<K: Ord, L: Default> KeyedLocks<K, L> {
 impl<K: Ord> KeyedLocks<K> {
     /// Locks a key until the guard is dropped; waits for the current holder.
     pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
-        self.of(key).lock_owned().await
+        self.lock_for(key).lock_owned().await
     }
 
     /// Like [`Self::lock`], but returns `None` if the key is locked.
     pub fn try_lock(&self, key: K) -> Option<OwnedMutexGuard<()>> {
-        self.of(key).try_lock_owned().ok()
+        self.lock_for(key).try_lock_owned().ok()
     }
 
     /// Whether the lock of a key is held or being acquired.

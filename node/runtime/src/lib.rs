@@ -3,12 +3,12 @@
 //! ```text
 //! Shutdown --- token: "please stop" ---> tasks, loops, accept queues
 //!     \------- gate:  "who is still here?" <--- one named guard per running task
-//! Supervisor = Shutdown + what a task's panic or error means (OnExit)
+//! Supervisor = Shutdown + what a task's panic or error means (OnPanic)
 //! CommandRunner: HostRunner (real processes) | ScriptedRunner (tests)
 //! ```
 //!
 //! Invariants: `tokio::spawn` and process creation appear in this crate only; a panic in a task is always caught,
-//! logged once with the task's name, and handled as its [`OnExit`] says; a child process never outlives its deadline or
+//! logged once with the task's name, and handled as its [`OnPanic`] says; a child process never outlives its deadline or
 //! the future that runs it (unless it became a daemon in a session of its own).
 //!
 //! On failure: a fatal task cancels the whole [`Shutdown`]; the program then drains and exits. Guests are not our
@@ -35,7 +35,7 @@ mod task;
 
 pub use backoff::Backoff;
 pub use command::{
-    Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming,
+    AttachedCommand, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, StreamingCommand,
     scripted::{Answer, ScriptedRunner},
 };
 pub use fs::{ignore_missing, replace_file};
@@ -43,7 +43,7 @@ pub use gate::{Gate, Guard};
 pub use idle_cache::IdleCache;
 pub use keyed_locks::KeyedLocks;
 pub use shutdown::Shutdown;
-pub use supervisor::{OnExit, Supervisor};
+pub use supervisor::{OnPanic, Supervisor};
 pub use task::{Panicked, Task, block_in_place, spawn, spawn_blocking};
 
 /// Any error that a supervised task may end with.

@@ -8,13 +8,18 @@ pub fn counter(registry: &Registry, name: &str, help: &str) -> prometheus::Resul
     Ok(counter)
 }
 
-pub fn seconds(registry: &Registry, name: &str, help: &str) -> prometheus::Result<Histogram> {
+pub fn seconds_histogram(registry: &Registry, name: &str, help: &str) -> prometheus::Result<Histogram> {
     let histogram = Histogram::with_opts(HistogramOpts::new(name, help))?;
     registry.register(Box::new(histogram.clone()))?;
     Ok(histogram)
 }
 
-pub fn buckets(registry: &Registry, name: &str, help: &str, bounds: &[f64]) -> prometheus::Result<Histogram> {
+pub fn histogram_with_buckets(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    bounds: &[f64],
+) -> prometheus::Result<Histogram> {
     let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(bounds.to_vec()))?;
     registry.register(Box::new(histogram.clone()))?;
     Ok(histogram)

@@ -50,7 +50,7 @@ impl Shutdown {
     pub fn guard(&self, name: &'static str) -> Guard {
         let guard = self.gate.enter(name);
         match &self.parent {
-            Some(parent) => guard.within(parent.guard(name)),
+            Some(parent) => guard.with_outer_guard(parent.guard(name)),
             None => guard,
         }
     }
@@ -61,8 +61,8 @@ impl Shutdown {
     }
 
     /// Waits until there are no guards. The error names those left at the deadline.
-    pub async fn finished(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
-        match tokio::time::timeout(deadline, self.gate.empty()).await {
+    pub async fn wait_until_finished(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
+        match tokio::time::timeout(deadline, self.gate.wait_until_empty()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(self.gate.names()),
         }
@@ -80,9 +80,9 @@ mod tests {
         let guard = child.guard("worker");
         parent.cancel();
         child.cancelled().await;
-        assert_eq!(parent.finished(Duration::from_secs(1)).await, Err(vec!["worker"]));
+        assert_eq!(parent.wait_until_finished(Duration::from_secs(1)).await, Err(vec!["worker"]));
         drop(guard);
-        assert_eq!(parent.finished(Duration::from_secs(1)).await, Ok(()));
+        assert_eq!(parent.wait_until_finished(Duration::from_secs(1)).await, Ok(()));
     }
 
     #[test]

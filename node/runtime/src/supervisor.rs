@@ -20,15 +20,15 @@ use tracing::{debug, error, warn};
 use crate::task::{Panicked, catch_panic};
 use crate::{Backoff, BoxError, Shutdown, chain};
 
-const RESTART_MIN: Duration = Duration::from_millis(100);
-const RESTART_MAX: Duration = Duration::from_secs(30);
+const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// One run of a task that is restarted.
 type Attempt = BoxFuture<'static, Result<(), BoxError>>;
 
 /// Reaction to a task's panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnExit {
+pub enum OnPanic {
     /// The program cannot continue without it: everything is asked to stop.
     Fatal,
     /// The task must keep running. A one-shot future cannot be created again, so for [`Supervisor::spawn`] this is
@@ -55,16 +55,16 @@ impl Supervisor {
         Self::new(self.shutdown.child())
     }
 
-    /// Runs a task to its end. A panic is caught, logged, and handled as `on_exit` says; returning is always fine.
-    pub fn spawn<F>(&self, name: &'static str, on_exit: OnExit, fut: F)
+    /// Runs a task to its end. A panic is caught, logged, and handled as `on_panic` says; returning is always fine.
+    pub fn spawn<F>(&self, name: &'static str, on_panic: OnPanic, fut: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.spawn_boxed(name, on_exit, Box::pin(fut));
+        self.spawn_boxed(name, on_panic, Box::pin(fut));
     }
 
     /// Not generic, so that its code and that of tokio's task exist once.
-    fn spawn_boxed(&self, name: &'static str, on_exit: OnExit, fut: BoxFuture<'static, ()>) {
+    fn spawn_boxed(&self, name: &'static str, on_panic: OnPanic, fut: BoxFuture<'static, ()>) {
         let guard = self.shutdown.guard(name);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
@@ -73,12 +73,12 @@ impl Supervisor {
                 debug!(task = name, "task ended");
                 return;
             };
-            match on_exit {
-                OnExit::Fatal | OnExit::Restart => {
+            match on_panic {
+                OnPanic::Fatal | OnPanic::Restart => {
                     error!(task = name, error = %panicked, "fatal; shutting down");
                     shutdown.cancel();
                 }
-                OnExit::Log => error!(task = name, error = %panicked, "task lost"),
+                OnPanic::Log => error!(task = name, error = %panicked, "task lost"),
             }
         });
     }
@@ -98,7 +98,7 @@ impl Supervisor {
         let token = self.shutdown.token();
         tokio::spawn(async move {
             let _guard = guard;
-            let mut backoff = Backoff::new(RESTART_MIN, RESTART_MAX);
+            let mut backoff = Backoff::new(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
             while !token.is_cancelled() {
                 let started = Instant::now();
                 // `make` runs inside, so that its own panic is caught as well.
@@ -108,7 +108,7 @@ impl Supervisor {
                     Ok(Err(error)) => chain(&*error),
                     Err(Panicked { message, .. }) => format!("panicked: {message}"),
                 };
-                if started.elapsed() > RESTART_MAX {
+                if started.elapsed() > MAX_RESTART_DELAY {
                     backoff.reset();
                 }
                 let delay = backoff.next_delay();
@@ -131,11 +131,11 @@ impl Supervisor {
     /// Waits until all tasks and guards are gone. It does not ask them to stop: cancel the shutdown first. The error
     /// names those left at the deadline.
     pub async fn drain(&self, deadline: Duration) -> Result<(), Vec<&'static str>> {
-        self.shutdown.finished(deadline).await
+        self.shutdown.wait_until_finished(deadline).await
     }
 
     /// Number of tasks and guards.
-    pub fn running(&self) -> usize {
+    pub fn running_count(&self) -> usize {
         self.shutdown.gate().len()
     }
 }
@@ -155,17 +155,17 @@ mod tests {
     async fn a_fatal_panic_cancels_everything() {
         let s = supervisor();
         let waiting = s.shutdown().clone();
-        s.spawn("waits", OnExit::Log, async move { waiting.cancelled().await });
-        s.spawn("dies", OnExit::Fatal, async { panic!("boom") });
+        s.spawn("waits", OnPanic::Log, async move { waiting.cancelled().await });
+        s.spawn("dies", OnPanic::Fatal, async { panic!("boom") });
         s.shutdown().cancelled().await;
         s.drain(Duration::from_secs(5)).await.unwrap();
-        assert_eq!(s.running(), 0);
+        assert_eq!(s.running_count(), 0);
     }
 
     #[tokio::test]
     async fn a_logged_panic_stops_nothing_else() {
         let s = supervisor();
-        s.spawn("dies", OnExit::Log, async { panic!("boom") });
+        s.spawn("dies", OnPanic::Log, async { panic!("boom") });
         s.drain(Duration::from_secs(5)).await.unwrap();
         assert!(!s.shutdown().is_cancelled());
     }
@@ -193,7 +193,7 @@ mod tests {
     async fn no_restart_while_stopping_and_stuck_tasks_are_named() {
         let s = supervisor();
         s.spawn_restarting("flaky", || async { Err("always".into()) });
-        s.spawn("stuck", OnExit::Log, std::future::pending());
+        s.spawn("stuck", OnPanic::Log, std::future::pending());
         tokio::time::sleep(Duration::from_secs(1)).await;
         s.shutdown().cancel();
         assert_eq!(s.drain(Duration::from_secs(60)).await, Err(vec!["stuck"]));
@@ -204,12 +204,12 @@ mod tests {
         let s = supervisor();
         let child = s.child();
         let token = child.shutdown().token();
-        child.spawn("inner", OnExit::Log, async move { token.cancelled().await });
-        s.spawn("outer", OnExit::Log, std::future::pending());
-        assert_eq!((s.running(), child.running()), (2, 1));
+        child.spawn("inner", OnPanic::Log, async move { token.cancelled().await });
+        s.spawn("outer", OnPanic::Log, std::future::pending());
+        assert_eq!((s.running_count(), child.running_count()), (2, 1));
         child.shutdown().cancel();
         child.drain(Duration::from_secs(1)).await.unwrap();
         assert!(!s.shutdown().is_cancelled());
-        assert_eq!(s.running(), 1);
+        assert_eq!(s.running_count(), 1);
     }
 }

@@ -34,13 +34,13 @@ pub(crate) async fn catch_panic<T>(name: &'static str, fut: impl Future<Output =
 }
 
 /// The result of a task. Tokio generates several kilobytes of code for each type of task, so all have the same type.
-type Erased = Box<dyn Any + Send>;
+type ErasedOutput = Box<dyn Any + Send>;
 
-fn erase<T: Send + 'static>(value: T) -> Erased {
+fn erase<T: Send + 'static>(value: T) -> ErasedOutput {
     Box::new(value)
 }
 
-fn restore<T: 'static>(value: Erased) -> T {
+fn downcast_output<T: 'static>(value: ErasedOutput) -> T {
     *value.downcast().expect("a task returns the type that it was started with")
 }
 
@@ -48,7 +48,7 @@ fn restore<T: 'static>(value: Erased) -> T {
 #[derive(Debug)]
 pub struct Task<T> {
     name: &'static str,
-    handle: JoinHandle<Result<Erased, Panicked>>,
+    handle: JoinHandle<Result<ErasedOutput, Panicked>>,
     output: PhantomData<fn() -> T>,
 }
 
@@ -62,7 +62,10 @@ where
     Task { name, handle: spawn_erased(name, Box::pin(fut.map(erase))), output: PhantomData }
 }
 
-fn spawn_erased(name: &'static str, fut: BoxFuture<'static, Erased>) -> JoinHandle<Result<Erased, Panicked>> {
+fn spawn_erased(
+    name: &'static str,
+    fut: BoxFuture<'static, ErasedOutput>,
+) -> JoinHandle<Result<ErasedOutput, Panicked>> {
     tokio::spawn(catch_panic(name, fut))
 }
 
@@ -76,8 +79,11 @@ where
     run_blocking(name, Box::new(move || erase(work())))
 }
 
-async fn run_blocking<T: 'static>(name: &'static str, work: Box<dyn FnOnce() -> Erased + Send>) -> Result<T, Panicked> {
-    tokio::task::spawn_blocking(work).await.map(restore).map_err(|error| join_error(name, error))
+async fn run_blocking<T: 'static>(
+    name: &'static str,
+    work: Box<dyn FnOnce() -> ErasedOutput + Send>,
+) -> Result<T, Panicked> {
+    tokio::task::spawn_blocking(work).await.map(downcast_output).map_err(|error| join_error(name, error))
 }
 
 /// Runs short blocking work, such as a few file calls, on the calling thread. If that is an async worker, its other tasks
@@ -121,7 +127,7 @@ impl<T> Task<T> {
         T: 'static,
     {
         let name = self.name;
-        (&mut self.handle).await.unwrap_or_else(|error| Err(join_error(name, error))).map(restore)
+        (&mut self.handle).await.unwrap_or_else(|error| Err(join_error(name, error))).map(downcast_output)
     }
 }
 

@@ -30,19 +30,23 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Returns `None` if ACME is not configured.
-    pub(super) fn of(config: &BTreeMap<String, String>) -> Option<Self> {
+    pub(super) fn from_config(config: &BTreeMap<String, String>) -> Option<Self> {
         let domain = ACME_DOMAIN.of(config)?.to_ascii_lowercase();
         Some(Settings { domain, directory: ACME_CA_URL.of(config), email: ACME_EMAIL.of(config) })
     }
 
     /// Returns the value for [`WebCertificate::order`].
-    pub(super) fn order(&self) -> String {
+    pub(super) fn order_key(&self) -> String {
         format!("{} {}", self.domain, self.directory)
     }
 }
 
 /// Obtains a certificate, and stores it as the cluster's web certificate.
-pub(super) async fn place(cluster: &dyn Cluster, https: Arc<dyn Https>, settings: &Settings) -> Result<()> {
+pub(super) async fn obtain_certificate(
+    cluster: &dyn Cluster,
+    https: Arc<dyn Https>,
+    settings: &Settings,
+) -> Result<()> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact = contact.as_deref();
     let new = NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
@@ -50,7 +54,7 @@ pub(super) async fn place(cluster: &dyn Cluster, https: Arc<dyn Https>, settings
     let (account, _) = builder.create(&new, settings.directory.clone(), None).await.map_err(without_sources)?;
     let names = [Identifier::Dns(settings.domain.clone())];
     let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(without_sources)?;
-    answer(cluster, &mut order, settings).await?;
+    answer_challenge(cluster, &mut order, settings).await?;
     let status = order.poll_ready(&POLLING).await;
     if !matches!(status, Ok(OrderStatus::Ready)) {
         let why = challenge_failure(&mut order).await.or(status.err().map(|error| error.to_string()));
@@ -58,16 +62,19 @@ pub(super) async fn place(cluster: &dyn Cluster, https: Arc<dyn Https>, settings
     }
     let key = order.finalize().await.map_err(without_sources)?;
     let certificate = order.poll_certificate(&POLLING).await.map_err(without_sources)?;
-    basalt_api::serve::tls::web(&certificate, &key, None).context("the authority's certificate is unusable")?;
+    basalt_api::serve::tls::web_config(&certificate, &key, None).context("the authority's certificate is unusable")?;
     // An administrator may have turned ACME off meanwhile, and uploaded a certificate.
-    ensure!(Settings::of(&cluster.view().config).as_ref() == Some(settings), "the settings changed during the order");
-    let issued = WebCertificate { certificate, key, order: settings.order() };
+    ensure!(
+        Settings::from_config(&cluster.view().config).as_ref() == Some(settings),
+        "the settings changed during the order"
+    );
+    let issued = WebCertificate { certificate, key, order: settings.order_key() };
     cluster.propose(Command::Cluster(ClusterCommand::SetWebCertificate(issued))).await?;
     Ok(())
 }
 
 /// Stores the answer to the challenge, and asks the authority to connect. The member that it reaches catches up first.
-async fn answer(cluster: &dyn Cluster, order: &mut Order, settings: &Settings) -> Result<()> {
+async fn answer_challenge(cluster: &dyn Cluster, order: &mut Order, settings: &Settings) -> Result<()> {
     let mut authorizations = order.authorizations();
     let mut authorization =
         authorizations.next().await.context("the order has no authorization")?.map_err(without_sources)?;
@@ -89,7 +96,7 @@ fn challenge_certificate(settings: &Settings, digest: &[u8]) -> Result<WebCertif
     Ok(WebCertificate {
         certificate: params.self_signed(&key)?.pem(),
         key: key.serialize_pem(),
-        order: settings.order(),
+        order: settings.order_key(),
     })
 }
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_backup::browse::{Browser, Mount};
-use basalt_backup::repository::{Repository, Saved, belongs_to, is_volume_series};
+use basalt_backup::repository::{BackupEntry, Repository, belongs_to, is_volume_series};
 use basalt_backup::targets::BackupTargets;
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId, backup_target as model};
 use basalt_pools::Pools;
 use basalt_port::PortError;
-use basalt_port::backup_targets::{BackupTargets as Port, Stored, StoredFile, StoredSeries};
-use basalt_port::backups::{BackupFile, Growth};
+use basalt_port::backup_targets::{BackupTargets as Port, StoredBackup, StoredFile, StoredSeries};
+use basalt_port::backups::{BackupFile, GrowthAllowance};
 use basalt_port::files::FileError;
 use basalt_port::volumes::IncomingVolume;
 use basalt_runtime::{IdleCache, chain};
 use basalt_step::StepError;
-use basalt_step::port_error::{of_kind, refused};
+use basalt_step::port_error::{from_kind, from_step_error};
 use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use basalt_types::backup_file::{AttachedVolume, Index};
@@ -44,66 +44,67 @@ pub struct NodeBackupTargets {
 fn to_port_error(error: Error) -> PortError {
     match error.kind() {
         ErrorKind::Host => PortError::Unavailable(chain(&error)),
-        kind => of_kind(kind, chain(&error)),
+        kind => from_kind(kind, chain(&error)),
     }
 }
 
-fn id(series: VolumeId, guid: Guid) -> String {
+fn backup_id(series: VolumeId, guid: Guid) -> String {
     format!("{series}.{guid}")
 }
 
 /// Opens the target, and finds a backup there by its [`id`].
-async fn find(
+async fn find_backup(
     backup_targets: &BackupTargets,
     backup_target: &BackupTargetName,
     id: &str,
-) -> Result<(Repository, VolumeId, Saved), PortError> {
+) -> Result<(Repository, VolumeId, BackupEntry), PortError> {
     let missing = || PortError::NotFound(format!("Backup {id:?}"));
     let (series, guid) = id.split_once('.').ok_or_else(missing)?;
     let series: VolumeId = series.parse().map_err(|_| missing())?;
     let guid: Guid = guid.parse().map_err(|_| missing())?;
     let backup_target = backup_targets.open(backup_target).await.map_err(to_port_error)?;
-    let saved = backup_target.saved(series).await.map_err(to_port_error)?.into_iter().find(|saved| saved.guid == guid);
+    let saved =
+        backup_target.list_backups(series).await.map_err(to_port_error)?.into_iter().find(|saved| saved.guid == guid);
     Ok((backup_target, series, saved.ok_or_else(missing)?))
 }
 
 /// Reads the index that describes the instance or volume of a backup.
-async fn index(backup_target: &Repository, series: VolumeId, saved: &Saved) -> Result<Index, Error> {
-    let subject = backup_target.manifest(series, saved).await?.subject;
+async fn read_index(backup_target: &Repository, series: VolumeId, saved: &BackupEntry) -> Result<Index, Error> {
+    let subject = backup_target.read_manifest(series, saved).await?.subject;
     let invalid = |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
     serde_json::from_value(subject).map_err(invalid)
 }
 
 async fn read_series(backup_target: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
-    let all = backup_target.saved(series).await?;
+    let all = backup_target.list_backups(series).await?;
     if all.is_empty() {
         return Ok(None);
     }
-    let mut found = Index { name: series.to_string(), ..Index::default() };
+    let mut newest_index = Index { name: series.to_string(), ..Index::default() };
     for saved in all.iter().rev() {
-        match index(backup_target, series, saved).await {
+        match read_index(backup_target, series, saved).await {
             // A damaged manifest must not hide the other backups. The error is reported when that backup is used.
             Err(error) if error.kind() == ErrorKind::Invalid => {}
             read => {
-                found = read?;
+                newest_index = read?;
                 break;
             }
         }
     }
-    let damaged = backup_target.damaged(series, &all).await?;
-    let backups = all.iter().map(|saved| Stored {
-        id: id(series, saved.guid),
+    let damaged = backup_target.list_damaged(series, &all).await?;
+    let backups = all.iter().map(|saved| StoredBackup {
+        id: backup_id(series, saved.guid),
         created_at: saved.at,
         size: saved.bytes,
         incremental: saved.base.is_some(),
         damaged: damaged.contains(&saved.guid),
         volumes: Vec::new(),
     });
-    Ok(Some(StoredSeries { id: series, index: found, backups: backups.collect() }))
+    Ok(Some(StoredSeries { id: series, index: newest_index, backups: backups.collect() }))
 }
 
 /// Adds the backups of attached volumes to those of their instances, and drops any that belong to none.
-fn grouped(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
+fn group_by_instance(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
     let (volumes, mut roots): (Vec<_>, Vec<_>) = all.partition(|series| is_volume_series(series.id));
     for StoredSeries { id, index, backups } in volumes {
         let Some(root) = roots.iter_mut().find(|root| belongs_to(id, root.id)) else { continue };
@@ -124,16 +125,16 @@ fn grouped(all: impl Iterator<Item = StoredSeries>) -> Vec<StoredSeries> {
 
 #[async_trait]
 impl Port for NodeBackupTargets {
-    async fn begin(&self, backup_target: &model::BackupTarget) -> Result<(), PortError> {
-        self.backup_targets.begin(backup_target).await.map(drop).map_err(to_port_error)
+    async fn check_and_initialize(&self, backup_target: &model::BackupTarget) -> Result<(), PortError> {
+        self.backup_targets.open_or_initialise(backup_target).await.map(drop).map_err(to_port_error)
     }
 
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
         let backup_target = self.backup_targets.open(backup_target).await.map_err(to_port_error)?;
-        let all = backup_target.series().await.map_err(to_port_error)?;
+        let all = backup_target.list_series().await.map_err(to_port_error)?;
         let found = stream::iter(all).map(|series| read_series(&backup_target, series)).buffered(CONCURRENT_READS);
         let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(to_port_error)?;
-        Ok(grouped(found.into_iter().flatten()))
+        Ok(group_by_instance(found.into_iter().flatten()))
     }
 
     async fn open(
@@ -143,8 +144,8 @@ impl Port for NodeBackupTargets {
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
         let origin = (Arc::clone(&self.backup_targets), backup_target.clone());
-        let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-        let index = index(&backup_target, series, &saved).await.map_err(to_port_error)?;
+        let (backup_target, series, saved) = find_backup(&self.backup_targets, backup_target, id).await?;
+        let index = read_index(&backup_target, series, &saved).await.map_err(to_port_error)?;
         let volumes: Vec<VolumeId> =
             index.volumes.iter().filter_map(|volume| volume.id.split_once('.')?.0.parse().ok()).collect();
         backup_target.check_group(series, saved.guid, &volumes).await.map_err(to_port_error)?;
@@ -152,22 +153,27 @@ impl Port for NodeBackupTargets {
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
         Ok(Box::new(OpenedBackup {
             index,
-            content: Content { backup_target, series, guid: saved.guid, check, pools, origin },
+            content: RestoreSource { backup_target, series, guid: saved.guid, verifies_data: check, pools, origin },
             incoming_volumes,
         }))
     }
 
-    async fn file(&self, backup_target: &BackupTargetName, id: &str, path: &Path) -> Result<StoredFile, FileError> {
+    async fn open_file(
+        &self,
+        backup_target: &BackupTargetName,
+        id: &str,
+        path: &Path,
+    ) -> Result<StoredFile, FileError> {
         let open = async {
-            let (repository, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-            let index = index(&repository, series, &saved).await.map_err(to_port_error)?;
-            Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::all((series, saved.guid), &index))))
+            let (repository, series, saved) = find_backup(&self.backup_targets, backup_target, id).await?;
+            let index = read_index(&repository, series, &saved).await.map_err(to_port_error)?;
+            Ok::<_, PortError>(Arc::new(Browser::new(repository, Mount::list((series, saved.guid), &index))))
         };
         self.browsers.get((backup_target.clone(), id.to_owned()), BROWSER_TIMEOUT, open).await?.open(path).await
     }
 
     async fn remove(&self, name: &BackupTargetName, id: &str) -> Result<(), PortError> {
-        let (backup_target, series, saved) = find(&self.backup_targets, name, id).await?;
+        let (backup_target, series, saved) = find_backup(&self.backup_targets, name, id).await?;
         if is_volume_series(series) {
             return Err(PortError::Conflict(
                 "this volume is part of the backup of an instance: delete that one".into(),
@@ -187,7 +193,7 @@ impl Port for NodeBackupTargets {
 #[derive(Debug)]
 struct OpenedBackup {
     index: Index,
-    content: Content,
+    content: RestoreSource,
     incoming_volumes: Arc<IncomingVolumes>,
 }
 
@@ -196,7 +202,7 @@ impl BackupFile for OpenedBackup {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
+    fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>, growth: GrowthAllowance) -> Box<dyn IncomingVolume> {
         let OpenedBackup { content, incoming_volumes, .. } = *self;
         Box::new(PendingRestore { id, content, growth, incoming_volumes })
     }
@@ -204,11 +210,11 @@ impl BackupFile for OpenedBackup {
 
 /// Content to restore into a volume.
 #[derive(Debug)]
-struct Content {
+struct RestoreSource {
     backup_target: Repository,
     series: VolumeId,
     guid: Guid,
-    check: bool,
+    verifies_data: bool,
     pools: Arc<Pools>,
     /// The target, which is checked for damage if the restore fails.
     origin: (Arc<BackupTargets>, BackupTargetName),
@@ -217,8 +223,8 @@ struct Content {
 #[derive(Debug)]
 struct PendingRestore {
     id: VolumeId,
-    content: Content,
-    growth: Growth,
+    content: RestoreSource,
+    growth: GrowthAllowance,
     incoming_volumes: Arc<IncomingVolumes>,
 }
 
@@ -227,23 +233,27 @@ impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
-        incoming_volumes.offer(id, self).await.map_err(refused)
+        incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }
 
 #[async_trait]
 impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let PendingRestore { content: Content { backup_target, series, guid, check, pools, origin }, growth, .. } =
-            *self;
+        let PendingRestore {
+            content: RestoreSource { backup_target, series, guid, verifies_data: check, pools, origin },
+            growth,
+            ..
+        } = *self;
         let progress = Progress::new();
-        let _shown = pools.transfers.show(to.id, &progress);
-        let restored =
-            backup_target.restore(series, guid, store, &growth::widened(store, to, &growth), check, &progress).await;
+        let _shown = pools.transfers.publish_progress(to.id, &progress);
+        let restored = backup_target
+            .restore(series, guid, store, &growth::with_maximum_size(store, to, &growth), check, &progress)
+            .await;
         if restored.is_err() {
             let (targets, name) = origin;
             targets.request_check(&name, series).await;
         }
-        growth::fit(store, to, growth, restored).await
+        growth::apply_final_size(store, to, growth, restored).await
     }
 }

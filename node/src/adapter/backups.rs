@@ -11,13 +11,13 @@ use async_trait::async_trait;
 use basalt_backup::archive::{self, Contents, Part, Snapshot, Streams, Subject, owners};
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
-use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
+use basalt_port::backups::{BackupFile, Backups, ChunkStream, Export, GrowthAllowance};
 use basalt_port::volumes::IncomingVolume;
-use basalt_runtime::{OnExit, chain, spawn_blocking};
+use basalt_runtime::{OnPanic, chain, spawn_blocking};
 use basalt_step::StepError;
-use basalt_step::port_error::{error, refused};
-use basalt_step::user_error::answer;
-use basalt_storage::shift::Ids;
+use basalt_step::port_error::{from_step_error, from_storage_error};
+use basalt_step::user_error::redact_for_response;
+use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{NewVolume, Point, Progress, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use basalt_transfer::volume::VolumeSender;
@@ -32,7 +32,7 @@ use super::growth;
 /// Number of chunks of a file that are buffered for its receiver.
 const QUEUE_DEPTH: usize = 4;
 /// How error messages name the destination of a restore.
-const PLACE: &str = "the storage pool";
+const DESTINATION_NAME: &str = "the storage pool";
 
 /// Access to backup files, through the pools and the agent.
 #[derive(Debug, Clone)]
@@ -43,24 +43,27 @@ pub struct NodeBackups {
 
 #[async_trait]
 impl Backups for NodeBackups {
-    async fn export(&self, export: Export) -> Result<Pieces, PortError> {
+    async fn export(&self, export: Export) -> Result<ChunkStream, PortError> {
         let Export { backup, pool, mut index, snapshots, enclosed } = export;
         let id = backup.volume;
         let store = self.sender.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let subject = subject(&index.kind)?;
+        let subject = parse_subject(&index.kind)?;
         let config = (subject != Subject::Volume).then(|| index::write(&index.config)).transpose()?;
         let point = if backup.options.in_place { Point::Now } else { Point::Snapshot(backup.id) };
         let parts = index.snapshots.iter().zip(snapshots);
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });
         let parts: Vec<Part> = parts.chain([Part { point, name: String::new(), config }]).collect();
-        let held = if backup.options.in_place {
-            self.sender.lock_unused(id).await.map_err(refused)?
+        let volume_lock = if backup.options.in_place {
+            self.sender.lock_unused(id).await.map_err(from_step_error)?
         } else {
             self.sender.pools.lock(id).read().await
         };
-        self.sender.check_not_moving(id).map_err(refused)?;
-        let streams =
-            if backup.options.optimized { Streams::measure(&store, id, &parts).await.map_err(error)? } else { None };
+        self.sender.check_not_moving(id).map_err(from_step_error)?;
+        let streams = if backup.options.optimized {
+            Streams::measure(&store, id, &parts).await.map_err(from_storage_error)?
+        } else {
+            None
+        };
         index.optimized = streams.is_some();
         let file = archive::Export {
             volume: id,
@@ -71,24 +74,26 @@ impl Backups for NodeBackups {
             created_at: backup.created_at,
             compression: backup.options.compression,
         };
-        let (chunks, mut produced) = mpsc::channel(QUEUE_DEPTH);
-        let (ended, end) = oneshot::channel();
-        let enclosed = enclosed::pieces(Arc::new(self.clone()), enclosed);
-        self.sender.supervisor.spawn("export backup", OnExit::Log, async move {
-            let _held = held;
+        let (chunks, mut chunk_receiver) = mpsc::channel(QUEUE_DEPTH);
+        let (result_sender, end) = oneshot::channel();
+        let enclosed = enclosed::stream_chunks(Arc::new(self.clone()), enclosed);
+        self.sender.supervisor.spawn("export backup", OnPanic::Log, async move {
+            let _held = volume_lock;
             // The send fails only if the client has gone.
-            let _ = ended.send(file.write_enclosing(&store, chunks, &Progress::new(), enclosed).await);
+            let _ = result_sender.send(file.write_enclosing(&store, chunks, &Progress::new(), enclosed).await);
         });
-        let Some(first) = produced.recv().await else {
-            let failed = end.await.unwrap_or(Ok(())).map_err(error);
+        let Some(first) = chunk_receiver.recv().await else {
+            let failed = end.await.unwrap_or(Ok(())).map_err(from_storage_error);
             return Err(failed.err().unwrap_or_else(|| PortError::Unavailable("this member is stopping".into())));
         };
-        let rest = stream::unfold(produced, |mut produced| async move { Some((produced.recv().await?, produced)) });
+        let rest = stream::unfold(chunk_receiver, |mut chunk_receiver| async move {
+            Some((chunk_receiver.recv().await?, chunk_receiver))
+        });
         // Only an error indicates to the client that the file is incomplete.
         let end = stream::once(end).filter_map(move |end| async move {
             let why = match end {
                 Ok(Ok(())) => return None,
-                Ok(Err(error)) => answer(chain(&error)),
+                Ok(Err(error)) => redact_for_response(chain(&error)),
                 Err(_) => "this member is stopping".to_owned(),
             };
             tracing::warn!(volume = %id, why, "cannot finish a backup file");
@@ -98,27 +103,27 @@ impl Backups for NodeBackups {
     }
 
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {
-        let mut file = archive::BackupFile::open(file).await.map_err(error)?;
+        let mut file = archive::BackupFile::open(file).await.map_err(from_storage_error)?;
         let text = file.index().to_vec();
         let (mut index, config) = parse_in_background(text, index::read).await?;
         index.config = match config {
             Some(config) => config,
             None => {
-                let (rest, text) = file.config().await.map_err(error)?;
+                let (rest, text) = file.read_config().await.map_err(from_storage_error)?;
                 file = rest;
                 parse_in_background(text, index::read_config).await?
             }
         };
-        let subject = subject(&index.kind)?;
+        let subject = parse_subject(&index.kind)?;
         index::check(&index)?;
-        let (ids, of_snapshots) = owners::of(&index)?;
+        let (ids, of_snapshots) = owners::id_maps(&index)?;
         let file = SharedFile::new(file);
         Ok(Box::new(OpenedBackup {
             file,
             index,
             subject,
-            ids,
-            of_snapshots,
+            id_mapping: ids,
+            snapshot_id_mappings: of_snapshots,
             progress: Progress::new(),
             backups: self.clone(),
         }))
@@ -134,12 +139,12 @@ async fn parse_in_background<T: Send + 'static>(
     result.unwrap_or_else(|panicked| Err(PortError::Internal(panicked.to_string())))
 }
 
-fn subject(kind: &str) -> Result<Subject, PortError> {
+fn parse_subject(kind: &str) -> Result<Subject, PortError> {
     match kind {
         // Backups of old LXD releases have no type, and are always containers.
         "" | "container" => Ok(Subject::Container),
         "virtual-machine" => Ok(Subject::Vm),
-        index::CUSTOM => Ok(Subject::Volume),
+        index::CUSTOM_VOLUME_TYPE => Ok(Subject::Volume),
         other => Err(PortError::Invalid(format!(
             "this is a backup of type {other:?}: only instances and volumes can be imported"
         ))),
@@ -152,8 +157,8 @@ struct OpenedBackup {
     file: SharedFile,
     index: Index,
     subject: Subject,
-    ids: Ids,
-    of_snapshots: Vec<Ids>,
+    id_mapping: ForeignIdMap,
+    snapshot_id_mappings: Vec<ForeignIdMap>,
     progress: Progress,
     backups: NodeBackups,
 }
@@ -163,20 +168,33 @@ impl BackupFile for OpenedBackup {
         &self.index
     }
 
-    fn enclosed(&self) -> Vec<Box<dyn BackupFile>> {
+    fn enclosed_files(&self) -> Vec<Box<dyn BackupFile>> {
         let backups: Arc<dyn Backups> = Arc::new(self.backups.clone());
-        enclosed::files(&backups, &self.file, &self.index)
+        enclosed::list_files(&backups, &self.file, &self.index)
     }
 
     fn mark_as_move(&mut self) {
         self.progress.mark_as_move();
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        let OpenedBackup { file, index, subject, ids, of_snapshots, progress, backups } = *self;
+    fn restore(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        growth: GrowthAllowance,
+    ) -> Box<dyn IncomingVolume> {
+        let OpenedBackup {
+            file,
+            index,
+            subject,
+            id_mapping: ids,
+            snapshot_id_mappings: of_snapshots,
+            progress,
+            backups,
+        } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
-        let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
+        let contents = Contents { subject, snapshots, ids, backend: index.backend, max_disk_bytes: None };
         Box::new(PendingRestore { id, file, contents, growth, progress, backups })
     }
 }
@@ -187,7 +205,7 @@ struct PendingRestore {
     id: VolumeId,
     file: SharedFile,
     contents: Contents,
-    growth: Growth,
+    growth: GrowthAllowance,
     progress: Progress,
     backups: NodeBackups,
 }
@@ -197,7 +215,7 @@ impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.backups.incoming_volumes);
-        incoming_volumes.offer(id, self).await.map_err(refused)
+        incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }
 
@@ -205,10 +223,12 @@ impl IncomingVolume for PendingRestore {
 impl Fill for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let PendingRestore { file, contents, growth, progress, backups, .. } = *self;
-        let contents = Contents { largest_disk: growth::max_size(to, &growth), ..contents };
+        let contents = Contents { max_disk_bytes: growth::max_size(to, &growth), ..contents };
         let file = file.take().map_err(|why| StepError::Refused(why.to_string()))?;
-        let restored = file.restore(store, PLACE, &growth::widened(store, to, &growth), &contents, &progress).await;
-        backups.sender.pools.transfers.note_losses(to.id, &progress);
-        growth::fit(store, to, growth, restored).await
+        let restored = file
+            .restore(store, DESTINATION_NAME, &growth::with_maximum_size(store, to, &growth), &contents, &progress)
+            .await;
+        backups.sender.pools.transfers.record_flattened(to.id, &progress);
+        growth::apply_final_size(store, to, growth, restored).await
     }
 }

@@ -36,13 +36,13 @@ impl NodeDoctor {
     }
 
     /// Returns the problems that block guests from their networks; `None` before the networks are set up.
-    async fn obstacles(&self) -> Option<Vec<Finding>> {
-        let Ok(blocked) = timeout(DEADLINE, self.networks.blocked()).await else {
+    async fn check_blocked_networks(&self) -> Option<Vec<Finding>> {
+        let Ok(blocked) = timeout(DEADLINE, self.networks.find_blocked_networks()).await else {
             let what = "the firewall has too many rules to check now";
             return Some(vec![Finding::new(NOTE, "firewall", what, "see `basalt warning list` for the last result")]);
         };
         let finding = |(network, blockage): (NetworkName, Blockage)| {
-            let (check, page) = if blockage.by_firewall {
+            let (check, page) = if blockage.is_caused_by_firewall {
                 ("firewall", manual::path("firewall.md"))
             } else {
                 (NETWORKS_CHECK, manual::path("networks.md"))
@@ -54,8 +54,8 @@ impl NodeDoctor {
     }
 
     /// Sends a packet through the tunnel to each other member.
-    async fn broken_tunnels(&self, view: &StateView) -> Option<Finding> {
-        let me = self.backup_targets.cluster.standing().me;
+    async fn check_tunnels(&self, view: &StateView) -> Option<Finding> {
+        let me = self.backup_targets.cluster.raft_status().me;
         let silent = match self.networks.unreachable_members(view, me).await {
             Ok(silent) if silent.is_empty() => return None,
             Ok(silent) => silent,
@@ -71,9 +71,9 @@ impl NodeDoctor {
         Some(Finding::new(ERROR, NETWORKS_CHECK, what, remedy))
     }
 
-    async fn backup_keys(&self, view: &StateView) -> Vec<Finding> {
-        let me = self.backup_targets.cluster.standing().me;
-        let mut found = Vec::new();
+    async fn check_backup_keys(&self, view: &StateView) -> Vec<Finding> {
+        let me = self.backup_targets.cluster.raft_status().me;
+        let mut findings = Vec::new();
         for target in view.backup_targets.values() {
             let Err(error) = self.backup_targets.check_files(target).await else { continue };
             // Warn even if no instance here uses the target, because instances may move here.
@@ -83,18 +83,22 @@ impl NodeDoctor {
                 "copy the file from another member, with mode 0600: see {}",
                 manual::path("scheduled-backups.md")
             );
-            found.push(Finding::new(severity, "backups", what, remedy));
+            findings.push(Finding::new(severity, "backups", what, remedy));
         }
-        found
+        findings
     }
 }
 
 #[async_trait]
 impl Doctor for NodeDoctor {
     async fn examine(&self, view: &StateView, facts: &HostFacts) -> Checkup {
-        let host = examine_host(&self.state_dir, facts.clone(), view.initialised());
-        let (mut checkup, obstacles, tunnels, keys) =
-            tokio::join!(host, self.obstacles(), self.broken_tunnels(view), timeout(DEADLINE, self.backup_keys(view)));
+        let host = examine_host(&self.state_dir, facts.clone(), view.is_initialised());
+        let (mut checkup, obstacles, tunnels, keys) = tokio::join!(
+            host,
+            self.check_blocked_networks(),
+            self.check_tunnels(view),
+            timeout(DEADLINE, self.check_backup_keys(view))
+        );
         if let Some(found) = obstacles {
             checkup.add("firewall", []);
             checkup.add(NETWORKS_CHECK, found.into_iter().chain(tunnels));
@@ -106,11 +110,11 @@ impl Doctor for NodeDoctor {
         checkup
     }
 
-    async fn link(&self, cluster_address: &str, api_address: &str) -> Link {
+    async fn probe_link(&self, cluster_address: &str, api_address: &str) -> Link {
         crate::host_checks::link(cluster_address, api_address).await
     }
 
-    fn log(&self) -> String {
+    fn recent_log(&self) -> String {
         crate::log::recent()
     }
 }
@@ -118,8 +122,10 @@ impl Doctor for NodeDoctor {
 /// Runs the checks that need no agent.
 pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: bool) -> Checkup {
     let host = Host { root: "/".into(), state_dir: state_dir.to_owned(), facts, is_member };
-    let (mut checkup, spare) =
-        tokio::join!(crate::host_checks::examine(host, &HostRunner), timeout(DEADLINE, reserve::spare(state_dir)));
+    let (mut checkup, spare) = tokio::join!(
+        crate::host_checks::examine(host, &HostRunner),
+        timeout(DEADLINE, reserve::spare_bytes(state_dir))
+    );
     let (severity, state) = match spare {
         Ok(Ok(0)) => (ERROR, "is full, except for its reserve at most"),
         Ok(Ok(spare)) if spare < LOW_SPACE_THRESHOLD => (WARNING, "has less than 1GiB free beyond its reserve"),

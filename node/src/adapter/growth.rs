@@ -1,10 +1,10 @@
 //! Lets a restored volume exceed the size that was saved with it, as far as its project allows.
 //!
 //! ```text
-//!  widened: the most that it may take --restore--> fit: its own size, or else one that holds the content
+//!  with_maximum_size --restore--> apply_final_size: its own size, or else one that holds the content
 //! ```
 
-use basalt_port::backups::Growth;
+use basalt_port::backups::GrowthAllowance;
 use basalt_step::StepError;
 use basalt_storage::volume::raised_size;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
@@ -13,34 +13,34 @@ use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume,
 const UNLIMITED: u64 = 1 << 50;
 
 /// Returns the size limit of a volume. An ISO image has none: its content determines its size.
-fn size(to: &NewVolume) -> Option<u64> {
+fn size_limit(to: &NewVolume) -> Option<u64> {
     to.size.filter(|size| *size > 0 && to.content != Content::Iso)
 }
 
 /// Returns the largest size that the project allows for a volume.
-pub(super) fn max_size(to: &NewVolume, growth: &Growth) -> Option<u64> {
-    Some(size(to)?.saturating_add(growth.spare?))
+pub(super) fn max_size(to: &NewVolume, growth: &GrowthAllowance) -> Option<u64> {
+    Some(size_limit(to)?.saturating_add(growth.spare_bytes?))
 }
 
 fn has_fixed_size(store: &Store, to: &NewVolume) -> bool {
-    to.content == Content::Files && store.volumes.formats_files()
+    to.content == Content::Files && store.volumes.has_file_system_per_volume()
 }
 
 /// Returns the volume to restore the content to. A disk gets the size that it was saved with.
-pub(super) fn widened(store: &Store, to: &NewVolume, growth: &Growth) -> NewVolume {
-    let Some(size) = size(to) else { return *to };
+pub(super) fn with_maximum_size(store: &Store, to: &NewVolume, growth: &GrowthAllowance) -> NewVolume {
+    let Some(size) = size_limit(to) else { return *to };
     if has_fixed_size(store, to) {
         return *to;
     }
     let size = (to.content == Content::Files).then(|| max_size(to, growth).unwrap_or(UNLIMITED.max(size)));
-    NewVolume { size, accounting: Accounting { reserves: false, ..to.accounting }, ..*to }
+    NewVolume { size, accounting: Accounting { reserves_space: false, ..to.accounting }, ..*to }
 }
 
-/// Gives the [`widened`] volume its final size, if it was `restored`. Removes it if that fails.
-pub(super) async fn fit(
+/// Gives the [`with_maximum_size`] volume its final size, if it was `restored`. Removes it if that fails.
+pub(super) async fn apply_final_size(
     store: &Store,
     to: &NewVolume,
-    growth: Growth,
+    growth: GrowthAllowance,
     restored: Result<(), Error>,
 ) -> Result<(), StepError> {
     let max_size = max_size(to, &growth);
@@ -51,10 +51,10 @@ pub(super) async fn fit(
         )),
         false => explain_error(error, max_size),
     })?;
-    let Some(size) = size(to) else { return Ok(()) };
+    let Some(size) = size_limit(to) else { return Ok(()) };
     match resize(store, to, size, max_size.unwrap_or(u64::MAX)).await {
         Ok(None) => Ok(()),
-        Ok(Some(raised)) => growth.raised.send(raised).map_err(|_| "the restore was cancelled".into()),
+        Ok(Some(raised)) => growth.new_size.send(raised).map_err(|_| "the restore was cancelled".into()),
         Err(error) => {
             store.volumes.destroy(to.id).await?;
             Err(explain_error(error, max_size))

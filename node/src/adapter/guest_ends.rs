@@ -1,15 +1,15 @@
 //! Publishes lifecycle events for guests that stop or are deleted without an API request.
 
-use basalt_agent::instance::end::{End, EndKind};
+use basalt_agent::instance::end::{GuestExit, GuestExitKind};
 use basalt_service::event::{EventHub, LifecycleEvent};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 /// Runs as long as the agent exists.
-pub async fn publish(mut ends: Receiver<End>, events: EventHub) {
+pub async fn publish(mut ends: Receiver<GuestExit>, events: EventHub) {
     loop {
         match ends.recv().await {
-            Ok(end) => events.lifecycle(lifecycle_event(end)),
+            Ok(end) => events.publish_lifecycle(lifecycle_event(end)),
             Err(RecvError::Lagged(missed)) => {
                 tracing::warn!(missed, "too many guests have ended at once to report each")
             }
@@ -18,11 +18,11 @@ pub async fn publish(mut ends: Receiver<End>, events: EventHub) {
     }
 }
 
-fn lifecycle_event(End { project, name, kind }: End) -> LifecycleEvent {
+fn lifecycle_event(GuestExit { project, name, kind }: GuestExit) -> LifecycleEvent {
     let (action, reason) = match kind {
-        EndKind::Shutdown => ("instance-shutdown", None),
-        EndKind::Crash(why) => ("instance-crashed", Some(why)),
-        EndKind::Deletion => ("instance-deleted", Some("ephemeral".to_owned())),
+        GuestExitKind::Shutdown => ("instance-shutdown", None),
+        GuestExitKind::Crash(why) => ("instance-crashed", Some(why)),
+        GuestExitKind::Deletion => ("instance-deleted", Some("ephemeral".to_owned())),
     };
     LifecycleEvent {
         action: action.into(),
@@ -41,9 +41,9 @@ mod tests {
     #[test]
     fn a_crash_has_its_own_event() {
         let one = basalt_model::testing::instance("a");
-        let event = |kind| lifecycle_event(End { project: one.project.clone(), name: one.name.clone(), kind });
-        let crashed = event(EndKind::Crash("panic".into()));
-        assert_eq!([event(EndKind::Shutdown).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
+        let event = |kind| lifecycle_event(GuestExit { project: one.project.clone(), name: one.name.clone(), kind });
+        let crashed = event(GuestExitKind::Crash("panic".into()));
+        assert_eq!([event(GuestExitKind::Shutdown).action, crashed.action], ["instance-shutdown", "instance-crashed"]);
         assert_eq!(crashed.context["reason"], "panic");
     }
 }

@@ -5,26 +5,26 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
-use basalt_migration::pause_lock::Paused;
+use basalt_migration::pause_lock::PauseLocks;
 use basalt_model::instance::{Engine, ScreenProtocol};
 use basalt_model::microvm::REMEDY;
 use basalt_model::{Cluster, InstanceId};
 use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
-use basalt_step::user_error::{answer, own_paths, plain};
+use basalt_step::user_error::{configured_paths, redact, redact_for_response};
 
 /// Access to guests, through their drivers.
 #[derive(Debug)]
 pub struct NodeGuests {
     pub cluster: Arc<dyn Cluster>,
     pub drivers: Drivers,
-    pub paused: Arc<Paused>,
+    pub paused: Arc<PauseLocks>,
 }
 
 impl NodeGuests {
     fn driver(&self, id: InstanceId) -> Result<Option<&dyn InstanceDriver>, PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
-        Ok(self.drivers.of(instance).map(|driver| &**driver))
+        Ok(self.drivers.for_instance(instance).map(|driver| &**driver))
     }
 
     fn access(&self, id: InstanceId) -> Result<&dyn GuestAccess, PortError> {
@@ -43,7 +43,7 @@ impl NodeGuests {
     }
 }
 
-pub(super) fn error(error: Error) -> PortError {
+pub(super) fn to_port_error(error: Error) -> PortError {
     match error {
         Error::NotFound { .. } | Error::NotRunning { .. } => PortError::NotRunning,
         // These messages are safe to show: they quote the user's request or the guest agent, with paths inside the
@@ -51,7 +51,7 @@ pub(super) fn error(error: Error) -> PortError {
         Error::Unsupported(_) | Error::OverLimit(_) | Error::NoAgent { .. } => PortError::Invalid(error.to_string()),
         Error::Epoch { .. } | Error::Timeout { .. } => PortError::Conflict(error.user_message()),
         Error::Host(_) | Error::Frozen { .. } | Error::Step { .. } | Error::Deferred { .. } | Error::Changes(_) => {
-            PortError::Internal(answer(error.user_message()))
+            PortError::Internal(redact_for_response(error.user_message()))
         }
     }
 }
@@ -64,7 +64,7 @@ fn log_error(why: Error) -> PortError {
              list --all` show why it failed earlier"
                 .into(),
         ),
-        other => error(other),
+        other => to_port_error(other),
     }
 }
 
@@ -74,33 +74,37 @@ struct Process(Box<dyn basalt_driver::GuestProcess>);
 #[async_trait]
 impl GuestProcess for Process {
     fn signal(&self, signal: i32) -> Result<(), PortError> {
-        self.0.signal(signal).map_err(error)
+        self.0.signal(signal).map_err(to_port_error)
     }
 
     fn resize(&self, columns: u16, rows: u16) -> Result<(), PortError> {
-        self.0.resize(columns, rows).map_err(error)
+        self.0.resize(columns, rows).map_err(to_port_error)
     }
 
     async fn wait(&mut self) -> Result<i32, PortError> {
-        self.0.wait().await.map_err(error)
+        self.0.wait().await.map_err(to_port_error)
     }
 }
 
-type Opened = (GuestIo, Box<dyn GuestProcess>);
+type OpenedProcess = (GuestIo, Box<dyn GuestProcess>);
 
-fn opened((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> Opened {
+fn wrap_process((io, process): (GuestIo, Box<dyn basalt_driver::GuestProcess>)) -> OpenedProcess {
     (io, Box::new(Process(process)))
 }
 
 #[async_trait]
 impl Guests for NodeGuests {
-    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<Opened, PortError> {
+    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<OpenedProcess, PortError> {
         let access = self.access(id)?;
-        self.paused.enter(id, || access.exec(id, request.clone())).await.map(opened).map_err(error)
+        self.paused
+            .retry_after_pause(id, || access.exec(id, request.clone()))
+            .await
+            .map(wrap_process)
+            .map_err(to_port_error)
     }
 
-    async fn console(&self, id: InstanceId) -> Result<Opened, PortError> {
-        self.access(id)?.console(id).await.map(opened).map_err(error)
+    async fn console(&self, id: InstanceId) -> Result<OpenedProcess, PortError> {
+        self.access(id)?.console(id).await.map(wrap_process).map_err(to_port_error)
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
@@ -108,22 +112,22 @@ impl Guests for NodeGuests {
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), PortError> {
-        self.access(id)?.clear_console_log(id).await.map_err(error)
+        self.access(id)?.clear_console_log(id).await.map_err(to_port_error)
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
         let log = self.access(id)?.engine_log(id).await.map_err(log_error)?;
         let view = self.cluster.view();
-        let own = view.instances.get(&id).map(|instance| own_paths(&view, instance)).unwrap_or_default();
-        Ok(plain(&String::from_utf8_lossy(&log), &own).into_bytes())
+        let own = view.instances.get(&id).map(|instance| configured_paths(&view, instance)).unwrap_or_default();
+        Ok(redact(&String::from_utf8_lossy(&log), &own).into_bytes())
     }
 
     async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, PortError> {
-        self.screens(id)?.screen(id, protocol).await.map_err(error)
+        self.screens(id)?.screen_socket(id, protocol).await.map_err(to_port_error)
     }
 
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {
-        self.screens(id)?.screenshot(id).await.map_err(error)
+        self.screens(id)?.screenshot(id).await.map_err(to_port_error)
     }
 }
 

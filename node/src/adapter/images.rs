@@ -8,9 +8,9 @@ use basalt_model::{Cluster, Fingerprint};
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
-use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
+use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, PublishRequest};
 use basalt_remote::image_facts::facts;
-use basalt_step::port_error::error;
+use basalt_step::port_error::from_storage_error;
 use basalt_storage::image::Import;
 
 /// Access to images, through the image cache.
@@ -30,26 +30,26 @@ struct Upload {
 
 #[async_trait]
 impl ImageUpload for Upload {
-    async fn metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
+    async fn write_metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
         if self.in_rootfs {
             Err(PortError::Invalid("the metadata part must come before the rootfs part".into()))
         } else {
-            self.import.write(&bytes).await.map_err(error)
+            self.import.write(&bytes).await.map_err(from_storage_error)
         }
     }
 
-    async fn rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
+    async fn write_rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
         if !self.in_rootfs {
-            self.import.start_rootfs().await.map_err(error)?;
+            self.import.start_rootfs().await.map_err(from_storage_error)?;
             self.in_rootfs = true;
         }
-        self.import.write(&bytes).await.map_err(error)
+        self.import.write(&bytes).await.map_err(from_storage_error)
     }
 
     async fn finish(self: Box<Self>) -> Result<ImageFacts, PortError> {
         let image_cache = Arc::clone(&self.image_cache);
         let cluster = Arc::clone(&self.cluster);
-        let info = self.import.finish(None).await.map_err(error)?;
+        let info = self.import.finish(None).await.map_err(from_storage_error)?;
         image_cache.protect(info.fingerprint.clone(), &cluster.view());
         Ok(facts(info))
     }
@@ -57,18 +57,22 @@ impl ImageUpload for Upload {
 
 #[async_trait]
 impl Images for NodeImages {
-    async fn publish(&self, wanted: Publish, say: &(dyn Fn(u64) + Send + Sync)) -> Result<ImageFacts, PortError> {
-        self.make(wanted, say).await
+    async fn publish(
+        &self,
+        request: PublishRequest,
+        report_progress: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<ImageFacts, PortError> {
+        self.create_from_instance(request, report_progress).await
     }
 
-    async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError> {
-        let import = self.image_cache.store.begin_import().await.map_err(error)?;
+    async fn begin_upload(&self) -> Result<Box<dyn ImageUpload>, PortError> {
+        let import = self.image_cache.store.begin_import().await.map_err(from_storage_error)?;
         let image_cache = Arc::clone(&self.image_cache);
         let cluster = Arc::clone(&self.cluster);
         Ok(Box::new(Upload { import, in_rootfs: false, image_cache, cluster }))
     }
 
-    async fn keep(&self, image: &Image) -> Result<(), PortError> {
+    async fn fetch_and_protect(&self, image: &Image) -> Result<(), PortError> {
         // Protect the image before looking for its files: a sweep may be under way.
         self.image_cache.protect(image.fingerprint.clone(), &self.cluster.view());
         let files = self.files(image).await;
@@ -81,8 +85,8 @@ impl Images for NodeImages {
 
     async fn files(&self, image: &Image) -> Result<ImageFiles, PortError> {
         let view = self.cluster.view();
-        let me = self.cluster.standing().me;
-        let files = self.image_cache.files(me, image, |node| view.online(node)).await;
+        let me = self.cluster.raft_status().me;
+        let files = self.image_cache.ensure_files(me, image, |node| view.is_online(node)).await;
         let files = files.map_err(|why| PortError::Unavailable(why.to_string()))?;
         Ok(ImageFiles { metadata: files.metadata, rootfs: files.rootfs })
     }

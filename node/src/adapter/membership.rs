@@ -15,7 +15,7 @@ use basalt_raft::{NodeIdentity, RaftCluster, pki};
 use basalt_runtime::clock::Clock;
 use basalt_service::cluster_address::cluster_address;
 
-use crate::announce::Abilities;
+use crate::announce::HostCapabilities;
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat::callback::cluster_port_answers;
 use crate::peer::join;
@@ -26,24 +26,24 @@ pub struct NodeMembership {
     pub raft: Arc<RaftCluster>,
     pub peers: Arc<PeerClient>,
     pub clock: Clock,
-    pub abilities: Abilities,
+    pub abilities: HostCapabilities,
     pub facts: HostFacts,
     pub identity_dir: PathBuf,
     /// Where this node listens for clients, and for other members.
     pub listen: SocketAddr,
     pub cluster_listen: SocketAddr,
     /// Allows only one attempt at a time.
-    pub busy: tokio::sync::Mutex<()>,
+    pub attempt_lock: tokio::sync::Mutex<()>,
     /// Receives each new identity of this node.
-    pub identified: tokio::sync::watch::Sender<Option<Arc<NodeIdentity>>>,
+    pub identity_sender: tokio::sync::watch::Sender<Option<Arc<NodeIdentity>>>,
 }
 
-fn internal(error: impl std::error::Error + 'static) -> PortError {
+fn internal_error(error: impl std::error::Error + 'static) -> PortError {
     PortError::Internal(basalt_runtime::chain(&error))
 }
 
 /// Splits `host:port` or `[v6]:port`; the port defaults to 8443.
-fn split(address: &str) -> Result<(String, u16), PortError> {
+fn split_address(address: &str) -> Result<(String, u16), PortError> {
     let bad = || PortError::Invalid(format!("server_address: {address:?} is not an address such as 10.0.0.1:8443"));
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().map_err(|_| bad())?),
@@ -62,13 +62,15 @@ fn split(address: &str) -> Result<(String, u16), PortError> {
 
 impl NodeMembership {
     fn announcement(&self, api_address: &str) -> Result<Announcement, PortError> {
-        let (host, port) = split(api_address)?;
-        Ok(self.abilities.announce(format!("{host}:{port}"), cluster_address(&host, self.listen, self.cluster_listen)))
+        let (host, port) = split_address(api_address)?;
+        Ok(self
+            .abilities
+            .announcement(format!("{host}:{port}"), cluster_address(&host, self.listen, self.cluster_listen)))
     }
 
     /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
     async fn wait_for_leader(&self) -> Result<StateView, PortError> {
-        let me = self.raft.standing().me;
+        let me = self.raft.raft_status().me;
         let wait_for_leader = async {
             let mut view = self.raft.view();
             while !view.members.contains_key(&me) {
@@ -82,10 +84,10 @@ impl NodeMembership {
     }
 
     /// Handles a repeated join request, in case this node was killed during the first one: it may already be a member.
-    async fn joined_before(&self, ticket: &JoinTicket) -> Result<(), PortError> {
+    async fn check_repeated_join(&self, ticket: &JoinTicket) -> Result<(), PortError> {
         let view = self.wait_for_leader().await?;
-        let served = pki::fingerprint(&view.secrets.api_certificate).map_err(internal)?;
-        let name = view.members.get(&self.raft.standing().me).map(|member| member.name.clone());
+        let served = pki::fingerprint(&view.secrets.api_certificate).map_err(internal_error)?;
+        let name = view.members.get(&self.raft.raft_status().me).map(|member| member.name.clone());
         if served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
             Ok(())
         } else {
@@ -103,17 +105,17 @@ impl NodeMembership {
 
 #[async_trait]
 impl Membership for NodeMembership {
-    async fn bootstrap(&self, wanted: Bootstrap) -> Result<(), PortError> {
-        let _one = self.busy.lock().await;
+    async fn bootstrap(&self, settings: Bootstrap) -> Result<(), PortError> {
+        let _one = self.attempt_lock.lock().await;
         self.check_standalone()?;
-        let announced = self.announcement(&wanted.api_address)?;
+        let announced = self.announcement(&settings.api_address)?;
         let cluster_id = uuid::Uuid::new_v4();
-        let (host, _) = split(&wanted.api_address)?;
-        let names = [wanted.name.to_string(), host.trim_start_matches('[').trim_end_matches(']').to_owned()];
-        let secrets = pki::make_secrets(cluster_id, &names).map_err(internal)?;
+        let (host, _) = split_address(&settings.api_address)?;
+        let names = [settings.name.to_string(), host.trim_start_matches('[').trim_end_matches(']').to_owned()];
+        let secrets = pki::make_secrets(cluster_id, &names).map_err(internal_error)?;
         let id = NodeId(1);
-        let request = pki::node_request(&wanted.name).map_err(internal)?;
-        let certificate = pki::sign_node(&secrets, &request.csr, id, &wanted.name).map_err(internal)?;
+        let request = pki::node_request(&settings.name).map_err(internal_error)?;
+        let certificate = pki::sign_node(&secrets, &request.csr, id, &settings.name).map_err(internal_error)?;
         let identity = NodeIdentity {
             node_id: id,
             cluster_id,
@@ -125,8 +127,8 @@ impl Membership for NodeMembership {
         let at = self.clock.now();
         let member = Member {
             id,
-            name: wanted.name,
-            certificate: pki::fingerprint(&certificate).map_err(internal)?,
+            name: settings.name,
+            certificate: pki::fingerprint(&certificate).map_err(internal_error)?,
             certificate_pem: certificate,
             joined_at: at,
             redeemed: None,
@@ -143,30 +145,30 @@ impl Membership for NodeMembership {
             announced,
         };
         let init = Init { cluster_id, secrets, member, at };
-        self.raft.bootstrap(init, identity).await.map_err(internal)?;
-        self.identified.send_replace(self.raft.identity());
+        self.raft.bootstrap(init, identity).await.map_err(internal_error)?;
+        self.identity_sender.send_replace(self.raft.identity());
         Ok(())
     }
 
-    async fn join(&self, ticket: JoinTicket, wanted: Bootstrap) -> Result<(), PortError> {
-        let _one = self.busy.lock().await;
+    async fn join(&self, ticket: JoinTicket, settings: Bootstrap) -> Result<(), PortError> {
+        let _one = self.attempt_lock.lock().await;
         if self.raft.identity().is_some() {
-            return self.joined_before(&ticket).await;
+            return self.check_repeated_join(&ticket).await;
         }
-        if wanted.name != ticket.name {
+        if settings.name != ticket.name {
             return Err(PortError::Invalid(format!("server_name: the token was made for {}", ticket.name)));
         }
-        let announced = self.announcement(&wanted.api_address)?;
-        let identity = join::ask(&self.identity_dir, &ticket, wanted.name, announced).await?;
-        self.raft.start_member(identity).await.map_err(internal)?;
-        join::done(&self.identity_dir);
-        self.identified.send_replace(self.raft.identity());
+        let announced = self.announcement(&settings.api_address)?;
+        let identity = join::request_admission(&self.identity_dir, &ticket, settings.name, announced).await?;
+        self.raft.start_member(identity).await.map_err(internal_error)?;
+        join::remove_attempt(&self.identity_dir);
+        self.identity_sender.send_replace(self.raft.identity());
         self.wait_for_leader().await.map(drop)
     }
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
         // Its health in the state is up to `cluster.offline_threshold` old, so the member itself is asked.
-        if force && (node == self.raft.standing().me || cluster_port_answers(node, &self.peers).await) {
+        if force && (node == self.raft.raft_status().me || cluster_port_answers(node, &self.peers).await) {
             return Err(PortError::Conflict(
                 "the member still answers, and force would forget its instances and volumes while they run: evacuate it \
                  and remove it without force, or stop basaltd on it first"
@@ -181,10 +183,10 @@ impl Membership for NodeMembership {
     }
 
     fn new_authority(&self) -> Result<Authority, PortError> {
-        pki::make_ca(self.raft.view().cluster_id).map_err(internal)
+        pki::make_ca(self.raft.view().cluster_id).map_err(internal_error)
     }
 
-    fn host(&self) -> HostFacts {
+    fn host_facts(&self) -> HostFacts {
         self.facts.clone()
     }
 }
@@ -195,12 +197,12 @@ mod tests {
 
     #[test]
     fn addresses_are_split_and_wildcards_refused() {
-        assert_eq!(split("10.0.0.1").unwrap(), ("10.0.0.1".into(), 8443));
-        assert_eq!(split("10.0.0.1:9000").unwrap(), ("10.0.0.1".into(), 9000));
-        assert_eq!(split("[fd42::1]:9000").unwrap(), ("[fd42::1]".into(), 9000));
-        assert_eq!(split("node1").unwrap(), ("node1".into(), 8443));
+        assert_eq!(split_address("10.0.0.1").unwrap(), ("10.0.0.1".into(), 8443));
+        assert_eq!(split_address("10.0.0.1:9000").unwrap(), ("10.0.0.1".into(), 9000));
+        assert_eq!(split_address("[fd42::1]:9000").unwrap(), ("[fd42::1]".into(), 9000));
+        assert_eq!(split_address("node1").unwrap(), ("node1".into(), 8443));
         for bad in ["", ":8443", "0.0.0.0:8443", "[::]:8443", "10.0.0.1:x"] {
-            assert!(split(bad).is_err(), "{bad}");
+            assert!(split_address(bad).is_err(), "{bad}");
         }
     }
 }

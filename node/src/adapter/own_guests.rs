@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use basalt_driver::{Drivers, State};
 use basalt_migration::lease::Leases;
 use basalt_model::instance::{Instance, Phase, Placement, Report};
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{Applied, Cluster, ClusterState, Command, InstanceId, ProposeError, ReadError, StateView, Version};
 use basalt_runtime::Shutdown;
 
@@ -26,14 +26,14 @@ struct Correction {
 
 /// A cluster whose local view shows the actual phase of this member's guests.
 #[derive(Debug)]
-pub struct WithOwnGuests {
+pub struct CorrectedCluster {
     cluster: Arc<dyn Cluster>,
     corrections: ArcSwap<BTreeMap<InstanceId, Correction>>,
 }
 
-impl WithOwnGuests {
+impl CorrectedCluster {
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
-        WithOwnGuests { cluster, corrections: ArcSwap::default() }
+        CorrectedCluster { cluster, corrections: ArcSwap::default() }
     }
 
     /// Keeps the corrections current until shutdown. The agent cannot do this: it does not start without a quorum.
@@ -43,7 +43,7 @@ impl WithOwnGuests {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 // The lease also ends for a member that hears the leader, but is not heard.
-                let is_isolated = self.cluster.standing().stale || !leases.is_held();
+                let is_isolated = self.cluster.raft_status().stale || !leases.is_held();
                 // Require two consecutive checks, so that a brief election causes no corrections.
                 let corrections =
                     if is_isolated && was_isolated { self.inspect(&drivers).await } else { BTreeMap::new() };
@@ -56,17 +56,17 @@ impl WithOwnGuests {
 
     async fn inspect(&self, drivers: &Drivers) -> BTreeMap<InstanceId, Correction> {
         let view = self.cluster.view();
-        let instances: Vec<&Instance> = view.undeleted_instances_on(self.cluster.standing().me).collect();
+        let instances: Vec<&Instance> = view.undeleted_instances_on(self.cluster.raft_status().me).collect();
         let mut corrections = BTreeMap::new();
         for instance in instances {
-            if let Some(correction) = correction(drivers, instance).await {
+            if let Some(correction) = find_correction(drivers, instance).await {
                 corrections.insert(instance.id, correction);
             }
         }
         corrections
     }
 
-    fn corrected(&self, view: StateView) -> StateView {
+    fn apply_corrections(&self, view: StateView) -> StateView {
         let corrections = self.corrections.load();
         if corrections.is_empty() {
             return view;
@@ -85,12 +85,12 @@ impl WithOwnGuests {
 }
 
 /// Compares a guest with its last report. A guest that is being moved is skipped.
-async fn correction(drivers: &Drivers, instance: &Instance) -> Option<Correction> {
+async fn find_correction(drivers: &Drivers, instance: &Instance) -> Option<Correction> {
     if !matches!(instance.placement, Placement::On { .. }) {
         return None;
     }
     let report = instance.current_report()?;
-    let guest = drivers.of(instance)?.inspect(instance.id).await.ok()?;
+    let guest = drivers.for_instance(instance)?.inspect(instance.id).await.ok()?;
     let phase = match guest.map(|guest| guest.state) {
         Some(State::Running) => Phase::Running,
         Some(State::Frozen) => Phase::Frozen,
@@ -101,13 +101,13 @@ async fn correction(drivers: &Drivers, instance: &Instance) -> Option<Correction
 }
 
 #[async_trait]
-impl Cluster for WithOwnGuests {
+impl Cluster for CorrectedCluster {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.cluster.propose(command).await
     }
 
     fn view(&self) -> StateView {
-        self.corrected(self.cluster.view())
+        self.apply_corrections(self.cluster.view())
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
@@ -115,14 +115,14 @@ impl Cluster for WithOwnGuests {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        self.corrected(self.cluster.changed_since(version).await)
+        self.apply_corrections(self.cluster.changed_since(version).await)
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
-        self.corrected(self.cluster.settings_changed_since(version).await)
+        self.apply_corrections(self.cluster.settings_changed_since(version).await)
     }
 
-    fn standing(&self) -> Standing {
-        self.cluster.standing()
+    fn raft_status(&self) -> RaftStatus {
+        self.cluster.raft_status()
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use basalt_model::Fingerprint;
 use basalt_model::instance::Instance;
 use basalt_port::PortError;
-use basalt_port::image::{ImageFacts, Publish};
+use basalt_port::image::{ImageFacts, PublishRequest};
 use basalt_remote::image_facts::facts;
-use basalt_step::port_error::error;
+use basalt_step::port_error::from_storage_error;
 use basalt_storage::image::{ImageInfo, Publication};
 use basalt_storage::{Point, Progress, TreeView};
 
@@ -19,30 +19,30 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 impl NodeImages {
     /// Creates the image. Fails if the instance was started in the meantime: its files would not be from a single point
     /// in time.
-    pub(super) async fn make(
+    pub(super) async fn create_from_instance(
         &self,
-        wanted: Publish,
+        request: PublishRequest,
         report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageFacts, PortError> {
-        let instance = self.instance(&wanted)?;
+        let instance = self.instance(&request)?;
         let running = || PortError::Conflict("Cannot export a running instance as an image".into());
-        if wanted.snapshot.is_none() && !is_stopped(&instance) {
+        if request.snapshot.is_none() && !is_stopped(&instance) {
             return Err(running());
         }
         let pool = self.cluster.view().root_pool(&instance.project, &instance.spec);
         let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let point = wanted.snapshot.map_or(Point::Now, Point::Snapshot);
-        let tree = store.snapshots.view(instance.id.into(), point).await.map_err(error)?;
-        let info = self.pack(tree, &instance, &wanted, report_progress).await?;
+        let point = request.snapshot.map_or(Point::Now, Point::Snapshot);
+        let tree = store.snapshots.view(instance.id.into(), point).await.map_err(from_storage_error)?;
+        let info = self.pack(tree, &instance, &request, report_progress).await?;
         // Every user request changes `run`, so even a short run is noticed.
-        if wanted.snapshot.is_none() && self.instance(&wanted)?.run != instance.run {
+        if request.snapshot.is_none() && self.instance(&request)?.run != instance.run {
             self.discard(&info.fingerprint).await?;
             return Err(running());
         }
         // Files of a snapshot that is deleted during the read look as if they had never existed.
-        if let Some(snapshot) = wanted.snapshot
-            && !store.snapshots.list(instance.id.into()).await.map_err(error)?.contains(&snapshot)
+        if let Some(snapshot) = request.snapshot
+            && !store.snapshots.list(instance.id.into()).await.map_err(from_storage_error)?.contains(&snapshot)
         {
             self.discard(&info.fingerprint).await?;
             return Err(PortError::Conflict("the snapshot was deleted in the meantime".into()));
@@ -55,23 +55,23 @@ impl NodeImages {
         &self,
         tree: TreeView,
         instance: &Instance,
-        wanted: &Publish,
+        request: &PublishRequest,
         report_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<ImageInfo, PortError> {
         let publication = Publication {
             architecture: instance.spec.architecture.clone(),
-            created_at: wanted.created_at,
-            expires_at: wanted.expires_at,
-            properties: wanted.properties.clone(),
-            compression: wanted.compression,
+            created_at: request.created_at,
+            expires_at: request.expires_at,
+            properties: request.properties.clone(),
+            compression: request.compression,
         };
         let progress = Progress::new();
         let mut packed = Box::pin(self.image_cache.store.publish(self.pools.runner(), tree, publication, &progress));
         loop {
             // `packed` is polled again after each report, so packing continues where it was.
             tokio::select! {
-                done = &mut packed => return done.map_err(error),
-                () = tokio::time::sleep(PROGRESS_INTERVAL) => report_progress(progress.get().0),
+                done = &mut packed => return done.map_err(from_storage_error),
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => report_progress(progress.done_and_total().0),
             }
         }
     }
@@ -80,16 +80,16 @@ impl NodeImages {
     async fn discard(&self, fingerprint: &Fingerprint) -> Result<(), PortError> {
         match self.cluster.view().image_with(fingerprint) {
             Some(_) => Ok(()),
-            None => self.image_cache.store.remove(fingerprint).await.map_err(error),
+            None => self.image_cache.store.remove(fingerprint).await.map_err(from_storage_error),
         }
     }
 
-    fn instance(&self, wanted: &Publish) -> Result<Instance, PortError> {
+    fn instance(&self, request: &PublishRequest) -> Result<Instance, PortError> {
         let view = self.cluster.view();
-        view.instances.get(&wanted.instance).cloned().ok_or_else(|| PortError::NotFound("Instance".into()))
+        view.instances.get(&request.instance).cloned().ok_or_else(|| PortError::NotFound("Instance".into()))
     }
 }
 
 fn is_stopped(instance: &Instance) -> bool {
-    !instance.runs() && instance.settled()
+    !instance.runs() && instance.is_settled()
 }

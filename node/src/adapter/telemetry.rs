@@ -12,7 +12,7 @@ use basalt_agent::network::zones::ZoneSource;
 use basalt_agent::{Agent, Networks, Samples};
 use basalt_controller::failover::StandbyAges;
 use basalt_controller::health::Heartbeats;
-use basalt_controller::network::Written;
+use basalt_controller::network::WrittenVersion;
 use basalt_controller::traffic::TrafficSums;
 use basalt_model::network::Network;
 use basalt_model::port::{Liveness, Load};
@@ -31,7 +31,7 @@ use crate::peer::traffic::PeerTraffic;
 #[derive(Debug)]
 pub struct NodeTelemetry {
     pub samples: Arc<Samples>,
-    pub others: Arc<PeerLiveStates>,
+    pub peer_live_states: Arc<PeerLiveStates>,
     pub standbys: PeerStandbys,
     pub traffic: PeerTraffic,
     pub networks: Arc<Networks>,
@@ -40,20 +40,20 @@ pub struct NodeTelemetry {
     /// Log file of ovn-controller.
     pub ovn_log: PathBuf,
     /// The state version that the northbound database holds, while this node leads.
-    pub written: Arc<Written>,
+    pub northbound_version: Arc<WrittenVersion>,
     /// Set once this node is a member.
     pub agent: OnceLock<Arc<Agent>>,
 }
 
 #[async_trait]
 impl Telemetry for NodeTelemetry {
-    async fn live(&self) -> BTreeMap<InstanceId, LiveState> {
-        let mut all = self.others.all().await;
-        all.extend(self.here());
+    async fn live_states(&self) -> BTreeMap<InstanceId, LiveState> {
+        let mut all = self.peer_live_states.all().await;
+        all.extend(self.local_live_states());
         all
     }
 
-    fn here(&self) -> BTreeMap<InstanceId, LiveState> {
+    fn local_live_states(&self) -> BTreeMap<InstanceId, LiveState> {
         self.samples.all()
     }
 
@@ -72,12 +72,12 @@ impl Telemetry for NodeTelemetry {
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
         // The timer has not measured a new pool yet.
         let mut all = self.agent.get().map(|agent| agent.pool_space()).unwrap_or_default();
-        all.extend(self.space.all());
+        all.extend(self.space.free_and_total());
         all
     }
 
-    fn pool_disks(&self) -> BTreeMap<String, u64> {
-        let open = self.standbys.pools.open().into_iter();
+    fn pool_device_numbers(&self) -> BTreeMap<String, u64> {
+        let open = self.standbys.pools.ready_pools().into_iter();
         open.filter_map(|(name, store)| Some((name.to_string(), store.volumes.device()?))).collect()
     }
 
@@ -122,30 +122,30 @@ impl Telemetry for NodeTelemetry {
     }
 
     async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
-        let applied = &self.networks.applied;
+        let applied = &self.networks.applied_versions;
         match part {
             HostPart::Networks => {
-                let errors = applied.networks(version).await.into_iter();
+                let errors = applied.wait_for_networks(version).await.into_iter();
                 if let Some(agent) = self.agent.get() {
-                    agent.check_follows_networks().await.map_err(PortError::Unavailable)?;
+                    agent.check_applies_network_changes().await.map_err(PortError::Unavailable)?;
                 }
                 Ok(errors.map(|(network, why)| (NetworkKey::in_default(network), why)).collect())
             }
             HostPart::Tunnels => {
-                applied.tunnels(version).await;
+                applied.wait_for_tunnels(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Zones => {
-                applied.zones(version).await;
+                applied.wait_for_zones(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Guests => {
                 let starting = || PortError::Unavailable("it is still starting".into());
-                self.agent.get().ok_or_else(starting)?.guests_follow(version).await;
+                self.agent.get().ok_or_else(starting)?.wait_for_guest_updates(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Northbound => {
-                let refusals = self.written.reached(version).await;
+                let refusals = self.northbound_version.wait_for_version(version).await;
                 refusals.ok_or_else(|| PortError::Unavailable("the northbound database cannot be reached".into()))
             }
         }
@@ -157,7 +157,7 @@ impl TrafficSums for NodeTelemetry {
     async fn sums(&self) -> (u32, Traffic) {
         let month = clock::month(clock::now());
         let own = match self.agent.get() {
-            Some(agent) => agent.traffic(month).await,
+            Some(agent) => agent.traffic_in_month(month).await,
             None => Traffic::new(),
         };
         (month, self.traffic.total(month, own).await)
@@ -165,7 +165,7 @@ impl TrafficSums for NodeTelemetry {
 }
 
 impl ZoneSource for NodeTelemetry {
-    fn written(&self, version: Version) {
-        self.networks.applied.zones_written(version);
+    fn on_zones_served(&self, version: Version) {
+        self.networks.applied_versions.record_zones_written(version);
     }
 }

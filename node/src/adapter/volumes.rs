@@ -11,9 +11,9 @@ use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use basalt_step::StepError;
-use basalt_step::port_error::{error, refused};
-use basalt_storage::image::reserve::Meter;
-use basalt_storage::{Attached, Build, Built, NewVolume, Store};
+use basalt_step::port_error::{from_step_error, from_storage_error};
+use basalt_storage::image::reserve::ReserveMeter;
+use basalt_storage::{Attached, Build, BuildStart, NewVolume, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
 use bytes::Bytes;
 use tokio::fs::File;
@@ -42,55 +42,55 @@ impl Volumes for NodeVolumes {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError> {
         let pool = self.cluster.view().pool_of(id).ok_or_else(|| PortError::NotFound("Storage volume".into()))?;
         let store = self.store(&pool)?;
-        let size = match store.volumes.open(id).await.map_err(error)? {
+        let size = match store.volumes.open(id).await.map_err(from_storage_error)? {
             None => return Ok(None),
             Some(Attached::Directory(_)) => None,
             Some(Attached::Device { size, .. }) => Some(size),
         };
-        let used = store.volumes.usage(id).await.map_err(error)?;
+        let used = store.volumes.usage(id).await.map_err(from_storage_error)?;
         Ok(Some(VolumeUsage { used, size }))
     }
 
     async fn bytes_to_move(&self, id: VolumeId, member: NodeId, pool: &PoolName) -> Option<u64> {
-        self.estimates.bytes(id, member, pool).await
+        self.estimates.bytes_to_move(id, member, pool).await
     }
 
-    async fn least_size(&self, id: VolumeId) -> Option<u64> {
-        self.estimates.least_size(id).await
+    async fn minimum_size(&self, id: VolumeId) -> Option<u64> {
+        self.estimates.minimum_size(id).await
     }
 
     fn flattened_subvolumes(&self, id: VolumeId) -> u64 {
-        self.pools.transfers.flattened(id)
+        self.pools.transfers.flattened_subvolumes(id)
     }
 
-    async fn unreleased(&self, id: VolumeId) -> Option<String> {
+    async fn in_use_reason(&self, id: VolumeId) -> Option<String> {
         // A damaged volume, or one in a missing pool, cannot be opened and must remain deletable.
-        self.estimates.sender.unreleased(id).await.ok().flatten()
+        self.estimates.sender.in_use_reason(id).await.ok().flatten()
     }
 
-    fn limits_files(&self, pool: &PoolName) -> bool {
+    fn can_limit_files(&self, pool: &PoolName) -> bool {
         // While the pool is not open, this is unknown, and no warning is needed.
-        self.store(pool).ok().is_none_or(|store| store.volumes.limits_files())
+        self.store(pool).ok().is_none_or(|store| store.volumes.can_limit_files())
     }
 
     async fn receive(&self, volume: &CustomVolume) -> Result<Box<dyn VolumeUpload>, PortError> {
         let store = self.store(&volume.pool)?;
         let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
-        let Built::New(mut build) = store.streams.build(&to, None).await.map_err(error)? else {
+        let BuildStart::New(mut build) = store.streams.build(&to, None).await.map_err(from_storage_error)? else {
             return Err(PortError::Conflict("the storage volume exists already".into()));
         };
-        let Attached::Device { disk, .. } = build.state(false, None).await.map_err(error)? else {
+        let Attached::Device { disk, .. } = build.begin_state(false, None).await.map_err(from_storage_error)? else {
             return Err(PortError::Invalid("only disks can be uploaded raw".into()));
         };
         let pool = volume.pool.clone();
         let file = File::options().write(true).open(disk).await.map_err(|error| write_error(&pool, &error))?;
         let incoming_volume =
             UploadedVolume { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
-        let meter = store.volumes.on_state_disk().map(Meter::new);
+        let meter = store.volumes.directory_on_state_disk().map(ReserveMeter::new);
         Ok(Box::new(Upload { pool, file, meter, length: 0, incoming_volume }))
     }
 
-    async fn images(&self, pool: &PoolName) -> Vec<Fingerprint> {
+    async fn unpacked_images(&self, pool: &PoolName) -> Vec<Fingerprint> {
         match self.store(pool) {
             Ok(store) => store.images.list().await.unwrap_or_default(),
             Err(_) => Vec::new(),
@@ -99,16 +99,16 @@ impl Volumes for NodeVolumes {
 
     async fn remove_image(&self, pool: &PoolName, fingerprint: &Fingerprint) -> Result<(), PortError> {
         let store = self.store(pool)?;
-        self.image_cache.discard(pool, &store, fingerprint).await.map_err(error)
+        self.image_cache.discard(pool, &store, fingerprint).await.map_err(from_storage_error)
     }
 
     async fn grow_pool(&self, pool: &PoolName, size: u64) -> Result<(), PortError> {
         self.store(pool)?;
-        self.pools.grow(self.cluster.standing().me, pool, size).await.map_err(error)
+        self.pools.grow(self.cluster.raft_status().me, pool, size).await.map_err(from_storage_error)
     }
 
     async fn remount_pool(&self, pool: &PoolName, options: &str) -> Result<(), PortError> {
-        self.pools.remount(self.cluster.standing().me, pool, options).await.map_err(error)
+        self.pools.remount(self.cluster.raft_status().me, pool, options).await.map_err(from_storage_error)
     }
 }
 
@@ -126,7 +126,7 @@ fn write_error(pool: &PoolName, error: &io::Error) -> PortError {
 struct Upload {
     pool: PoolName,
     file: File,
-    meter: Option<Meter>,
+    meter: Option<ReserveMeter>,
     length: u64,
     incoming_volume: UploadedVolume,
 }
@@ -135,7 +135,7 @@ struct Upload {
 impl VolumeUpload for Upload {
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError> {
         if let Some(meter) = &mut self.meter {
-            meter.admit(bytes.len() as u64).await.map_err(error)?;
+            meter.admit(bytes.len() as u64).await.map_err(from_storage_error)?;
         }
         self.file.write_all(&bytes).await.map_err(|error| write_error(&self.pool, &error))?;
         self.length += bytes.len() as u64;
@@ -163,7 +163,7 @@ impl IncomingVolume for UploadedVolume {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let id = self.id;
         let incoming_volumes = Arc::clone(&self.incoming_volumes);
-        incoming_volumes.offer(id, self).await.map_err(refused)
+        incoming_volumes.offer(id, self).await.map_err(from_step_error)
     }
 }
 

@@ -11,7 +11,7 @@ use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, WarningId};
 use basalt_pools::grow;
 use basalt_pools::health::Health;
-use basalt_pools::standby_copies::Late;
+use basalt_pools::standby_copies::OverdueCopies;
 use basalt_runtime::Shutdown;
 use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
@@ -27,19 +27,19 @@ const SCAN_INTERVAL_FACTOR: u32 = 100;
 const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Networks that other firewalls block, each with the reason and the remedy.
-type Blocked = BTreeMap<NetworkName, String>;
+type BlockedNetworks = BTreeMap<NetworkName, String>;
 
 /// Results of the latest scans of the firewall rules.
 #[derive(Debug, Default)]
 struct FirewallScans {
-    last: Option<Blocked>,
+    last: Option<BlockedNetworks>,
     /// Networks that the last two scans both found blocked: a firewall may drop everything while it loads its rules.
     /// `None` until there have been two scans.
-    confirmed: Option<Blocked>,
+    confirmed: Option<BlockedNetworks>,
 }
 
 impl FirewallScans {
-    fn add(&mut self, found: Blocked) {
+    fn add(&mut self, found: BlockedNetworks) {
         if let Some(last) = self.last.replace(found.clone()) {
             self.confirmed = Some(found.into_iter().filter(|(network, _)| last.contains_key(network)).collect());
         }
@@ -57,11 +57,11 @@ pub struct HostWarnings {
     pub discards_soft_limits: bool,
     pub networks: Arc<Networks>,
     /// Why Open vSwitch does not work.
-    pub switch: watch::Receiver<Option<String>>,
+    pub switch_error: watch::Receiver<Option<String>>,
     /// Health of the pools that have been checked.
     pub pools: watch::Receiver<BTreeMap<PoolName, Health>>,
     /// Standby copies that are too old.
-    pub copies: watch::Receiver<Option<Late>>,
+    pub late_copies: watch::Receiver<Option<OverdueCopies>>,
     pub clock: Clock,
 }
 
@@ -69,14 +69,14 @@ impl HostWarnings {
     /// Runs until shutdown.
     pub async fn run(self, shutdown: Shutdown) {
         let mut scans = FirewallScans::default();
-        let mut next = Instant::now();
+        let mut next_scan = Instant::now();
         loop {
             let now = Instant::now();
-            if now >= next {
-                if let Some(found) = self.networks.blocked().await {
+            if now >= next_scan {
+                if let Some(found) = self.networks.find_blocked_networks().await {
                     scans.add(found.into_iter().map(|(network, blockage)| (network, blockage.text)).collect());
                 }
-                next = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
+                next_scan = now + (now.elapsed() * SCAN_INTERVAL_FACTOR).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL);
             }
             self.update_warnings(scans.confirmed.as_ref()).await;
             tokio::select! {
@@ -88,18 +88,18 @@ impl HostWarnings {
 
     /// Updates the recorded warnings. Those about blocked networks stay while `blocked` is unknown, and so do those
     /// about pools that have not been checked.
-    async fn update_warnings(&self, blocked: Option<&Blocked>) {
+    async fn update_warnings(&self, blocked: Option<&BlockedNetworks>) {
         let view = self.cluster.view();
         if !view.members.contains_key(&self.me) {
             return;
         }
         let pools = self.pools.borrow().clone();
-        let unseen = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(entity_of);
-        let unseen: BTreeSet<String> = unseen.collect();
-        let known = |cause: &Cause| match cause.kind {
+        let unchecked_pools = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(entity_of);
+        let unchecked_pools: BTreeSet<String> = unchecked_pools.collect();
+        let is_checked = |cause: &Cause| match cause.kind {
             Kind::NetworkFailure => blocked.is_some(),
-            Kind::PoolDegraded | Kind::PoolFilling | Kind::UnknownVolumes => !unseen.contains(&cause.entity),
-            Kind::StandbyCopy => self.copies.borrow().is_some(),
+            Kind::PoolDegraded | Kind::PoolFilling | Kind::UnknownVolumes => !unchecked_pools.contains(&cause.entity),
+            Kind::StandbyCopy => self.late_copies.borrow().is_some(),
             Kind::HostLacks => true,
             Kind::OfflineMember
             | Kind::PoolUnavailable
@@ -120,10 +120,10 @@ impl HostWarnings {
             | Kind::IncompleteCopy
             | Kind::TrafficLimit => false,
         };
-        let own = |cause: &Cause| cause.reported_by_member() && cause.node == Some(self.me) && known(cause);
+        let is_own = |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.me) && is_checked(cause);
         let causes = self.causes(&view, blocked, &pools);
         let fresh = || WarningId(uuid::Uuid::new_v4());
-        for command in warning::updates(&view, &causes, own, self.clock.now(), fresh) {
+        for command in warning::update_commands(&view, &causes, is_own, self.clock.now(), fresh) {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                 tracing::debug!(%error, "cannot record a warning yet");
                 break;
@@ -134,7 +134,7 @@ impl HostWarnings {
     fn causes(
         &self,
         view: &StateView,
-        blocked: Option<&Blocked>,
+        blocked: Option<&BlockedNetworks>,
         pools: &BTreeMap<PoolName, Health>,
     ) -> BTreeMap<Cause, String> {
         let cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
@@ -156,15 +156,15 @@ impl HostWarnings {
             (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
         };
         causes.extend(blocked.into_iter().flatten().map(network));
-        if let Some((entity, why)) = member.zip(self.switch.borrow().clone()) {
+        if let Some((entity, why)) = member.zip(self.switch_error.borrow().clone()) {
             causes.insert(cause(Kind::NetworkFailure, entity), why);
         }
         for (name, health) in pools {
             let Some(pool) = view.pools.get(name) else { continue };
-            let warnings = pool_warnings(health, grow::command(view, pool, self.me)).into_iter();
+            let warnings = pool_warnings(health, grow::cli_command(view, pool, self.me)).into_iter();
             causes.extend(warnings.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
         }
-        for (id, why) in self.copies.borrow().iter().flatten() {
+        for (id, why) in self.late_copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };
             let late = cause(Kind::StandbyCopy, format!("/1.0/instances/{}", instance.name));
             causes.insert(Cause { project: Some(instance.project.clone()), ..late }, why.clone());
@@ -179,7 +179,7 @@ fn entity_of(pool: &PoolName) -> String {
 
 /// Returns the warning messages for a pool, by kind. `grow` is the command that enlarges the pool, if there is one.
 fn pool_warnings(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
-    let filling = health.filling.clone().map(|why| match grow {
+    let filling = health.space_warning.clone().map(|why| match grow {
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
@@ -187,11 +187,11 @@ fn pool_warnings(health: &Health, grow: Option<String>) -> [(Kind, Option<String
     let filling = if health.is_overcommitted {
         let why = "The files of the pools can grow by more than the disk of the state directory can spare: free some space on \
                    that disk or enlarge it, or move to a pool on another disk";
-        Some(health.filling.as_ref().map_or_else(|| why.to_owned(), |filling| format!("{filling}. {why}")))
+        Some(health.space_warning.as_ref().map_or_else(|| why.to_owned(), |filling| format!("{filling}. {why}")))
     } else {
         filling
     };
-    let unknown = match health.unknown {
+    let unknown = match health.unknown_volumes {
         0 => None,
         1 => Some("The cluster does not know a volume in it: see `basalt recover`".to_owned()),
         count => Some(format!("The cluster does not know {count} volumes in it: see `basalt recover`")),
@@ -236,9 +236,9 @@ mod tests {
             missing_facilities,
             discards_soft_limits: false,
             networks,
-            switch: watch::channel(None).1,
+            switch_error: watch::channel(None).1,
             pools,
-            copies,
+            late_copies: copies,
             clock,
         };
         let ill = Health { fault: Some("a disk is missing".into()), ..Health::default() };
@@ -250,7 +250,7 @@ mod tests {
             (vec![], vec!["default", "fast"]),
             (vec![(&first, &Health::default())], vec!["fast"]),
             (
-                vec![(&first, &Health { unknown: 2, ..Health::default() }), (&second, &Health::default())],
+                vec![(&first, &Health { unknown_volumes: 2, ..Health::default() }), (&second, &Health::default())],
                 vec!["default"],
             ),
         ] {
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn who_sees_that_a_pool_is_full_learns_how_it_grows() {
-        let health = Health { filling: Some("Less than 5% is free".into()), ..Health::default() };
+        let health = Health { space_warning: Some("Less than 5% is free".into()), ..Health::default() };
         let filling = |grow: Option<&str>| pool_warnings(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
         assert_eq!(filling(None), "Less than 5% is free");
         assert!(filling(Some("basalt storage set p size=SIZE")).ends_with("with `basalt storage set p size=SIZE`"));
@@ -289,9 +289,9 @@ mod tests {
             missing_facilities,
             discards_soft_limits: false,
             networks,
-            switch: watch::channel(None).1,
+            switch_error: watch::channel(None).1,
             pools,
-            copies,
+            late_copies: copies,
             clock,
         };
         let reported = || open(&cluster);
@@ -302,13 +302,13 @@ mod tests {
         // The agent has just started again: the user may have acknowledged the warning.
         warnings.update_warnings(None).await;
         assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked]));
-        warnings.update_warnings(Some(&Blocked::new())).await;
+        warnings.update_warnings(Some(&BlockedNetworks::new())).await;
         assert_eq!(reported(), BTreeMap::from([missing]));
     }
 
     #[test]
     fn one_look_is_not_enough() {
-        let found = |names: &[&str]| -> Blocked {
+        let found = |names: &[&str]| -> BlockedNetworks {
             names.iter().map(|name| (NetworkName::new(*name).unwrap(), "a table drops it".to_owned())).collect()
         };
         let mut scans = FirewallScans::default();

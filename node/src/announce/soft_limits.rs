@@ -8,7 +8,7 @@ use basalt_model::keys::instance::{LIMITS_MEMORY, LIMITS_MEMORY_ENFORCE};
 
 /// Whether this host discards soft limits.
 pub fn are_discarded() -> bool {
-    let tried = Layout::of_host().and_then(|layout| layout.discards_soft_limits());
+    let tried = Layout::read_from_host().and_then(|layout| layout.discards_soft_limits());
     tried
         .inspect_err(|error| tracing::warn!(%error, "cannot determine whether soft memory limits work"))
         .unwrap_or(false)

@@ -38,7 +38,7 @@ pub struct Raw {
 
 impl Raw {
     /// Extracts the settings that locate the guests from a file that has errors.
-    pub fn of_guests(text: &str) -> Self {
+    pub fn salvage_guest_settings(text: &str) -> Self {
         let lines: Vec<Raw> = text.lines().filter_map(|line| toml::from_str(line).ok()).collect();
         Raw {
             state_dir: lines.iter().find_map(|line| line.state_dir.clone()),
@@ -113,7 +113,7 @@ pub struct Flags {
 
 impl Flags {
     /// Returns the file's settings, overridden by the flags.
-    pub fn over(&self, file: Raw) -> Raw {
+    pub fn override_file(&self, file: Raw) -> Raw {
         Raw {
             state_dir: self.state_dir.clone().or(file.state_dir),
             listen: self.listen.clone().or(file.listen),

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basalt_agent::network::ovn::config::Ovn;
+use basalt_agent::network::ovn::config::OvnConfig;
 use basalt_runtime::{block_in_place, fs};
 use nix::unistd::{Gid, Group};
 use tracing_subscriber::EnvFilter;
@@ -36,7 +36,7 @@ pub struct Config {
     pub web_dir: PathBuf,
     pub heartbeat: Duration,
     pub election: (Duration, Duration),
-    pub ovn: Ovn,
+    pub ovn: OvnConfig,
 }
 
 /// All mistakes in a configuration.
@@ -56,10 +56,10 @@ impl TryFrom<Raw> for Config {
 
     fn try_from(raw: Raw) -> Result<Self, ConfigErrors> {
         let mut mistakes = Vec::new();
-        let listen = address("listen", raw.listen.as_deref().unwrap_or("[::]:8443"), &mut mistakes);
+        let listen = parse_address("listen", raw.listen.as_deref().unwrap_or("[::]:8443"), &mut mistakes);
         let default_cluster = listen.map_or_else(String::new, |a| SocketAddr::new(a.ip(), 8444).to_string());
         let cluster_text = raw.cluster_listen.unwrap_or(default_cluster);
-        let cluster_listen = listen.and_then(|_| address("cluster_listen", &cluster_text, &mut mistakes));
+        let cluster_listen = listen.and_then(|_| parse_address("cluster_listen", &cluster_text, &mut mistakes));
         if listen.is_some() && listen == cluster_listen {
             mistakes.push("cluster_listen: must differ from listen".into());
         }
@@ -67,7 +67,7 @@ impl TryFrom<Raw> for Config {
         if !state_dir.is_absolute() {
             mistakes.push(format!("state_dir: {} is not an absolute path", state_dir.display()));
         }
-        let socket_group = raw.socket_group.and_then(|name| group(&name, &mut mistakes));
+        let socket_group = raw.socket_group.and_then(|name| find_group(&name, &mut mistakes));
         let engine = match raw.engine.as_deref() {
             None | Some("lxc") => Engine::Lxc,
             Some("fake") => Engine::Fake,
@@ -86,7 +86,7 @@ impl TryFrom<Raw> for Config {
         }
         let log = raw.log.unwrap_or_else(|| "info,openraft=error".into());
         if let Err(error) = EnvFilter::try_new(&log) {
-            mistakes.push(format!("log: {log:?} is not a filter {FILTERS}: {error}"));
+            mistakes.push(format!("log: {log:?} is not a filter {FILTER_EXAMPLES}: {error}"));
         }
         let ms = |value: Option<u64>, default: u64| Duration::from_millis(value.unwrap_or(default));
         let heartbeat = ms(raw.heartbeat_ms, 100);
@@ -98,7 +98,7 @@ impl TryFrom<Raw> for Config {
                     .into(),
             );
         }
-        let ovn = Ovn::resolve(raw.ovn, &mut mistakes);
+        let ovn = OvnConfig::resolve(raw.ovn, &mut mistakes);
         match (listen, cluster_listen) {
             (Some(listen), Some(cluster_listen)) if mistakes.is_empty() => Ok(Config {
                 state_dir,
@@ -110,7 +110,7 @@ impl TryFrom<Raw> for Config {
                 cgroup_prefix,
                 image_ca_file: raw.image_ca_file,
                 backup_keys: raw.backup_keys.unwrap_or_else(|| "/etc/basalt/backup".into()),
-                web_dir: raw.web_dir.unwrap_or_else(installed_console),
+                web_dir: raw.web_dir.unwrap_or_else(default_web_dir),
                 heartbeat,
                 election,
                 ovn,
@@ -131,12 +131,12 @@ impl Config {
 }
 
 /// Returns the directory of the web console under the prefix of this program, such as `/usr` or `/usr/local`.
-fn installed_console() -> PathBuf {
+fn default_web_dir() -> PathBuf {
     let program = std::env::current_exe().unwrap_or_default();
     program.ancestors().nth(2).unwrap_or("/usr".as_ref()).join("share/basalt/web")
 }
 
-fn address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAddr> {
+fn parse_address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAddr> {
     let parsed = text.parse().ok();
     if parsed.is_none() {
         mistakes.push(format!("{key}: {text:?} is not an address with a port, such as 10.0.0.1:8443 or [::]:8443"));
@@ -144,7 +144,7 @@ fn address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAd
     parsed
 }
 
-fn group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
+fn find_group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
     block_in_place(|| {
         let found = Group::from_name(name).ok().flatten();
         if found.is_none() {
@@ -155,7 +155,7 @@ fn group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
 }
 
 /// Examples of log filters, for messages.
-const FILTERS: &str = "such as info or info,basalt_raft=debug";
+const FILTER_EXAMPLES: &str = "such as info or info,basalt_raft=debug";
 
 /// Returns a warning about a filter that silences most of the program, perhaps by mistake: a single word that is not a
 /// level is the name of a module, and without a level for the others, only that module is logged.
@@ -165,7 +165,7 @@ fn log_warning(filter: &str) -> Option<String> {
     match words().find(|word| !is_level(word)) {
         Some(word) if !words().any(is_level) => Some(format!(
             "log: {word:?} is not a level, so only a module of that name is logged: use error, warn, info, debug or \
-             trace, or a filter {FILTERS}"
+             trace, or a filter {FILTER_EXAMPLES}"
         )),
         Some(_) | None => None,
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_controller::network::Connection;
+use basalt_controller::network::ConnectionSettings;
 use basalt_model::ClusterState;
 use basalt_ovn::Error;
 use basalt_ovn::northbound::Northbound;
@@ -18,8 +18,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Links of this member.
 #[derive(Debug, Default)]
 pub struct OvnConnections {
-    southbound: Mutex<Option<Cached<(String, Connection), Southbound>>>,
-    northbound: Mutex<Option<Cached<Connection, Arc<dyn Northbound>>>>,
+    southbound: Mutex<Option<Cached<(String, ConnectionSettings), Southbound>>>,
+    northbound: Mutex<Option<Cached<ConnectionSettings, Arc<dyn Northbound>>>>,
 }
 
 /// A link, the key it was opened with, and the time of its last use.
@@ -27,23 +27,23 @@ pub struct OvnConnections {
 struct Cached<K, L> {
     key: K,
     link: L,
-    used: Instant,
+    last_used_at: Instant,
 }
 
 impl OvnConnections {
     /// Returns a link to the southbound database at `remotes`, with the certificates of the northbound database.
     pub(super) fn southbound(&self, state: &ClusterState, remotes: &str) -> Result<Southbound, Error> {
-        let connection = Connection::of(state).unwrap_or_default();
+        let connection = ConnectionSettings::from_state(state).unwrap_or_default();
         let key = (remotes.to_owned(), connection);
-        get(&self.southbound, key, |(remotes, connection)| {
-            Southbound::connect(Remote::list(remotes)?, connection.tls()?)
+        get_or_open(&self.southbound, key, |(remotes, connection)| {
+            Southbound::connect(Remote::parse_list(remotes)?, connection.tls()?)
         })
     }
 
     /// Returns a link to the cluster's northbound database.
     pub(super) fn northbound(&self, state: &ClusterState) -> Result<Arc<dyn Northbound>, String> {
-        let connection = Connection::of(state).ok_or("network.ovn.northbound_connection is not set")?;
-        get(&self.northbound, connection, Connection::open).map_err(|e| chain(&e))
+        let connection = ConnectionSettings::from_state(state).ok_or("network.ovn.northbound_connection is not set")?;
+        get_or_open(&self.northbound, connection, ConnectionSettings::open).map_err(|e| chain(&e))
     }
 
     /// Closes idle links, until shutdown.
@@ -59,7 +59,7 @@ impl OvnConnections {
     }
 }
 
-fn get<K: PartialEq, L: Clone>(
+fn get_or_open<K: PartialEq, L: Clone>(
     cache: &Mutex<Option<Cached<K, L>>>,
     key: K,
     open: impl FnOnce(&K) -> Result<L, Error>,
@@ -69,12 +69,12 @@ fn get<K: PartialEq, L: Clone>(
         Some(found) if found.key == key => found.link,
         Some(_) | None => open(&key)?,
     };
-    Ok(cache.insert(Cached { key, link, used: Instant::now() }).link.clone())
+    Ok(cache.insert(Cached { key, link, last_used_at: Instant::now() }).link.clone())
 }
 
 fn close_if_idle<K, L>(cache: &Mutex<Option<Cached<K, L>>>) {
     let mut cache = cache.lock();
-    if cache.as_ref().is_some_and(|found| found.used.elapsed() > IDLE_TIMEOUT) {
+    if cache.as_ref().is_some_and(|found| found.last_used_at.elapsed() > IDLE_TIMEOUT) {
         *cache = None;
     }
 }
@@ -88,7 +88,7 @@ mod tests {
         let cache = Mutex::new(None);
         let mut opened = 0;
         for key in ["a", "a", "b", "b"] {
-            let link = get(&cache, key, |key| {
+            let link = get_or_open(&cache, key, |key| {
                 opened += 1;
                 Ok((*key).to_owned())
             });

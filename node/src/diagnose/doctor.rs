@@ -31,47 +31,47 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 impl Diagnostics {
     pub(super) async fn examine(&self, network: &Network, hosts: &BTreeMap<String, wire::Host>) -> Vec<wire::Finding> {
         let view = self.cluster.view();
-        let wanted = doctor::wanted(&view, network);
-        let mut found = wanted.unmet.clone();
-        let asked = match self.northbound(&wanted, &mut found).await {
-            Ok(asked) => Some(asked),
+        let expected = doctor::expected_network(&view, network);
+        let mut findings = expected.state_findings.clone();
+        let sync_number = match self.check_northbound(&expected, &mut findings).await {
+            Ok(sync_number) => Some(sync_number),
             Err(why) => {
                 let what = format!("cannot query the northbound database: {why}");
                 let remedy = "is its server running, and is network.ovn.northbound_connection correct?";
-                found.push(Finding::error(Component::Northbound, what, remedy));
+                findings.push(Finding::error(Component::Northbound, what, remedy));
                 None
             }
         };
-        found.extend(self.southbound_of(&view, &wanted, asked, hosts).await);
+        findings.extend(self.check_southbound(&view, &expected, sync_number, hosts).await);
         let hosts = hosts.iter().map(|(name, host)| (name.clone(), host_from_wire(host))).collect();
-        found.extend(doctor::hosts(&wanted, &hosts));
-        found.sort();
-        found.dedup();
-        found.into_iter().map(reported).collect()
+        findings.extend(doctor::hosts(&expected, &hosts));
+        findings.sort();
+        findings.dedup();
+        findings.into_iter().map(finding_to_wire).collect()
     }
 
     /// Compares the northbound rows, then requests a new translation and returns its number.
-    async fn northbound(&self, wanted: &ExpectedNetwork, found: &mut Vec<Finding>) -> Result<i64, String> {
-        let northbound = self.links.northbound(&self.cluster.view())?;
+    async fn check_northbound(&self, expected: &ExpectedNetwork, findings: &mut Vec<Finding>) -> Result<i64, String> {
+        let northbound = self.connections.northbound(&self.cluster.view())?;
         let until = Instant::now() + SETTLE_TIMEOUT;
         if timeout(LOAD_TIMEOUT, until_loaded(&*northbound)).await.is_err() {
             northbound.snapshot().map_err(|e| chain(&e))?;
         }
-        let wrong = loop {
-            let wrong = compare(&self.cluster.view(), &*northbound, &wanted.unit).await?;
-            if !wrong.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
-                break wrong;
+        let differences = loop {
+            let differences = compare_rows(&self.cluster.view(), &*northbound, &expected.unit).await?;
+            if !differences.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
+                break differences;
             }
             sleep(POLL_INTERVAL).await;
         };
-        found.extend(wrong);
+        findings.extend(differences);
         request_sync(&*northbound).await.map_err(|e| chain(&e))
     }
 
-    async fn southbound_of(
+    async fn check_southbound(
         &self,
         view: &StateView,
-        wanted: &ExpectedNetwork,
+        expected: &ExpectedNetwork,
         asked: Option<i64>,
         hosts: &BTreeMap<String, wire::Host>,
     ) -> Vec<Finding> {
@@ -84,29 +84,29 @@ impl Diagnostics {
             )]
         };
         let reported = hosts.values().map(|host| host.southbound.clone()).find(|remotes| !remotes.is_empty());
-        let Some(remotes) = self.remotes().await.or(reported) else {
+        let Some(remotes) = self.southbound_address().await.or(reported) else {
             return unreachable_finding("no member knows its address".into());
         };
-        let southbound = match self.links.southbound(view, &remotes) {
+        let southbound = match self.connections.southbound(view, &remotes) {
             Ok(southbound) => southbound,
             Err(error) => return unreachable_finding(chain(&error)),
         };
-        let progress = asked.map(|asked| Progress { asked, waited: SETTLE_TIMEOUT.as_secs() });
+        let progress = asked.map(|asked| Progress { requested_nb_cfg: asked, waited_secs: SETTLE_TIMEOUT.as_secs() });
         let until = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            let found = match southbound.bindings(&wanted.prefix).await {
-                Ok(bindings) => doctor::bindings(wanted, &bindings, progress.as_ref()),
+            let findings = match southbound.bindings(&expected.prefix).await {
+                Ok(bindings) => doctor::bindings(expected, &bindings, progress.as_ref()),
                 Err(error) => return unreachable_finding(chain(&error)),
             };
-            if !found.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
-                return found;
+            if !findings.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
+                return findings;
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the state of this host's switch.
-    pub(super) async fn own_host(&self) -> wire::Host {
+    pub(super) async fn read_switch_state(&self) -> wire::Host {
         let (Some(switch), Some(overlay)) = (&self.switch, &self.overlay) else {
             return wire::Host { lacking: "there is no Open vSwitch here".into(), ..wire::Host::default() };
         };
@@ -119,7 +119,7 @@ impl Diagnostics {
         let port = |port: basalt_ovn::vswitch::BoundPort| {
             let plugged = port.bridge.is_some() && port.ofport.is_some_and(|number| number > 0);
             let error = port.error.unwrap_or_default();
-            (port.iface_id, wire::HostPort { interface: port.interface, plugged, error, off: port.off })
+            (port.iface_id, wire::HostPort { interface: port.interface, plugged, error, off: port.is_down })
         };
         wire::Host {
             chassis: facts.system_id.unwrap_or_default(),
@@ -138,14 +138,14 @@ async fn until_loaded(northbound: &dyn Northbound) {
 }
 
 /// Compares the rows on a blocking thread: with many ports this takes some milliseconds.
-async fn compare(view: &StateView, northbound: &dyn Northbound, unit: &str) -> Result<Vec<Finding>, String> {
+async fn compare_rows(view: &StateView, northbound: &dyn Northbound, unit: &str) -> Result<Vec<Finding>, String> {
     let view = view.clone();
     let unit = unit.to_owned();
     let snapshot = northbound.snapshot().map_err(|e| chain(&e))?;
     let work = basalt_runtime::spawn_blocking("doctor", move || {
         let owner = view.cluster_id;
         let desired = topology::rows(owner, &topology::read(&view));
-        doctor::rows(&unit, &desired, &snapshot.actual(owner))
+        doctor::rows(&unit, &desired, &snapshot.actual_rows(owner))
     });
     work.await.map_err(|panicked| panicked.to_string())
 }
@@ -177,7 +177,7 @@ fn host_from_wire(host: &wire::Host) -> Host {
     }
 }
 
-fn reported(finding: Finding) -> wire::Finding {
+fn finding_to_wire(finding: Finding) -> wire::Finding {
     let severity = match finding.severity {
         Severity::Error => "error",
         Severity::Note => "note",
@@ -186,7 +186,7 @@ fn reported(finding: Finding) -> wire::Finding {
         severity: severity.into(),
         station: finding.component.as_str().into(),
         location: finding.host,
-        what: finding.what,
+        what: finding.problem,
         remedy: finding.remedy,
     }
 }

@@ -19,7 +19,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub(crate) fn has(&self, path: &str) -> bool {
+    pub(crate) fn has_path(&self, path: &str) -> bool {
         fs::exists(self.root.join(path))
     }
 

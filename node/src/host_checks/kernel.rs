@@ -25,17 +25,17 @@ fn lists_module(list: &str, module: &str) -> bool {
     files.map(|(name, _)| name).any(|name| name.len() == module.len() && name.replace('-', "_") == module)
 }
 
-fn installed(host: &Host, release: &str) -> String {
+fn installed_modules(host: &Host, release: &str) -> String {
     ["dep", "builtin"].map(|list| host.read(&format!("lib/modules/{release}/modules.{list}"))).join("\n")
 }
 
 pub(crate) fn modules(host: &Host) -> Vec<Finding> {
     // Without `/proc/modules`, the kernel cannot load modules, and does not list all that are built in.
-    if !host.has("proc/modules") {
+    if !host.has_path("proc/modules") {
         return Vec::new();
     }
     let release = &host.facts.kernel_version;
-    let list = installed(host, release);
+    let list = installed_modules(host, release);
     if list.trim().is_empty() {
         let what = format!("the modules of the running kernel, {release}, are not installed: no more can be loaded");
         return vec![Finding::new(
@@ -45,28 +45,30 @@ pub(crate) fn modules(host: &Host) -> Vec<Finding> {
             "if the kernel was upgraded, evacuate and reboot the host",
         )];
     }
-    let is_loaded = |module: &str| host.has(&format!("sys/module/{module}"));
-    let mut found = Vec::new();
+    let is_loaded = |module: &str| host.has_path(&format!("sys/module/{module}"));
+    let mut findings = Vec::new();
     for (module, severity, effect) in MODULES {
         if !is_loaded(module) && !lists_module(&list, module) {
             let what = format!("the kernel has no module {module}: {effect}");
             let remedy = "boot the standard kernel of the distribution, or install its extra modules";
-            found.push(Finding::new(severity, "modules", what, remedy));
+            findings.push(Finding::new(severity, "modules", what, remedy));
         }
     }
     if is_loaded("zfs") {
-        found.extend(newer_kernels(host).iter().filter(|next| !lists_module(&installed(host, next), "zfs")).map(
-            |next| {
-                let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
-                let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
-                Finding::new(WARNING, "modules", what, remedy)
-            },
-        ));
+        findings.extend(
+            newer_kernels(host).iter().filter(|next| !lists_module(&installed_modules(host, next), "zfs")).map(
+                |next| {
+                    let what = format!("kernel {next} has no module zfs: ZFS pools will be missing after a reboot");
+                    let remedy = format!("run `apt-get install linux-headers-{next}` and `dkms autoinstall -k {next}`");
+                    Finding::new(WARNING, "modules", what, remedy)
+                },
+            ),
+        );
     }
-    found
+    findings
 }
 
-fn numbers(release: &str) -> Vec<u64> {
+fn version_numbers(release: &str) -> Vec<u64> {
     release.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
 }
 
@@ -74,7 +76,7 @@ fn numbers(release: &str) -> Vec<u64> {
 fn newer_kernels(host: &Host) -> Vec<String> {
     let files = std::fs::read_dir(host.root.join("boot")).into_iter().flatten().flatten();
     let releases = files.filter_map(|file| Some(file.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned()));
-    releases.filter(|release| numbers(release) > numbers(&host.facts.kernel_version)).collect()
+    releases.filter(|release| version_numbers(release) > version_numbers(&host.facts.kernel_version)).collect()
 }
 
 pub(crate) fn limits(host: &Host) -> Vec<Finding> {
@@ -109,8 +111,9 @@ pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
         return vec![Finding::new(WARNING, "apparmor", what, remedy)];
     }
     // Before Linux 6.2, no profile that mediates sockets can allow locks on them. Ubuntu has its own code for Unix sockets.
-    let has = |feature: &str| host.has(&format!("sys/kernel/security/apparmor/features/{feature}"));
-    let denies_locks = has("network_v8") && !has("network/af_unix") && numbers(&host.facts.kernel_version) < vec![6, 2];
+    let has = |feature: &str| host.has_path(&format!("sys/kernel/security/apparmor/features/{feature}"));
+    let denies_locks =
+        has("network_v8") && !has("network/af_unix") && version_numbers(&host.facts.kernel_version) < vec![6, 2];
     let what = "this kernel's AppArmor denies locks on sockets: in containers, systemd cannot apply DynamicUser= and \
                 PrivateNetwork=";
     let remedy = format!(
@@ -121,7 +124,7 @@ pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
 }
 
 pub(crate) fn huge_pages(host: &Host) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for (file, memory) in [("enabled", "private"), ("shmem_enabled", "shared")] {
         let path = format!("sys/kernel/mm/transparent_hugepage/{file}");
         let setting = host.read(&path);
@@ -129,8 +132,8 @@ pub(crate) fn huge_pages(host: &Host) -> Vec<Finding> {
             let what = format!("VMs with {memory} memory get no transparent huge pages, and may be slower");
             let value = if file == "enabled" { "madvise" } else { "advise" };
             let remedy = format!("at each boot, run `echo {value} > /{path}`");
-            found.push(Finding::new(NOTE, "huge-pages", what, remedy));
+            findings.push(Finding::new(NOTE, "huge-pages", what, remedy));
         }
     }
-    found
+    findings
 }

@@ -29,7 +29,7 @@ const PROGRAMS: &[Program] = &[
     ("rsync", "rsync", WARNING, "instances cannot be copied from or to LXD and Incus"),
 ];
 
-const FOR_VMS: &[Program] = &[
+const VM_PROGRAMS: &[Program] = &[
     ("qemu-img", "qemu-utils", WARNING, "images of VMs cannot be unpacked"),
     ("swtpm", "swtpm", NOTE, "VMs cannot have a TPM, which Windows 11 requires"),
     ("virtiofsd", "virtiofsd", NOTE, "VMs cannot mount directories of the host"),
@@ -39,24 +39,24 @@ const FOR_VMS: &[Program] = &[
 pub(crate) fn engines(host: &Host) -> Vec<Finding> {
     let remedy = "basaltd detects this at its start: after the change, run `systemctl restart basaltd`";
     let missing = host.facts.missing_facilities.iter();
-    let mut found: Vec<Finding> = missing.map(|what| Finding::new(WARNING, "engines", what, remedy)).collect();
+    let mut findings: Vec<Finding> = missing.map(|what| Finding::new(WARNING, "engines", what, remedy)).collect();
     if host.facts.drivers.is_empty() {
         let remedy = "run `apt-get install lxc qemu-system-x86 ovmf`, then `systemctl restart basaltd`";
-        found.push(Finding::new(ERROR, "engines", "the host can run neither containers nor VMs", remedy));
+        findings.push(Finding::new(ERROR, "engines", "the host can run neither containers nor VMs", remedy));
     }
     let what = match host.facts.storage_drivers.get("zfs") {
         None => "ZFS pools are not available",
         Some(version) if version.starts_with("zfs-fuse") => "ZFS pools use zfs-fuse, which is slow and unmaintained",
-        Some(_) => return found,
+        Some(_) => return findings,
     };
     let remedy = "for ZFS pools, run `apt-get install zfs-dkms zfsutils-linux`, then `systemctl restart basaltd`";
-    found.push(Finding::new(NOTE, "engines", what, remedy));
-    found
+    findings.push(Finding::new(NOTE, "engines", what, remedy));
+    findings
 }
 
 pub(crate) fn programs(host: &Host) -> Vec<Finding> {
-    let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has(&format!("{directory}/{name}")));
-    let for_vms = if host.runs_vms() { FOR_VMS } else { &[] };
+    let is_installed = |name: &str| DIRECTORIES.iter().any(|directory| host.has_path(&format!("{directory}/{name}")));
+    let for_vms = if host.runs_vms() { VM_PROGRAMS } else { &[] };
     let needed = PROGRAMS.iter().chain(for_vms);
     let finding = |(name, package, severity, effect): &Program| {
         let remedy = format!("run `apt-get install {package}`");

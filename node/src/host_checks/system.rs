@@ -39,7 +39,7 @@ pub(crate) fn mount_options(host: &Host) -> Vec<Finding> {
     // Of several mounts at one place, the last is visible.
     let mount = mounts.filter(|(at, ..)| host.state_dir.starts_with(at)).max_by_key(|(at, ..)| at.len());
     let Some((at, kind, options)) = mount else { return Vec::new() };
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for (option, opposite, severity, effect) in [
         ("ro", "rw", ERROR, "the agent cannot save anything"),
         ("noexec", "exec", WARNING, "containers in dir pools there do not start"),
@@ -48,21 +48,27 @@ pub(crate) fn mount_options(host: &Host) -> Vec<Finding> {
         if options.split(',').any(|set| set == option) {
             let what = format!("the state directory is mounted with {option}: {effect}");
             let remedy = format!("check /etc/fstab and `dmesg`, then run `mount -o remount,{opposite} {at}`");
-            found.push(Finding::new(severity, "state-disk", what, remedy));
+            findings.push(Finding::new(severity, "state-disk", what, remedy));
         }
     }
     if kind == "tmpfs" {
         let what = "the state directory is in memory, and is lost at the next boot";
-        found.push(Finding::new(WARNING, "state-disk", what, "set state_dir in basaltd.toml to a directory on a disk"));
+        findings.push(Finding::new(
+            WARNING,
+            "state-disk",
+            what,
+            "set state_dir in basaltd.toml to a directory on a disk",
+        ));
     }
-    found
+    findings
 }
 
 pub(crate) fn udev_rules(host: &Host) -> Vec<Finding> {
-    let has_rules = ["etc", "lib", "usr/lib"].iter().any(|at| host.has(&format!("{at}/udev/rules.d/60-basaltd.rules")));
+    let has_rules =
+        ["etc", "lib", "usr/lib"].iter().any(|at| host.has_path(&format!("{at}/udev/rules.d/60-basaltd.rules")));
     let what = "udev looks into the ZFS volumes of guests: the host may activate their LVM and RAID devices";
     let remedy = "install the package basaltd, or copy node/debian/basaltd.udev to /etc/udev/rules.d/60-basaltd.rules";
-    Vec::from_iter((host.has("sys/module/zfs") && !has_rules).then(|| Finding::new(WARNING, "udev", what, remedy)))
+    Vec::from_iter((host.has_path("sys/module/zfs") && !has_rules).then(|| Finding::new(WARNING, "udev", what, remedy)))
 }
 
 pub(crate) fn dns_port(host: &Host) -> Vec<Finding> {
@@ -87,7 +93,8 @@ pub(crate) fn privileges(host: &Host) -> Vec<Finding> {
 /// Names the programs whose default rules drop the traffic of guests.
 pub(crate) fn firewalls(host: &Host) -> Vec<Finding> {
     let has_ufw = host.read("etc/ufw/ufw.conf").lines().any(|line| line.trim() == "ENABLED=yes");
-    let all = [("ufw", has_ufw), ("firewalld", host.has("run/firewalld")), ("Docker", host.has("run/docker.pid"))];
+    let all =
+        [("ufw", has_ufw), ("firewalld", host.has_path("run/firewalld")), ("Docker", host.has_path("run/docker.pid"))];
     let finding = |(name, _): (&str, bool)| {
         let what = format!("{name} is active, and by default drops the traffic of guests");
         let remedy = format!(

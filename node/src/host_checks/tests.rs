@@ -61,7 +61,7 @@ fn lines(checkup: &Checkup) -> Vec<String> {
 
 #[test]
 fn each_fault_has_one_finding() {
-    assert_eq!(files(&host("", None).1).findings, []);
+    assert_eq!(run_file_checks(&host("", None).1).findings, []);
     let thp = "sys/kernel/mm/transparent_hugepage/shmem_enabled";
     for (file, content, expected) in [
         ("lib/modules/6.1.0-9/modules.builtin", None, "error [modules]: the kernel has no module nf_tables"),
@@ -82,7 +82,7 @@ fn each_fault_has_one_finding() {
         ("lib/udev/rules.d/60-basaltd.rules", None, "warning [udev]"),
         ("run/docker.pid", Some("7"), "Docker is active"),
     ] {
-        let found = lines(&files(&host(file, content).1));
+        let found = lines(&run_file_checks(&host(file, content).1));
         assert!(found.len() == 1 && found[0].contains(expected), "{file}: {found:?}");
     }
 }
@@ -92,7 +92,7 @@ fn a_kernel_without_its_modules_is_one_finding() {
     for (missing, count) in [("", 1), ("proc/modules", 0)] {
         let (_root, mut host) = host(missing, None);
         host.facts.kernel_version = "6.1.0-7".into();
-        assert_eq!(lines(&files(&host)).len(), count, "{missing}");
+        assert_eq!(lines(&run_file_checks(&host)).len(), count, "{missing}");
     }
 }
 
@@ -103,7 +103,7 @@ fn the_probes_of_the_drivers_are_reported() {
     host.facts.storage_drivers.clear();
     host.facts.features.insert("cgroup2".into(), false);
     host.facts.missing_facilities.push("no /dev/kvm: load kvm_intel".into());
-    let found = lines(&files(&host));
+    let found = lines(&run_file_checks(&host));
     let expected = ["note [cgroups]", "warning [engines]: no /dev/kvm", "error [engines]", "note [engines]: ZFS"];
     assert_eq!(found.len(), expected.len(), "{found:?}");
     assert!(found.iter().zip(expected).all(|(line, start)| line.starts_with(start)), "{found:?}");
@@ -114,6 +114,6 @@ async fn systemd_says_whether_the_clock_is_synchronised() {
     for (answer, count) in [("yes\n", 0), ("no\n", 1)] {
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["timedatectl"], Answer::ok(answer));
-        assert_eq!(synchronisation(&runner).await.iter().count(), count);
+        assert_eq!(check_clock(&runner).await.iter().count(), count);
     }
 }

@@ -25,9 +25,9 @@ pub fn recent() -> String {
 }
 
 /// A tracing layer that keeps Basalt's own events at level `info` and above.
-pub(super) struct Keeper;
+pub(super) struct RecentLinesLayer;
 
-impl<S: Subscriber> Layer<S> for Keeper {
+impl<S: Subscriber> Layer<S> for RecentLinesLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = event.metadata().level();
         let target = event.metadata().target();
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_kept_with_the_allowed_fields() {
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(Keeper), || {
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(RecentLinesLayer), || {
             for count in 0..=MAX_LINES {
                 tracing::warn!(count, error = "hunter2", "failed");
             }

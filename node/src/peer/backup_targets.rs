@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 
-use super::client::{PeerClient, cause};
+use super::client::{PeerClient, describe_failure};
 use super::{BACKUP_TARGET, path_of};
 
 /// Time limit for one request.
@@ -46,9 +46,9 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
         method: Method,
         body: Body,
     ) -> Response {
-        let store = match store(&*cluster, &backup_target) {
+        let store = match local_directory(&*cluster, &backup_target) {
             Ok(store) => store,
-            Err(error) => return refusal(&error),
+            Err(error) => return error_response(&error),
         };
         let done = match (method, directory) {
             (Method::PUT, false) => match axum::body::to_bytes(body, MAX_OBJECT_SIZE).await {
@@ -61,15 +61,15 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
             (Method::DELETE, true) => store.clear(&name).await.map(|()| StatusCode::OK.into_response()),
             (_, _) => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
         };
-        done.unwrap_or_else(|error| refusal(&error))
+        done.unwrap_or_else(|error| error_response(&error))
     }
     Router::new().route(BACKUP_TARGET, get(serve).put(serve).delete(serve)).with_state(cluster)
 }
 
 /// Returns the directory of a target on this member.
-fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
+fn local_directory(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
     let view = cluster.view();
-    let me = cluster.standing().me;
+    let me = cluster.raft_status().me;
     let found = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
     let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.owner == Some(me));
     let path = found.and_then(|found| keys::backup_target::PATH.of(&found.config));
@@ -78,8 +78,8 @@ fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error>
     path.map(Directory::new).ok_or_else(unknown)
 }
 
-/// Converts an error to a response whose status encodes the error's kind: see [`PeerDirectory::failure`].
-fn refusal(error: &Error) -> Response {
+/// Converts an error to a response whose status encodes the error's kind: see [`PeerDirectory::error_from_status`].
+fn error_response(error: &Error) -> Response {
     let status = match error.kind() {
         ErrorKind::NotFound => StatusCode::NOT_FOUND,
         ErrorKind::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
@@ -109,22 +109,22 @@ impl PeerDirectory {
                 self.peers.send(self.owner, request).await.map_err(|error| self.transfer_error(chain(&error)))?;
             let status = answer.status();
             let body = axum::body::to_bytes(Body::new(answer.into_body()), MAX_RESPONSE_SIZE).await;
-            let body = body.map_err(|error| self.transfer_error(cause(&error)))?;
-            if status.is_success() { Ok(body) } else { Err(self.failure(status, &body)) }
+            let body = body.map_err(|error| self.transfer_error(describe_failure(&error)))?;
+            if status.is_success() { Ok(body) } else { Err(self.error_from_status(status, &body)) }
         };
         tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| self.transfer_error("no answer in time".into()))?
     }
 
-    fn place(&self) -> String {
-        format!("backup target {} on member {}", self.backup_target, self.peers.name(self.owner))
+    fn description(&self) -> String {
+        format!("backup target {} on member {}", self.backup_target, self.peers.member_name(self.owner))
     }
 
     fn transfer_error(&self, why: String) -> Error {
-        Error::Host { place: self.place(), step: "transfer backup data".into(), source: why.into() }
+        Error::Host { place: self.description(), step: "transfer backup data".into(), source: why.into() }
     }
 
-    fn failure(&self, status: StatusCode, text: &[u8]) -> Error {
-        let what = self.place();
+    fn error_from_status(&self, status: StatusCode, text: &[u8]) -> Error {
+        let what = self.description();
         let why = String::from_utf8_lossy(text).into_owned();
         match status {
             StatusCode::NOT_FOUND => Error::NotFound { what },

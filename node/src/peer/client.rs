@@ -16,7 +16,7 @@ use basalt_port::PortError;
 use basalt_port::peers::Peers;
 use basalt_raft::tls::Handshakes;
 use basalt_remote::https;
-use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_runtime::{OnPanic, Supervisor, chain};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -54,19 +54,19 @@ pub(super) struct Connection {
 }
 
 impl PeerClient {
-    /// Creates a client that cannot reach any member until [`PeerClient::identify`] is called.
+    /// Creates a client that cannot reach any member until [`PeerClient::set_identity`] is called.
     pub fn new(cluster: Arc<dyn Cluster>, supervisor: Supervisor) -> Self {
         PeerClient { cluster, supervisor, tls: ArcSwapOption::empty(), handshakes: Handshakes::default() }
     }
 
     /// Sets the identity that this node presents to other members.
-    pub fn identify(&self, tls: Arc<rustls::ClientConfig>) {
+    pub fn set_identity(&self, tls: Arc<rustls::ClientConfig>) {
         self.tls.store(Some(tls));
     }
 
     /// Replaces the identity, and returns once no handshake presents the old one.
     pub(crate) async fn replace_identity(&self, tls: Arc<rustls::ClientConfig>) {
-        self.identify(tls);
+        self.set_identity(tls);
         self.handshakes.wait_for_earlier(CONNECT_TIMEOUT).await;
     }
 
@@ -82,13 +82,13 @@ impl PeerClient {
     pub(super) async fn connect(&self, node: NodeId) -> Result<Connection, PortError> {
         let view = self.cluster.view();
         let member = view.members.get(&node).ok_or_else(|| PortError::Unavailable(format!("no member {node}")))?;
-        let gone = |why: String| unreachable(&member.name, &why);
+        let gone = |why: String| unreachable_error(&member.name, &why);
         let _handshake = self.handshakes.begin();
         let tls = self.tls.load_full().ok_or_else(|| gone("this node is not part of a cluster".into()))?;
         let name = basalt_raft::pki::node_server_name(node);
         let opened = https::open(&member.announced.cluster_address, name, tls, CONNECT_TIMEOUT).await;
-        let (sender, driver) = opened.map_err(|e| gone(cause(&e)))?;
-        self.supervisor.spawn("peer connection", OnExit::Log, async move {
+        let (sender, driver) = opened.map_err(|e| gone(describe_failure(&e)))?;
+        self.supervisor.spawn("peer connection", OnPanic::Log, async move {
             if let Err(error) = driver.with_upgrades().await {
                 tracing::debug!(%error, "connection to another member ended");
             }
@@ -109,20 +109,20 @@ impl PeerClient {
             sender.send_request(request).await
         };
         tokio::select! {
-            answer = exchange => answer.map_err(|e| unreachable(name, &cause(&e))),
-            () = self.until_offline(*node) => Err(unreachable(name, "it went offline before it answered")),
+            answer = exchange => answer.map_err(|e| unreachable_error(name, &describe_failure(&e))),
+            () = self.until_offline(*node) => Err(unreachable_error(name, "it went offline before it answered")),
         }
     }
 
     /// Returns the name of a member, or its number if it was removed.
-    pub(super) fn name(&self, node: NodeId) -> String {
+    pub(super) fn member_name(&self, node: NodeId) -> String {
         self.cluster.view().members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
 
     async fn until_offline(&self, node: NodeId) {
         loop {
             tokio::time::sleep(OFFLINE_CHECK_INTERVAL).await;
-            if !self.cluster.view().online(node) {
+            if !self.cluster.view().is_online(node) {
                 return;
             }
         }
@@ -146,18 +146,23 @@ impl PeerClient {
     }
 
     /// Sends a GET and parses the JSON answer; takes at most `deadline`.
-    pub async fn ask<T: DeserializeOwned>(&self, node: NodeId, path: &str, deadline: Duration) -> Result<T, PortError> {
+    pub async fn get_json<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        path: &str,
+        deadline: Duration,
+    ) -> Result<T, PortError> {
         let late = |_| PortError::Unavailable(format!("member {node} did not answer in time"));
         let answer = tokio::time::timeout(deadline, self.get(node, path, MAX_RESPONSE_SIZE)).await.map_err(late)??;
         if !answer.status().is_success() {
             return Err(PortError::Unavailable(format!("member {node} answered {}", answer.status())));
         }
-        parse(&answer)
+        parse_json(&answer)
     }
 
     /// Asks all other members that are online and selected, in parallel. Passes each answer to `receive` as it arrives,
     /// and skips the members that give none within `deadline`.
-    pub(super) async fn ask_others<T: DeserializeOwned>(
+    pub(super) async fn get_json_from_others<T: DeserializeOwned>(
         &self,
         path: &str,
         deadline: Duration,
@@ -165,9 +170,9 @@ impl PeerClient {
         mut receive: impl FnMut(NodeId, T),
     ) {
         let mut answers = FuturesUnordered::new();
-        for node in self.cluster.view().online_members_except(self.cluster.standing().me) {
+        for node in self.cluster.view().online_members_except(self.cluster.raft_status().me) {
             if is_selected(node) {
-                answers.push(async move { (node, self.ask::<T>(node, path, deadline).await) });
+                answers.push(async move { (node, self.get_json::<T>(node, path, deadline).await) });
             }
         }
         while let Some((node, answer)) = answers.next().await {
@@ -187,7 +192,7 @@ pub(super) async fn read(answer: Response<Incoming>, max_size: usize) -> Result<
 }
 
 /// Parses the body of an answer as JSON.
-pub(crate) fn parse<T: DeserializeOwned>(answer: &Response<Bytes>) -> Result<T, PortError> {
+pub(crate) fn parse_json<T: DeserializeOwned>(answer: &Response<Bytes>) -> Result<T, PortError> {
     serde_json::from_slice(answer.body()).map_err(|error| PortError::Internal(error.to_string()))
 }
 
@@ -199,7 +204,7 @@ pub(super) fn post_json(path: &str, body: &impl Serialize) -> Result<Request<Bod
 }
 
 /// Describes why a connection failed. Replaces the TLS library's text for a cut connection, which is for programmers.
-pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn describe_failure(error: &(dyn std::error::Error + 'static)) -> String {
     let mut causes = std::iter::successors(Some(error), |&error| error.source());
     let is_end = |error: &std::io::Error| error.kind() == std::io::ErrorKind::UnexpectedEof;
     if causes.any(|error| error.downcast_ref().is_some_and(is_end)) {
@@ -209,7 +214,7 @@ pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
-fn unreachable(name: &MemberName, why: &str) -> PortError {
+fn unreachable_error(name: &MemberName, why: &str) -> PortError {
     PortError::Unavailable(format!("member {name} cannot be reached: {why}"))
 }
 
@@ -254,7 +259,7 @@ mod tests {
     #[test]
     fn a_connection_that_is_cut_off_is_explained_without_the_text_of_the_library() {
         let cut_off = io::Error::new(io::ErrorKind::UnexpectedEof, "peer closed connection: https://docs.rs/rustls");
-        assert_eq!(cause(&cut_off), "it closed the connection, possibly for a restart");
-        assert_eq!(cause(&io::Error::other("no route")), "no route");
+        assert_eq!(describe_failure(&cut_off), "it closed the connection, possibly for a restart");
+        assert_eq!(describe_failure(&io::Error::other("no route")), "no route");
     }
 }

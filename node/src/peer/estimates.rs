@@ -32,18 +32,18 @@ pub fn routes(estimates: Estimates) -> Router {
         State(estimates): State<Estimates>,
         Path((id, to, pool)): Path<(VolumeId, NodeId, PoolName)>,
     ) -> Json<Option<u64>> {
-        Json(estimates.local(id, to, &pool).await)
+        Json(estimates.local_bytes_to_move(id, to, &pool).await)
     }
     async fn copy(
         State(Estimates { sender, clock, .. }): State<Estimates>,
         Path((id, pool)): Path<(VolumeId, PoolName)>,
     ) -> Json<Option<StandbyCopy>> {
         let view = sender.cluster.view();
-        let me = sender.cluster.standing().me;
+        let me = sender.cluster.raft_status().me;
         Json(StandbyCopy::find(&view, &sender.pools, me, Moment::now(&clock), id, &pool).await)
     }
     async fn least_size(State(estimates): State<Estimates>, Path(id): Path<VolumeId>) -> Json<Option<u64>> {
-        Json(estimates.local_least_size(id).await)
+        Json(estimates.local_minimum_size(id).await)
     }
     Router::new()
         .route(VOLUME_LEAST_SIZE, get(least_size))
@@ -54,37 +54,37 @@ pub fn routes(estimates: Estimates) -> Router {
 
 impl Estimates {
     /// Estimates the move of any volume to a pool of a member. `None` if its owner does not answer.
-    pub async fn bytes(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
+    pub async fn bytes_to_move(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
-        if owner == self.sender.cluster.standing().me {
-            return self.local(id, to, pool).await;
+        if owner == self.sender.cluster.raft_status().me {
+            return self.local_bytes_to_move(id, to, pool).await;
         }
         let path = path_of(VOLUME_ESTIMATE, &[&id, &to, pool]);
-        self.peers.ask(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
+        self.peers.get_json(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
     /// Returns the smallest size that the root disk of any instance can get. `None` if its owner does not answer.
-    pub async fn least_size(&self, id: VolumeId) -> Option<u64> {
+    pub async fn minimum_size(&self, id: VolumeId) -> Option<u64> {
         let owner = self.sender.cluster.view().volume_owner(id)?;
-        if owner == self.sender.cluster.standing().me {
-            return self.local_least_size(id).await;
+        if owner == self.sender.cluster.raft_status().me {
+            return self.local_minimum_size(id).await;
         }
         let path = path_of(VOLUME_LEAST_SIZE, &[&id]);
-        self.peers.ask(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
+        self.peers.get_json(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
-    async fn local_least_size(&self, id: VolumeId) -> Option<u64> {
+    async fn local_minimum_size(&self, id: VolumeId) -> Option<u64> {
         let view = self.sender.cluster.view();
         let pool = view.pool_of(id)?;
         let store = self.sender.pools.get(&pool).ok()?;
-        let measured = store.least_size(id, basalt_pools::layout::accounting(&view, &pool)).await;
+        let measured = store.min_size(id, basalt_pools::layout::root_accounting(&view, &pool)).await;
         measured.inspect_err(|error| tracing::warn!(volume = %id, %error, "cannot measure a root disk")).ok()?
     }
 
-    async fn local(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
+    async fn local_bytes_to_move(&self, id: VolumeId, to: NodeId, pool: &PoolName) -> Option<u64> {
         let copy = if self.sender.cluster.view().is_copied_to(to, id) {
             let path = path_of(VOLUME_COPY, &[&id, pool]);
-            self.peers.ask(to, &path, DEADLINE).await.unwrap_or(None)
+            self.peers.get_json(to, &path, DEADLINE).await.unwrap_or(None)
         } else {
             None
         };

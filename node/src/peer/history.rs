@@ -32,6 +32,6 @@ pub fn routes(store: Arc<Store>) -> Router {
 impl PreviousOwners for PeerClient {
     async fn history(&self, node: NodeId, id: InstanceId) -> Result<Vec<u8>, PortError> {
         let path = path_of(HISTORY, &[&id]);
-        self.ask(node, &path, DEADLINE).await
+        self.get_json(node, &path, DEADLINE).await
     }
 }

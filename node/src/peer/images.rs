@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, NodeId};
-use basalt_pools::image_cache::Fetch;
+use basalt_pools::image_cache::ImageFetcher;
 use basalt_storage::image::{ImageStore, Import};
 use futures_util::StreamExt;
 use http::{Request, StatusCode};
@@ -49,30 +49,36 @@ pub fn routes(store: ImageStore) -> Router {
 }
 
 #[async_trait]
-impl Fetch for PeerClient {
+impl ImageFetcher for PeerClient {
     async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String> {
         let mut import = store.begin_import().await.map_err(|e| basalt_runtime::chain(&e))?;
-        copy(self, image, from, "metadata", &mut import).await?;
+        copy_part(self, image, from, "metadata", &mut import).await?;
         if image.format == basalt_model::image::Format::Split {
             import.start_rootfs().await.map_err(|e| basalt_runtime::chain(&e))?;
-            copy(self, image, from, "rootfs", &mut import).await?;
+            copy_part(self, image, from, "rootfs", &mut import).await?;
         }
         import.finish(Some(&image.fingerprint)).await.map(|_| ()).map_err(|e| basalt_runtime::chain(&e))
     }
 }
 
-async fn copy(peers: &PeerClient, image: &Image, from: NodeId, part: &str, import: &mut Import) -> Result<(), String> {
+async fn copy_part(
+    peers: &PeerClient,
+    image: &Image,
+    from: NodeId,
+    part: &str,
+    import: &mut Import,
+) -> Result<(), String> {
     let path = path_of(IMAGE_FILE, &[&image.fingerprint, &part]);
     let request = Request::get(path).body(Body::empty()).map_err(|e| e.to_string())?;
     let answer = tokio::time::timeout(CHUNK_TIMEOUT, peers.send(from, request)).await;
-    let answer = answer.map_err(|_| stalled(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
+    let answer = answer.map_err(|_| stalled_message(image, from))?.map_err(|e| basalt_runtime::chain(&e))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("member {from} answered {} for {part} of image {}", answer.status(), image.fingerprint));
     }
     let mut chunks = Body::new(answer.into_body()).into_data_stream();
     loop {
         match tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await {
-            Err(_) => return Err(stalled(image, from)),
+            Err(_) => return Err(stalled_message(image, from)),
             Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => return Err(format!("member {from}: {error}")),
             Ok(Some(Ok(bytes))) => import.write(&bytes).await.map_err(|e| basalt_runtime::chain(&e))?,
@@ -80,6 +86,6 @@ async fn copy(peers: &PeerClient, image: &Image, from: NodeId, part: &str, impor
     }
 }
 
-fn stalled(image: &Image, from: NodeId) -> String {
+fn stalled_message(image: &Image, from: NodeId) -> String {
     format!("member {from} stalled while sending image {}", image.fingerprint)
 }

@@ -87,7 +87,7 @@ pub fn routes(admission: Admission) -> Router {
 
 type Refusal = (StatusCode, String);
 
-fn refuse(why: impl ToString) -> Refusal {
+fn forbidden(why: impl ToString) -> Refusal {
     (StatusCode::FORBIDDEN, why.to_string())
 }
 
@@ -103,40 +103,46 @@ pub fn hash_secret(secret: &str) -> Option<(TokenId, Fingerprint)> {
 }
 
 impl Admission {
-    async fn admit(&self, ask: JoinRequest) -> Result<JoinReply, Refusal> {
-        let (token, secret_hash) = hash_secret(&ask.secret).ok_or_else(|| refuse("the join token is malformed"))?;
+    async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Refusal> {
+        let (token, secret_hash) =
+            hash_secret(&request.secret).ok_or_else(|| forbidden("the join token is malformed"))?;
         // Every join changes the id counter, so concurrent joins conflict; a few retries resolve this.
         for _ in 0..8 {
             let view = self.cluster.linearizable().await.map_err(unavailable)?;
             if let Some(member) = view.members.values().find(|m| m.redeemed.as_ref() == Some(&secret_hash)) {
-                return if member.name == ask.name && same_key(&member.certificate_pem, &ask.csr) {
-                    Ok(given(&view, member))
+                return if member.name == request.name && is_same_key(&member.certificate_pem, &request.csr) {
+                    Ok(join_reply(&view, member))
                 } else {
-                    Err(refuse("the token is not valid: it has already been used"))
+                    Err(forbidden("the token is not valid: it has already been used"))
                 };
             }
-            view.check_no_ca_rotation().map_err(refuse)?;
-            let member = self.member(&view, &ask, &secret_hash)?;
-            let answer = given(&view, &member);
+            view.check_no_ca_rotation().map_err(forbidden)?;
+            let member = self.new_member(&view, &request, &secret_hash)?;
+            let answer = join_reply(&view, &member);
             let at = self.clock.now();
             let command = MemberCommand::Join { token, secret_hash: secret_hash.clone(), member: Box::new(member), at };
             match self.cluster.propose(Command::Member(command)).await {
                 Ok(_) => return Ok(answer),
                 Err(ProposeError::Rejected(Rejected::Stale(_)) | ProposeError::Unknown(_)) => {}
-                Err(ProposeError::Rejected(why)) => return Err(refuse(why)),
+                Err(ProposeError::Rejected(why)) => return Err(forbidden(why)),
                 Err(error @ (ProposeError::NoLeader(_) | ProposeError::Storage(_))) => return Err(unavailable(error)),
             }
         }
         Err(unavailable("the cluster is too busy to admit a member: try again"))
     }
 
-    fn member(&self, view: &basalt_model::StateView, ask: &JoinRequest, hash: &Fingerprint) -> Result<Member, Refusal> {
+    fn new_member(
+        &self,
+        view: &basalt_model::StateView,
+        request: &JoinRequest,
+        hash: &Fingerprint,
+    ) -> Result<Member, Refusal> {
         let id = NodeId(view.next_node);
-        let certificate_pem = pki::sign_node(&view.secrets, &ask.csr, id, &ask.name).map_err(refuse)?;
+        let certificate_pem = pki::sign_node(&view.secrets, &request.csr, id, &request.name).map_err(forbidden)?;
         Ok(Member {
             id,
-            name: ask.name.clone(),
-            certificate: pki::fingerprint(&certificate_pem).map_err(refuse)?,
+            name: request.name.clone(),
+            certificate: pki::fingerprint(&certificate_pem).map_err(forbidden)?,
             certificate_pem,
             joined_at: self.clock.now(),
             redeemed: Some(hash.clone()),
@@ -150,12 +156,12 @@ impl Admission {
             groups: Default::default(),
             roles: Default::default(),
             config: Default::default(),
-            announced: ask.announcement.clone(),
+            announced: request.announcement.clone(),
         })
     }
 }
 
-fn given(view: &basalt_model::StateView, member: &Member) -> JoinReply {
+fn join_reply(view: &basalt_model::StateView, member: &Member) -> JoinReply {
     JoinReply {
         node_id: member.id,
         cluster_id: view.cluster_id,
@@ -165,7 +171,7 @@ fn given(view: &basalt_model::StateView, member: &Member) -> JoinReply {
 }
 
 /// Whether a certificate and a signing request are for the same key.
-fn same_key(certificate: &str, csr: &str) -> bool {
+fn is_same_key(certificate: &str, csr: &str) -> bool {
     use x509_parser::prelude::{FromDer, X509Certificate, X509CertificationRequest};
     let der = |text: &str| x509_parser::pem::parse_x509_pem(text.as_bytes()).ok().map(|(_, pem)| pem.contents);
     let (Some(certificate), Some(csr)) = (der(certificate), der(csr)) else { return false };
@@ -187,25 +193,25 @@ struct Attempt {
 }
 
 /// Asks the members named in the ticket, one after another, and returns the identity received.
-pub async fn ask(
+pub async fn request_admission(
     identity_dir: &Path,
     ticket: &JoinTicket,
     name: MemberName,
     announcement: Announcement,
 ) -> Result<NodeIdentity, PortError> {
-    let attempt = attempt(identity_dir, ticket, &name)?;
+    let attempt = load_or_create_attempt(identity_dir, ticket, &name)?;
     let ask = JoinRequest { secret: ticket.secret.clone(), name, csr: attempt.csr, announcement };
     let body = serde_json::to_vec(&ask).map_err(|e| PortError::Internal(e.to_string()))?;
     let mut reasons = Vec::new();
     for address in &ticket.addresses {
         match post_to(address, ticket, body.clone()).await {
-            Ok(given) => {
+            Ok(reply) => {
                 return Ok(NodeIdentity {
-                    node_id: given.node_id,
-                    cluster_id: given.cluster_id,
+                    node_id: reply.node_id,
+                    cluster_id: reply.cluster_id,
                     key: attempt.key,
-                    certificate: given.certificate,
-                    ca_certificate: given.ca_certificate,
+                    certificate: reply.certificate,
+                    ca_certificate: reply.ca_certificate,
                     next: None,
                 });
             }
@@ -217,7 +223,7 @@ pub async fn ask(
 }
 
 /// Deletes the stored attempt, after the identity has been written to disk.
-pub fn done(identity_dir: &Path) {
+pub fn remove_attempt(identity_dir: &Path) {
     let _ = fs::remove_file(attempt_file(identity_dir));
 }
 
@@ -226,18 +232,19 @@ fn attempt_file(identity_dir: &Path) -> PathBuf {
 }
 
 /// Returns the attempt on disk if it is for this ticket, else creates a new one.
-fn attempt(identity_dir: &Path, ticket: &JoinTicket, name: &MemberName) -> Result<Attempt, PortError> {
+fn load_or_create_attempt(identity_dir: &Path, ticket: &JoinTicket, name: &MemberName) -> Result<Attempt, PortError> {
     block_in_place(|| {
         use std::io::Write;
         use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
         let io = |e: std::io::Error| PortError::Internal(format!("{}: {e}", identity_dir.display()));
         let path = attempt_file(identity_dir);
-        let held = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
-        if let Some(held) = held.filter(|held| held.secret == ticket.secret && held.name == *name) {
-            return Ok(held);
+        let stored = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Attempt>(&bytes).ok());
+        if let Some(stored) = stored.filter(|stored| stored.secret == ticket.secret && stored.name == *name) {
+            return Ok(stored);
         }
-        let made = pki::node_request(name).map_err(|e| PortError::Internal(e.to_string()))?;
-        let attempt = Attempt { secret: ticket.secret.clone(), name: name.clone(), key: made.key, csr: made.csr };
+        let key_request = pki::node_request(name).map_err(|e| PortError::Internal(e.to_string()))?;
+        let attempt =
+            Attempt { secret: ticket.secret.clone(), name: name.clone(), key: key_request.key, csr: key_request.csr };
         let json = serde_json::to_vec(&attempt).map_err(|e| PortError::Internal(e.to_string()))?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(identity_dir).map_err(io)?;
         let mut file =

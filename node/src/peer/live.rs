@@ -31,13 +31,13 @@ pub fn routes(samples: Arc<Samples>) -> Router {
 }
 
 /// A member's last answer, with the time it arrived.
-type Reported = (Instant, BTreeMap<InstanceId, LiveState>);
+type CachedStates = (Instant, BTreeMap<InstanceId, LiveState>);
 
 /// Last answers of the other members.
 #[derive(Debug)]
 pub struct PeerLiveStates {
     peers: Arc<PeerClient>,
-    reported: Mutex<BTreeMap<NodeId, Reported>>,
+    reported: Mutex<BTreeMap<NodeId, CachedStates>>,
 }
 
 impl PeerLiveStates {
@@ -58,7 +58,7 @@ impl PeerLiveStates {
             let states = states.into_iter().collect();
             self.reported.lock().insert(node, (Instant::now(), states));
         };
-        self.peers.ask_others(super::LIVE, DEADLINE, is_stale, store).await;
+        self.peers.get_json_from_others(super::LIVE, DEADLINE, is_stale, store).await;
         let mut reported = self.reported.lock();
         reported.retain(|node, _| view.members.contains_key(node));
         from_current_owners(&view, &reported)
@@ -66,7 +66,10 @@ impl PeerLiveStates {
 }
 
 /// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
-fn from_current_owners(state: &ClusterState, reported: &BTreeMap<NodeId, Reported>) -> BTreeMap<InstanceId, LiveState> {
+fn from_current_owners(
+    state: &ClusterState,
+    reported: &BTreeMap<NodeId, CachedStates>,
+) -> BTreeMap<InstanceId, LiveState> {
     let owner = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
     let mut all = BTreeMap::new();
     for (node, (_, states)) in reported {

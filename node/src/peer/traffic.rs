@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// Serves this member's sums of a month.
 pub fn routes(agent: AgentSource) -> Router {
     async fn sent(State(agent): State<AgentSource>, Path(month): Path<u32>) -> Result<Json<Traffic>, StatusCode> {
-        Ok(Json(agent().ok_or(StatusCode::SERVICE_UNAVAILABLE)?.traffic(month).await))
+        Ok(Json(agent().ok_or(StatusCode::SERVICE_UNAVAILABLE)?.traffic_in_month(month).await))
     }
     Router::new().route(TRAFFIC, get(sent)).with_state(agent)
 }
@@ -45,7 +45,7 @@ impl PeerTraffic {
         let path = path_of(TRAFFIC, &[&month]);
         let mut answers = Vec::new();
         self.peers
-            .ask_others(&path, DEADLINE, |_| true, |node, sent: Traffic| answers.push((node, (month, sent))))
+            .get_json_from_others(&path, DEADLINE, |_| true, |node, sent: Traffic| answers.push((node, (month, sent))))
             .await;
         let mut reported = self.reported.lock();
         reported.extend(answers);

@@ -5,7 +5,7 @@ use std::io;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use basalt_model::NodeId;
-use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_runtime::{OnPanic, Supervisor, chain};
 use http::header::{CONNECTION, UPGRADE};
 use http::{Request, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -25,7 +25,7 @@ pub(super) fn accept(
         Some(upgrade) if asked => upgrade,
         Some(_) | None => return (StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(),
     };
-    supervisor.spawn("connection upgrade", OnExit::Log, async move {
+    supervisor.spawn("connection upgrade", OnPanic::Log, async move {
         match upgrade.await {
             Ok(connection) => serve(TokioIo::new(connection)),
             Err(error) => tracing::debug!(protocol, %error, "a member disconnected before the upgrade"),

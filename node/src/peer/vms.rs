@@ -36,7 +36,7 @@ struct Service {
     supervisor: Supervisor,
 }
 
-fn refusal(why: &StepError) -> Response {
+fn error_response(why: &StepError) -> Response {
     let status = if why.is_transient() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
     (status, why.to_string()).into_response()
 }
@@ -45,9 +45,11 @@ fn refusal(why: &StepError) -> Response {
 pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match vm::describe(agent.for_migration().migration(), OutgoingId { id, target_epoch: Epoch(epoch) }).await {
+        match vm::describe(agent.for_migration().migration_context(), OutgoingId { id, target_epoch: Epoch(epoch) })
+            .await
+        {
             Ok(description) => description.into_response(),
-            Err(why) => refusal(&why),
+            Err(why) => error_response(&why),
         }
     }
     async fn hardware(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
@@ -55,7 +57,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         match vm::hardware(&*agent, OutgoingId { id, target_epoch: Epoch(epoch) }).await {
             Ok(Some(hardware)) => hardware.into_response(),
             Ok(None) => StatusCode::NO_CONTENT.into_response(),
-            Err(why) => refusal(&why),
+            Err(why) => error_response(&why),
         }
     }
     async fn connect(
@@ -63,7 +65,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         Path((id, epoch, line)): Path<(InstanceId, u64, String)>,
         request: Request<Body>,
     ) -> Response {
-        let Some(line) = Line::named(&line) else { return StatusCode::NOT_FOUND.into_response() };
+        let Some(line) = Line::from_name(&line) else { return StatusCode::NOT_FOUND.into_response() };
         let Some(agent) = (service.agent)() else {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         };

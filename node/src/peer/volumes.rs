@@ -46,7 +46,7 @@ pub struct PeerVolumes(pub Arc<PeerClient>);
 impl VolumeTransport for PeerVolumes {
     async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
         let path = path_of(VOLUME_USAGE, &[&id]);
-        self.0.ask(owner, &path, MEASURE_TIMEOUT).await.ok()
+        self.0.get_json(owner, &path, MEASURE_TIMEOUT).await.ok()
     }
 
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {

@@ -11,7 +11,7 @@ use basalt_runtime::chain;
 use super::plan::Step;
 
 /// How long a member may take for one step.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Executes the steps, and returns the messages of those that failed.
 pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
@@ -27,7 +27,7 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
                     return failures;
                 }
             },
-            waits @ (Step::Pool(..) | Step::Instance(_)) => wait(cluster, &waits).await,
+            waits @ (Step::Pool(..) | Step::Instance(_)) => wait_for_step(cluster, &waits).await,
         };
         failures.extend(failed);
     }
@@ -35,7 +35,7 @@ pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<Stri
 }
 
 /// Waits until a member has completed a step. Returns the reason if it failed or timed out.
-async fn wait(cluster: &dyn Cluster, step: &Step) -> Option<String> {
+async fn wait_for_step(cluster: &dyn Cluster, step: &Step) -> Option<String> {
     let settled = async {
         let mut view = cluster.view();
         loop {
@@ -45,7 +45,7 @@ async fn wait(cluster: &dyn Cluster, step: &Step) -> Option<String> {
             view = cluster.changed_since(view.version).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, settled).await.unwrap_or_else(|_| Some(timeout_message(&cluster.view(), step)))
+    tokio::time::timeout(STEP_TIMEOUT, settled).await.unwrap_or_else(|_| Some(timeout_message(&cluster.view(), step)))
 }
 
 /// Returns the result of a step; `None` while it is pending.
@@ -59,7 +59,7 @@ fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
         Step::Instance(id) => {
             let Some(instance) = view.instances.get(id) else { return Some(Ok(())) };
             let report = instance.current_report()?;
-            if !instance.settled() {
+            if !instance.is_settled() {
                 return None;
             }
             match (&report.reason, report.phase) {
@@ -79,5 +79,5 @@ fn timeout_message(view: &StateView, step: &Step) -> String {
             format!("instance {}", instance.unwrap_or_default())
         }
     };
-    format!("{what} was not processed within {} s", TIMEOUT.as_secs())
+    format!("{what} was not processed within {} s", STEP_TIMEOUT.as_secs())
 }

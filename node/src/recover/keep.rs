@@ -19,7 +19,7 @@ use basalt_runtime::{BoxError, Shutdown, fs, spawn_blocking};
 use basalt_storage::confined::Tree;
 use sha2::{Digest, Sha256};
 
-use super::record::{Due, Record};
+use super::record::{ExpectedRecord, Record};
 
 /// Shortest time between two rounds, so that one round covers all the changes of a new instance.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const REST_FACTOR: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(1);
 /// How long to wait for a state change before the next round.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delay before retrying a volume that was busy, or whose pool was unavailable or full.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a round waits for a volume that is being copied or restored.
@@ -36,7 +36,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// How often the digests are stored.
 const DIGEST_SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Longest time by which the last round delays a stop of the agent.
-pub const LAST_ROUND: Duration = Duration::from_secs(3);
+pub const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const DIGESTS_FILE: &str = "volume-records.json";
 
 /// The records of one member.
@@ -47,7 +47,7 @@ pub struct Records {
     pools: Arc<Pools>,
     state_dir: PathBuf,
     /// Digests of the records that the volumes have.
-    written: BTreeMap<VolumeId, String>,
+    written_digests: BTreeMap<VolumeId, String>,
     /// Volumes whose record could not be written yet.
     pending: BTreeSet<VolumeId>,
 }
@@ -58,23 +58,23 @@ impl Records {
         let state_dir = pools.host().state_dir.clone();
         let stored = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
         let written = serde_json::from_slice(&stored).unwrap_or_default();
-        Records { me, cluster, pools, state_dir, written, pending: BTreeSet::new() }
+        Records { me, cluster, pools, state_dir, written_digests: written, pending: BTreeSet::new() }
     }
 
     /// Runs until `shutdown`, which should come after the last request, and delays it for one last round.
     pub async fn run(mut self, shutdown: Shutdown) {
         let _guard = shutdown.guard("records of volumes");
-        let mut seen = StateView::default();
+        let mut previous = StateView::default();
         let mut stored = Instant::now();
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
-            self.write_changed(&seen, &view, &shutdown).await;
-            seen = view.clone();
+            self.write_changed(&previous, &view, &shutdown).await;
+            previous = view.clone();
             if stored.elapsed() > DIGEST_SAVE_INTERVAL {
-                self.store().await;
+                self.save_digests().await;
                 stored = Instant::now();
             }
-            let time_limit = if self.pending.is_empty() { TIMEOUT } else { RETRY_DELAY };
+            let time_limit = if self.pending.is_empty() { IDLE_TIMEOUT } else { RETRY_DELAY };
             let due = async {
                 tokio::time::sleep(ROUND_INTERVAL).await;
                 let _ = tokio::time::timeout(time_limit, self.cluster.changed_since(view.version)).await;
@@ -84,29 +84,29 @@ impl Records {
                 () = due => {}
             }
         }
-        if tokio::time::timeout(LAST_ROUND, self.last_round(&seen)).await.is_err() {
+        if tokio::time::timeout(LAST_ROUND_TIMEOUT, self.write_last_round(&previous)).await.is_err() {
             tracing::warn!("some records of volumes are only written at the next start");
         }
-        self.store().await;
+        self.save_digests().await;
     }
 
     /// Writes all pending records without pauses. Volumes without any record come first: they could not be recovered.
-    async fn last_round(&mut self, seen: &ClusterState) {
+    async fn write_last_round(&mut self, previous: &ClusterState) {
         let now = self.cluster.view();
-        let mut due = Vec::from_iter(self.take_due(seen, &now));
-        due.sort_by_key(|id| self.written.contains_key(id));
+        let mut due = Vec::from_iter(self.take_due(previous, &now));
+        due.sort_by_key(|id| self.written_digests.contains_key(id));
         for id in due {
             self.update_record(&now, id).await;
         }
     }
 
-    fn take_due(&mut self, seen: &ClusterState, now: &ClusterState) -> BTreeSet<VolumeId> {
-        std::mem::take(&mut self.pending).into_iter().chain(changed(seen, now, self.me)).collect()
+    fn take_due(&mut self, previous: &ClusterState, now: &ClusterState) -> BTreeSet<VolumeId> {
+        std::mem::take(&mut self.pending).into_iter().chain(changed_volumes(previous, now, self.me)).collect()
     }
 
-    /// Writes the records that have changed since `seen`.
-    async fn write_changed(&mut self, seen: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
-        let mut due = self.take_due(seen, now);
+    /// Writes the records that have changed since `previous`.
+    async fn write_changed(&mut self, previous: &ClusterState, now: &ClusterState, shutdown: &Shutdown) {
+        let mut due = self.take_due(previous, now);
         while let Some(id) = due.pop_first() {
             let begun = Instant::now();
             self.update_record(now, id).await;
@@ -120,9 +120,10 @@ impl Records {
 
     /// Writes the record of one volume, unless it is up to date.
     async fn update_record(&mut self, now: &ClusterState, id: VolumeId) {
-        let Some(Due { pool, record, replaced }) = Record::due(now, self.me, id) else {
-            if !concerns(now, self.me, id) {
-                self.written.remove(&id);
+        let Some(ExpectedRecord { pool, record, replacement_number: replaced }) = Record::expected(now, self.me, id)
+        else {
+            if !belongs_here(now, self.me, id) {
+                self.written_digests.remove(&id);
             }
             return;
         };
@@ -135,11 +136,11 @@ impl Records {
             Err(error) => return tracing::error!(volume = %id, %error, "its record cannot be encoded"),
         };
         let digest = digest(&bytes, replaced);
-        if self.written.get(&id) == Some(&digest) {
+        if self.written_digests.get(&id) == Some(&digest) {
             return;
         }
         match self.write(&pool, id, bytes).await {
-            Ok(()) => drop(self.written.insert(id, digest)),
+            Ok(()) => drop(self.written_digests.insert(id, digest)),
             Err(error) => {
                 tracing::debug!(volume = %id, %pool, %error, "its record cannot be written yet");
                 self.pending.insert(id);
@@ -155,9 +156,9 @@ impl Records {
         Ok(spawn_blocking("write record", move || Record::write(&directory, &bytes)).await??)
     }
 
-    async fn store(&self) {
+    async fn save_digests(&self) {
         let directory = self.state_dir.clone();
-        let written = serde_json::to_vec(&self.written).unwrap_or_default();
+        let written = serde_json::to_vec(&self.written_digests).unwrap_or_default();
         let store = move || Tree::open(&directory)?.replace(DIGESTS_FILE, &written, 0o600);
         if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
             tracing::debug!(%error, "all volume records will be rewritten after a restart");
@@ -171,30 +172,31 @@ fn digest(record: &[u8], replaced: u64) -> String {
 }
 
 /// Whether the volume belongs on this member, even if it has no record now.
-fn concerns(state: &ClusterState, me: NodeId, id: VolumeId) -> bool {
+fn belongs_here(state: &ClusterState, me: NodeId, id: VolumeId) -> bool {
     let instance = state.instances.get(&InstanceId(id.0));
     instance.is_some_and(|instance| instance.placement.concerns(me))
         || state.volumes.get(&id).is_some_and(|volume| volume.owner == me)
 }
 
 /// Returns the volumes on this member whose records may have to change.
-fn changed(seen: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<VolumeId> {
-    let same = shared(seen) == shared(now);
-    let instances = if same { now.instances.changed_since(&seen.instances) } else { None };
-    let instances = instances.unwrap_or_else(|| now.concerning(me).map(|instance| instance.id).collect());
+fn changed_volumes(previous: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<VolumeId> {
+    let is_common_state_unchanged = common_state(previous) == common_state(now);
+    let instances = if is_common_state_unchanged { now.instances.changed_since(&previous.instances) } else { None };
+    let instances =
+        instances.unwrap_or_else(|| now.instances_on_or_moving_to(me).map(|instance| instance.id).collect());
     let volumes = now.volumes.values().filter(|volume| {
         volume.owner == me
-            && (!same
-                || seen.volumes.get(&volume.id) != Some(*volume)
-                || !seen.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id)))
+            && (!is_common_state_unchanged
+                || previous.volumes.get(&volume.id) != Some(*volume)
+                || !previous.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id)))
     });
     instances.into_iter().map(VolumeId::from).chain(volumes.map(|volume| volume.id)).collect()
 }
 
 /// State that many records include: the definitions of pools, and the generations of projects and networks.
-type Shared<'a> = (Vec<Pool>, Vec<(&'a ProjectName, Generation)>, Vec<(&'a NetworkName, Generation)>);
+type CommonState<'a> = (Vec<Pool>, Vec<(&'a ProjectName, Generation)>, Vec<(&'a NetworkName, Generation)>);
 
-fn shared(state: &ClusterState) -> Shared<'_> {
+fn common_state(state: &ClusterState) -> CommonState<'_> {
     let pools = state.pools.values().map(|pool| Pool { status: BTreeMap::new(), ..pool.clone() });
     let projects = state.projects.values().map(|project| (&project.name, project.generation));
     let networks = state.networks.values().map(|network| (&network.name, network.generation));
@@ -224,10 +226,10 @@ mod tests {
         let seen = cluster.view();
         let after = |command: Command| {
             cluster.apply(&command).unwrap();
-            changed(&seen, &cluster.view(), NodeId(1))
+            changed_volumes(&seen, &cluster.view(), NodeId(1))
         };
-        assert_eq!(changed(&StateView::default(), &seen, NodeId(1)), BTreeSet::from([first, second]));
-        assert_eq!(changed(&seen, &seen, NodeId(1)), BTreeSet::new());
+        assert_eq!(changed_volumes(&StateView::default(), &seen, NodeId(1)), BTreeSet::from([first, second]));
+        assert_eq!(changed_volumes(&seen, &seen, NodeId(1)), BTreeSet::new());
         let edit = VolumeCommand::Update { id: first, expect: None, description: "d".into(), config: BTreeMap::new() };
         assert_eq!(after(Command::Volume(edit)), BTreeSet::from([first]));
         let name = PoolName::new("p").unwrap();

@@ -22,7 +22,7 @@ use basalt_model::{ClusterState, Command, Generation, InstanceId, NodeId, PoolNa
 use basalt_types::recover as wire;
 
 use super::record::{Record, Subject};
-use super::search::{Find, Finds, Reported};
+use super::search::{RecordStatus, SearchResult, UnknownVolume};
 
 /// The steps, in order, and the messages for the operator.
 #[derive(Debug, Default)]
@@ -48,44 +48,45 @@ pub(super) enum Step {
 enum Verdict {
     Planned,
     /// Something is missing that the operator can create.
-    Waits,
+    MissingPrerequisite,
     Refused,
 }
 
 /// A volume that can be recovered, and the member that has it.
 #[derive(Debug, Clone, Copy)]
-struct Chosen<'a> {
+struct ChosenCopy<'a> {
     node: NodeId,
-    find: &'a Find,
+    find: &'a UnknownVolume,
     record: &'a Record,
 }
 
 /// Builds the plan. Guests that were running when the cluster was lost are started again if `start` is set; those still
 /// running continue.
-pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, Finds>, start: bool) -> Plan {
+pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, SearchResult>, start: bool) -> Plan {
     let mut planner = Planner {
         state: view.clone(),
-        start,
+        starts_guests: start,
         new_projects: BTreeSet::new(),
-        waiting: BTreeSet::new(),
+        waiting_profiles: BTreeSet::new(),
         plan: Plan::default(),
     };
     planner.plan.notes.extend(finds.values().flat_map(|finds| finds.refusals.iter().cloned()));
-    let chosen = planner.choose(finds);
+    let chosen = planner.choose_newest_copies(finds);
     let records = || chosen.iter().map(|chosen| chosen.record);
-    planner.projects(newest(records().map(|r| &r.project), |p| p.name.clone(), |p| p.generation));
-    planner.networks(newest(records().flat_map(|r| &r.networks), Network::id, |n| n.generation).into_values());
-    planner.pools(finds, &chosen);
+    planner.plan_projects(newest_by_key(records().map(|r| &r.project), |p| p.name.clone(), |p| p.generation));
+    planner
+        .plan_networks(newest_by_key(records().flat_map(|r| &r.networks), Network::id, |n| n.generation).into_values());
+    planner.plan_pools(finds, &chosen);
     for chosen in &chosen {
         if let Subject::Volume { volume, snapshots } = &chosen.record.of {
-            planner.volume(*chosen, volume, snapshots);
+            planner.plan_volume(*chosen, volume, snapshots);
         }
     }
     let key = |profile: &Profile| (profile.project.clone(), profile.name.clone());
-    planner.profiles(newest(records().flat_map(|r| &r.profiles), key, |p| p.generation));
+    planner.plan_profiles(newest_by_key(records().flat_map(|r| &r.profiles), key, |p| p.generation));
     for chosen in &chosen {
         if let Subject::Instance { instance, snapshots } = &chosen.record.of {
-            planner.instance(*chosen, instance, snapshots);
+            planner.plan_instance(*chosen, instance, snapshots);
         }
     }
     planner.plan.volumes.sort();
@@ -93,7 +94,7 @@ pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, Finds>, start: 
 }
 
 /// Returns the newest version of each object.
-fn newest<'a, T, K: Ord>(
+fn newest_by_key<'a, T, K: Ord>(
     all: impl Iterator<Item = &'a T>,
     key: impl Fn(&T) -> K,
     generation: impl Fn(&T) -> Generation,
@@ -111,43 +112,43 @@ fn newest<'a, T, K: Ord>(
 struct Planner {
     /// The state after all steps so far.
     state: ClusterState,
-    start: bool,
+    starts_guests: bool,
     /// Projects that the plan recreates. Their default profiles are still untouched.
     new_projects: BTreeSet<ProjectName>,
     /// Profiles that can be recovered only after a missing object has been created.
-    waiting: BTreeSet<String>,
+    waiting_profiles: BTreeSet<String>,
     plan: Plan,
 }
 
 impl Planner {
     /// Chooses the newest copy of each volume. A move, or a member that was away, may have left older ones.
-    fn choose<'a>(&mut self, finds: &'a BTreeMap<NodeId, Finds>) -> Vec<Chosen<'a>> {
-        let mut all: BTreeMap<VolumeId, Vec<Chosen<'a>>> = BTreeMap::new();
+    fn choose_newest_copies<'a>(&mut self, finds: &'a BTreeMap<NodeId, SearchResult>) -> Vec<ChosenCopy<'a>> {
+        let mut all: BTreeMap<VolumeId, Vec<ChosenCopy<'a>>> = BTreeMap::new();
         let found = finds.iter().flat_map(|(node, finds)| finds.volumes.iter().map(move |find| (*node, find)));
         // A member may have searched before it learned that another member owns the volume.
-        for (node, find) in found.filter(|(_, find)| !self.state.may_remove(find.id, find.epoch)) {
+        for (node, find) in found.filter(|(_, find)| !self.state.may_remove_volume_data(find.id, find.epoch)) {
             let why = match &find.reported {
                 _ if self.is_known(find.id) => "the cluster continues with an older copy",
-                Reported::Record(record) => {
-                    all.entry(find.id).or_default().push(Chosen { node, find, record });
+                RecordStatus::Record(record) => {
+                    all.entry(find.id).or_default().push(ChosenCopy { node, find, record });
                     continue;
                 }
-                Reported::Nothing { why } => why.as_str(),
+                RecordStatus::Nothing { why } => why.as_str(),
             };
-            let place = self.place(node, &find.pool);
-            self.plan.notes.push(format!("volume {} {place} stays as it is: {why}", find.id));
+            let location = self.location_text(node, &find.pool);
+            self.plan.notes.push(format!("volume {} {location} stays as it is: {why}", find.id));
         }
         let mut chosen = Vec::new();
         for mut copies in all.into_values() {
             copies.sort_by_key(|copy| copy.find.epoch);
             let Some(newest) = copies.pop() else { continue };
-            let what = what(&newest.record.of);
-            let place = self.place(newest.node, &newest.find.pool);
+            let what = describe_subject(&newest.record.of);
+            let location = self.location_text(newest.node, &newest.find.pool);
             for old in copies {
-                let older = self.place(old.node, &old.find.pool);
+                let older = self.location_text(old.node, &old.find.pool);
                 self.plan
                     .notes
-                    .push(format!("{what}: the copy {older} is not recovered, because the one {place} is newer"));
+                    .push(format!("{what}: the copy {older} is not recovered, because the one {location} is newer"));
             }
             chosen.push(newest);
         }
@@ -158,15 +159,15 @@ impl Planner {
         self.state.volume(id).is_some()
     }
 
-    fn member(&self, node: NodeId) -> String {
+    fn member_name(&self, node: NodeId) -> String {
         self.state.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
 
-    fn place(&self, node: NodeId, pool: &PoolName) -> String {
-        format!("in pool {pool} on {}", self.member(node))
+    fn location_text(&self, node: NodeId, pool: &PoolName) -> String {
+        format!("in pool {pool} on {}", self.member_name(node))
     }
 
-    fn show(&self, chosen: Chosen<'_>) -> wire::Volume {
+    fn to_wire(&self, chosen: ChosenCopy<'_>) -> wire::Volume {
         let (kind, name) = match &chosen.record.of {
             Subject::Instance { instance, .. } => (instance.spec.kind.as_str(), instance.name.to_string()),
             Subject::Volume { volume, .. } => ("volume", volume.name.to_string()),
@@ -176,51 +177,53 @@ impl Planner {
             kind: kind.to_owned(),
             name,
             pool: chosen.find.pool.to_string(),
-            location: self.member(chosen.node),
+            location: self.member_name(chosen.node),
             snapshots: chosen.find.snapshots.len(),
         }
     }
 
     /// Adds a command to the plan if the state accepts it.
-    fn propose(&mut self, command: Command) -> Result<(), Rejected> {
+    fn try_add_command(&mut self, command: Command) -> Result<(), Rejected> {
         self.state.apply(&command)?;
         self.plan.steps.push(Step::Propose(Box::new(command)));
         Ok(())
     }
 
     /// Adds a command for an object of a project, or reports why it cannot be recovered.
-    fn restore(&mut self, what: &str, project: &ProjectName, command: Command) -> Verdict {
-        match self.propose(command) {
+    fn plan_object(&mut self, what: &str, project: &ProjectName, command: Command) -> Verdict {
+        match self.try_add_command(command) {
             Ok(()) => return Verdict::Planned,
-            Err(Rejected::NotFound { what, name }) if what == "profile" && self.waiting.contains(&name) => {}
-            Err(Rejected::NotFound { what, name }) => self.note_missing(&what, &name, project),
+            Err(Rejected::NotFound { what, name }) if what == "profile" && self.waiting_profiles.contains(&name) => {}
+            Err(Rejected::NotFound { what, name }) => self.record_missing(&what, &name, project),
             Err(why) => {
                 self.plan.notes.push(format!("{what} stays behind: {why}"));
                 return Verdict::Refused;
             }
         }
-        Verdict::Waits
+        Verdict::MissingPrerequisite
     }
 
     /// Adds the command that recovers a volume. Returns whether it is planned.
-    fn bring_back(&mut self, chosen: Chosen<'_>, command: Command) -> bool {
-        let verdict = self.restore(&what(&chosen.record.of), chosen.record.of.project(), command);
+    fn plan_recovery(&mut self, chosen: ChosenCopy<'_>, command: Command) -> bool {
+        let verdict = self.plan_object(&describe_subject(&chosen.record.of), chosen.record.of.project(), command);
         if verdict != Verdict::Refused {
-            let volume = self.show(chosen);
+            let volume = self.to_wire(chosen);
             self.plan.volumes.push(volume);
         }
         let addresses = chosen.record.addresses.clone();
         // Allocate the recorded addresses at once, which frees the newly assigned ones for their former holders.
         if verdict == Verdict::Planned
             && !addresses.is_empty()
-            && let Err(why) = self.propose(Command::Network(NetworkCommand::Allocate { addresses }))
+            && let Err(why) = self.try_add_command(Command::Network(NetworkCommand::Allocate { addresses }))
         {
-            self.plan.notes.push(format!("{} gets a new address, so restart it: {why}", what(&chosen.record.of)));
+            self.plan
+                .notes
+                .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&chosen.record.of)));
         }
         verdict == Verdict::Planned
     }
 
-    fn note_missing(&mut self, what: &str, name: &str, project: &ProjectName) {
+    fn record_missing(&mut self, what: &str, name: &str, project: &ProjectName) {
         let mut letters = what.chars();
         let shown = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect::<String>();
         self.plan.missing.insert(match what {
@@ -231,7 +234,7 @@ impl Planner {
 
     /// Returns the configuration without its invalid keys. An earlier release may have accepted keys that have no
     /// effect.
-    fn valid(&mut self, what: &str, table: &'static [Entry], config: &Config) -> Config {
+    fn without_invalid_keys(&mut self, what: &str, table: &'static [Entry], config: &Config) -> Config {
         let mut valid = config.clone();
         if let Err(wrong) = keys::validate(table, config, self.state.feature_level) {
             for wrong in wrong {
@@ -243,7 +246,7 @@ impl Planner {
     }
 }
 
-fn what(of: &Subject) -> String {
+fn describe_subject(of: &Subject) -> String {
     match of {
         Subject::Instance { instance, .. } => format!("instance {} of project {}", instance.name, instance.project),
         Subject::Volume { volume, .. } => format!("storage volume {} of project {}", volume.name, volume.project),

@@ -13,7 +13,7 @@ use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, InstanceId, NodeId, PoolName, ProjectName, VolumeId};
-use basalt_storage::RECORD;
+use basalt_storage::RECORD_FILE;
 use basalt_storage::confined::Tree;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -70,63 +70,63 @@ impl Subject {
 
 /// The record that a volume should have, and the volume's pool.
 #[derive(Debug, PartialEq)]
-pub(super) struct Due {
+pub(super) struct ExpectedRecord {
     pub(super) pool: PoolName,
     pub(super) record: Record,
     /// Number of the last request that has replaced the content, and with it the record.
-    pub(super) replaced: u64,
+    pub(super) replacement_number: u64,
 }
 
 impl Record {
     /// Returns the record of a volume owned by `me`. `None` while it has no content, or its content is being replaced.
-    pub(super) fn due(state: &ClusterState, me: NodeId, id: VolumeId) -> Option<Due> {
+    pub(super) fn expected(state: &ClusterState, me: NodeId, id: VolumeId) -> Option<ExpectedRecord> {
         match state.volumes.get(&id) {
             Some(volume) => Self::of_volume(state, me, volume),
             None => Self::of_instance(state, me, state.instances.get(&InstanceId(id.0))?),
         }
     }
 
-    fn of_instance(state: &ClusterState, me: NodeId, instance: &Instance) -> Option<Due> {
-        let here = matches!(instance.placement, Placement::On { node, .. } if node == me);
+    fn of_instance(state: &ClusterState, me: NodeId, instance: &Instance) -> Option<ExpectedRecord> {
+        let is_local = matches!(instance.placement, Placement::On { node, .. } if node == me);
         let pending = &instance.pending;
-        if !here || !instance.has_root_volume() || instance.job().is_some() {
+        if !is_local || !instance.has_root_volume() || instance.job().is_some() {
             return None;
         }
         let pool = state.root_pool(&instance.project, &instance.spec)?;
         let profiles = instance.spec.profiles.iter();
         let profiles = profiles.filter_map(|name| state.profile_of(&instance.project, name)).cloned().collect();
         let snapshots = state.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
-        let kept = Instance { report: None, pending: Default::default(), ..instance.clone() };
+        let recorded = Instance { report: None, pending: Default::default(), ..instance.clone() };
         let record = Record {
             format: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Instance { instance: Box::new(kept), snapshots },
+            of: Subject::Instance { instance: Box::new(recorded), snapshots },
             project: state.projects.get(&instance.project)?.clone(),
-            pool: own_part(state.pools.get(&pool)?, me),
+            pool: pool_for_member(state.pools.get(&pool)?, me),
             profiles,
-            networks: networks(state, instance),
-            addresses: addresses(state, instance),
+            networks: networks_of(state, instance),
+            addresses: allocated_addresses(state, instance),
         };
-        Some(Due { pool, record, replaced: pending.restore.map_or(0, |restore| restore.request) })
+        Some(ExpectedRecord { pool, record, replacement_number: pending.restore.map_or(0, |restore| restore.request) })
     }
 
-    fn of_volume(state: &ClusterState, me: NodeId, volume: &CustomVolume) -> Option<Due> {
+    fn of_volume(state: &ClusterState, me: NodeId, volume: &CustomVolume) -> Option<ExpectedRecord> {
         if volume.owner != me || !volume.is_ready() || volume.job.work.is_some() {
             return None;
         }
         let snapshots = state.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();
-        let kept = CustomVolume { job: Default::default(), ..volume.clone() };
+        let recorded = CustomVolume { job: Default::default(), ..volume.clone() };
         let record = Record {
             format: FORMAT,
             cluster: state.cluster_id,
-            of: Subject::Volume { volume: Box::new(kept), snapshots },
+            of: Subject::Volume { volume: Box::new(recorded), snapshots },
             project: state.projects.get(&volume.project)?.clone(),
-            pool: own_part(state.pools.get(&volume.pool)?, me),
+            pool: pool_for_member(state.pools.get(&volume.pool)?, me),
             profiles: Vec::new(),
             networks: Vec::new(),
             addresses: Vec::new(),
         };
-        Some(Due { pool: volume.pool.clone(), record, replaced: volume.job.number })
+        Some(ExpectedRecord { pool: volume.pool.clone(), record, replacement_number: volume.job.number })
     }
 
     pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
@@ -135,7 +135,7 @@ impl Record {
 
     /// Writes an encoded record into the volume's directory. Blocks.
     pub(super) fn write(directory: &Path, bytes: &[u8]) -> io::Result<()> {
-        Tree::open(directory)?.replace(RECORD, bytes, FILE_MODE)
+        Tree::open(directory)?.replace(RECORD_FILE, bytes, FILE_MODE)
     }
 
     /// Reads the record of a volume; `None` if it has none, or still has that of the volume it was copied from. Blocks.
@@ -144,13 +144,13 @@ impl Record {
         struct Format {
             format: u32,
         }
-        let file = match Tree::open(directory)?.open_file(RECORD) {
+        let file = match Tree::open(directory)?.open_file(RECORD_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
         let mut bytes = Vec::new();
         file.take(MAX_RECORD_SIZE + 1).read_to_end(&mut bytes)?;
-        let wrong = |why: &str| io::Error::new(ErrorKind::InvalidData, format!("{RECORD} {why}"));
+        let wrong = |why: &str| io::Error::new(ErrorKind::InvalidData, format!("{RECORD_FILE} {why}"));
         if bytes.len() as u64 > MAX_RECORD_SIZE {
             return Err(wrong("is too large"));
         }
@@ -164,14 +164,14 @@ impl Record {
 }
 
 /// Returns the definition of a pool as far as it concerns one member.
-fn own_part(pool: &Pool, me: NodeId) -> Pool {
+fn pool_for_member(pool: &Pool, me: NodeId) -> Pool {
     let mut member_config = pool.member_config.clone();
     member_config.retain(|node, _| *node == me);
     Pool { status: BTreeMap::new(), member_config, ..pool.clone() }
 }
 
-fn addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
-    let ports = port::addressed(state, instance).into_iter().filter(|port| port.network.spans());
+fn allocated_addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
+    let ports = port::addressed_ports_of(state, instance).into_iter().filter(|port| port.network.spans_cluster());
     let held = ports.filter_map(|port| {
         let held = port.address?;
         let network = port.network.id();
@@ -181,15 +181,15 @@ fn addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
 }
 
 /// Returns the networks of an instance, each preceded by its uplink.
-fn networks(state: &ClusterState, instance: &Instance) -> Vec<Network> {
-    let mut found: Vec<Network> = Vec::new();
+fn networks_of(state: &ClusterState, instance: &Instance) -> Vec<Network> {
+    let mut networks: Vec<Network> = Vec::new();
     for (_, device) in state.parsed_devices(&instance.project, &instance.spec) {
-        let network = device.nic().and_then(|nic| state.network_on(&instance.project, nic));
+        let network = device.nic().and_then(|nic| state.network_of_nic(&instance.project, nic));
         let uplink = network.and_then(Network::uplink).and_then(|uplink| state.networks.get(&uplink));
         for network in uplink.into_iter().chain(network) {
-            if !found.iter().any(|known| known.is(network)) {
+            if !networks.iter().any(|known| known.is_same_network(network)) {
                 // Omit the network's allocations, which change with every interface.
-                found.push(Network {
+                networks.push(Network {
                     project: network.project.clone(),
                     description: network.description.clone(),
                     config: network.config.clone(),
@@ -198,7 +198,7 @@ fn networks(state: &ClusterState, instance: &Instance) -> Vec<Network> {
             }
         }
     }
-    found
+    networks
 }
 
 #[cfg(test)]
@@ -220,8 +220,8 @@ mod tests {
         ] {
             state.apply(&command).unwrap();
         }
-        assert_eq!(Record::due(&state, NodeId(2), id), None, "its home writes it");
-        let record = Record::due(&state, NodeId(1), id).unwrap().record;
+        assert_eq!(Record::expected(&state, NodeId(2), id), None, "its home writes it");
+        let record = Record::expected(&state, NodeId(1), id).unwrap().record;
         let directory = tempfile::tempdir().unwrap();
         let write = |record: &Record| Record::write(directory.path(), &record.encode().unwrap()).unwrap();
         let read = |id| Record::read(directory.path(), id);

@@ -12,7 +12,7 @@ use basalt_model::member::Member;
 use basalt_model::pool::PoolKind;
 use basalt_model::{NodeId, PoolName, StateView, keys};
 use basalt_port::PortError;
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::{OnPanic, Supervisor};
 use basalt_types::envelope::Envelope;
 use basalt_types::recover::{Findings, Pool, Post};
 use bytes::Bytes;
@@ -22,13 +22,13 @@ use tokio::sync::oneshot;
 
 use super::execute::execute;
 use super::plan::{Plan, plan};
-use super::search::{Find, Finds, NewPool, Search};
-use crate::peer::client::{PeerClient, parse};
+use super::search::{NewPool, Search, SearchResult, UnknownVolume};
+use crate::peer::client::{PeerClient, parse_json};
 
 /// Route of the cluster port.
-const SEARCH: &str = "/internal/recover";
+const SEARCH_ROUTE: &str = "/internal/recover";
 /// How long another member may search. It may have to mount each volume.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Largest answer of another member, in bytes.
 const MAX_RESPONSE_SIZE: usize = 512 << 20;
 
@@ -39,7 +39,7 @@ pub struct Recovery {
     pub peers: Arc<PeerClient>,
     pub supervisor: Supervisor,
     /// Allows only one recovery at a time.
-    pub busy: tokio::sync::Mutex<()>,
+    pub import_lock: tokio::sync::Mutex<()>,
 }
 
 /// Why nothing was recovered, or not everything.
@@ -67,7 +67,7 @@ impl Error {
 
 type Answer = (StatusCode, Json<Envelope<Findings>>);
 
-fn answer(outcome: Result<Findings, Error>) -> Answer {
+fn to_response(outcome: Result<Findings, Error>) -> Answer {
     match outcome {
         Ok(findings) => (StatusCode::OK, Json(Envelope::sync(Some(findings)))),
         Err(error) => {
@@ -80,14 +80,14 @@ fn answer(outcome: Result<Findings, Error>) -> Answer {
 /// Returns the routes of the unix socket.
 pub fn local_routes(recovery: Arc<Recovery>) -> Router {
     async fn validate(State(recovery): State<Arc<Recovery>>, body: Bytes) -> Answer {
-        answer(match read(&body) {
-            Ok(wanted) => recovery.look(&wanted).await,
+        to_response(match read(&body) {
+            Ok(request) => recovery.preview(&request).await,
             Err(error) => Err(error),
         })
     }
     async fn import(State(recovery): State<Arc<Recovery>>, body: Bytes) -> Answer {
-        answer(match read(&body) {
-            Ok(wanted) => recovery.import(wanted).await,
+        to_response(match read(&body) {
+            Ok(request) => recovery.import(request).await,
             Err(error) => Err(error),
         })
     }
@@ -99,10 +99,10 @@ pub fn local_routes(recovery: Arc<Recovery>) -> Router {
 
 /// Returns the route of the cluster port.
 pub fn member_routes(recovery: Arc<Recovery>) -> Router {
-    async fn search(State(recovery): State<Arc<Recovery>>, Json(named): Json<Vec<NewPool>>) -> Json<Finds> {
+    async fn search(State(recovery): State<Arc<Recovery>>, Json(named): Json<Vec<NewPool>>) -> Json<SearchResult> {
         Json(recovery.search.run(&named).await)
     }
-    Router::new().route(SEARCH, post(search)).with_state(recovery)
+    Router::new().route(SEARCH_ROUTE, post(search)).with_state(recovery)
 }
 
 fn read(body: &[u8]) -> Result<Post, Error> {
@@ -120,28 +120,28 @@ impl Recovery {
     ///
     /// # Errors
     /// The request is wrong, there is no quorum, or nothing was found while a named pool could not be searched.
-    pub async fn look(&self, wanted: &Post) -> Result<Findings, Error> {
-        Ok(findings(&self.plan(wanted).await?.0))
+    pub async fn preview(&self, request: &Post) -> Result<Findings, Error> {
+        Ok(findings(&self.plan(request).await?.0))
     }
 
     /// Searches the pools of all members, and plans the recovery of their volumes. Also returns the shared volumes that
     /// no member holds.
-    async fn plan(&self, wanted: &Post) -> Result<(Plan, Vec<Find>), Error> {
+    async fn plan(&self, request: &Post) -> Result<(Plan, Vec<UnknownVolume>), Error> {
         let view = self.search.cluster.linearizable().await;
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
-        if !view.initialised() {
+        if !view.is_initialised() {
             return Err(Error::Unavailable("this host is not part of a cluster: run `basalt init` first".into()));
         }
         let mut named: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();
         // Clients also list the pools that the cluster already has, with an empty driver.
-        for pool in wanted.pools.iter().filter(|pool| !pool.driver.is_empty()) {
-            let (node, pool) = self.named(&view, pool)?;
+        for pool in request.pools.iter().filter(|pool| !pool.driver.is_empty()) {
+            let (node, pool) = self.parse_named_pool(&view, pool)?;
             named.entry(node).or_default().push(pool);
         }
         let state = &view;
         let searches = view.members.values().map(|member| {
             let named = named.get(&member.id).map(Vec::as_slice).unwrap_or_default();
-            async move { (member, self.ask(state, member, named).await) }
+            async move { (member, self.search_member(state, member, named).await) }
         });
         let mut finds = BTreeMap::new();
         let mut silent_members = Vec::new();
@@ -149,27 +149,27 @@ impl Recovery {
             let found = answer.unwrap_or_else(|why| {
                 silent_members.push(format!("An answer from member {}, which may have newer copies", member.name));
                 let refusal = format!("the pools of member {} could not be searched: {why}", member.name);
-                Finds { refusals: vec![refusal], ..Finds::default() }
+                SearchResult { refusals: vec![refusal], ..SearchResult::default() }
             });
             finds.insert(member.id, found);
         }
         let unheld = self.search.add_shared(&view, &mut finds).await;
-        let mut plan = plan(&self.search.cluster.view(), &finds, wanted.start);
+        let mut plan = plan(&self.search.cluster.view(), &finds, request.start);
         if !plan.volumes.is_empty() {
             plan.missing.extend(silent_members);
         }
         // An empty result would suggest that the named pools are empty, and can be formatted.
-        let is_unsearched = |node| finds.get(node).is_some_and(|finds: &Finds| !finds.refusals.is_empty());
+        let is_unsearched = |node| finds.get(node).is_some_and(|finds: &SearchResult| !finds.refusals.is_empty());
         if plan.volumes.is_empty() && named.keys().any(is_unsearched) {
             return Err(Error::Invalid(format!("not all pools could be searched: {}", plan.notes.join("; "))));
         }
         Ok((plan, unheld))
     }
 
-    fn named(&self, view: &StateView, pool: &Pool) -> Result<(NodeId, NewPool), Error> {
+    fn parse_named_pool(&self, view: &StateView, pool: &Pool) -> Result<(NodeId, NewPool), Error> {
         let invalid = |field: &str, why: String| Error::Invalid(format!("pools.{field}: {why}"));
         let name = PoolName::new(pool.name.as_str()).map_err(|error| invalid("name", error.to_string()))?;
-        let kind = PoolKind::named(&pool.driver);
+        let kind = PoolKind::from_name(&pool.driver);
         let kind = kind.ok_or_else(|| invalid("driver", format!("there is no driver {:?}", pool.driver)))?;
         if kind.is_shared() && !view.is_shared_pool(&name) {
             return Err(invalid(
@@ -184,7 +184,7 @@ impl Recovery {
         }
         let mut members = view.members.values();
         let node = match pool.location.as_str() {
-            "" => self.search.cluster.standing().me,
+            "" => self.search.cluster.raft_status().me,
             location => {
                 let member = members.find(|member| member.name.as_str() == location);
                 member.ok_or_else(|| invalid("location", format!("there is no member {location:?}")))?.id
@@ -193,17 +193,24 @@ impl Recovery {
         Ok((node, NewPool { name, kind, config }))
     }
 
-    async fn ask(&self, view: &StateView, member: &Member, named: &[NewPool]) -> Result<Finds, PortError> {
-        if member.id == self.search.cluster.standing().me {
+    async fn search_member(
+        &self,
+        view: &StateView,
+        member: &Member,
+        named: &[NewPool],
+    ) -> Result<SearchResult, PortError> {
+        if member.id == self.search.cluster.raft_status().me {
             return Ok(self.search.run(named).await);
         }
-        if !view.online(member.id) {
+        if !view.is_online(member.id) {
             return Err(PortError::Unavailable("it is offline".into()));
         }
-        let answer = tokio::time::timeout(TIMEOUT, self.peers.post(member.id, SEARCH, &named, MAX_RESPONSE_SIZE)).await;
+        let answer =
+            tokio::time::timeout(SEARCH_TIMEOUT, self.peers.post(member.id, SEARCH_ROUTE, &named, MAX_RESPONSE_SIZE))
+                .await;
         let answer = answer.map_err(|_| PortError::Unavailable("it took too long".into()))??;
         match answer.status() {
-            StatusCode::OK => parse(&answer),
+            StatusCode::OK => parse_json(&answer),
             status => Err(PortError::Unavailable(format!("it answered {status}"))),
         }
     }
@@ -211,21 +218,21 @@ impl Recovery {
     /// Recovers what it can. Continues even if the client does not wait.
     ///
     /// # Errors
-    /// As for [`Recovery::look`]; something is missing, and `partial` is not set; or a part has failed.
-    pub async fn import(self: Arc<Self>, wanted: Post) -> Result<Findings, Error> {
+    /// As for [`Recovery::preview`]; something is missing, and `partial` is not set; or a part has failed.
+    pub async fn import(self: Arc<Self>, request: Post) -> Result<Findings, Error> {
         let (done, outcome) = oneshot::channel();
         let recovery = Arc::clone(&self);
-        self.supervisor.spawn("recovery", OnExit::Log, async move {
-            let _ = done.send(recovery.import_now(&wanted).await);
+        self.supervisor.spawn("recovery", OnPanic::Log, async move {
+            let _ = done.send(recovery.import_now(&request).await);
         });
         outcome.await.unwrap_or_else(|_| Err(Error::Failed(vec!["see this member's log".into()])))
     }
 
-    async fn import_now(&self, wanted: &Post) -> Result<Findings, Error> {
-        let _one = self.busy.lock().await;
-        let (plan, unheld) = self.plan(wanted).await?;
+    async fn import_now(&self, request: &Post) -> Result<Findings, Error> {
+        let _one = self.import_lock.lock().await;
+        let (plan, unheld) = self.plan(request).await?;
         let findings = findings(&plan);
-        if !findings.missing.is_empty() && !wanted.partial {
+        if !findings.missing.is_empty() && !request.partial {
             return Err(Error::Missing(findings.missing));
         }
         for note in &findings.notes {

@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8; 8] = b"BASALTST";
 const FORMAT: u32 = 1;
-const DAMAGED: &str = "it is damaged or cut off";
-const NEWER: &str = "it was written by a newer release";
+const DAMAGED_MESSAGE: &str = "it is damaged or cut off";
+const NEWER_RELEASE_MESSAGE: &str = "it was written by a newer release";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Backup {
@@ -33,7 +33,7 @@ impl Backup {
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
         // The rename would replace a device or a link, not write to it.
         ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
-        let bytes = seal(&rmp_serde::to_vec_named(self)?);
+        let bytes = add_header(&rmp_serde::to_vec_named(self)?);
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         // A random name, with mode 0600: the directory is the user's, and may have files of any other name.
@@ -45,28 +45,29 @@ impl Backup {
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let backup: Backup = codec::decode(&unseal(File::open(path)?)?).context(NEWER)?;
+        let backup: Backup =
+            codec::decode(&verify_and_strip_header(File::open(path)?)?).context(NEWER_RELEASE_MESSAGE)?;
         // Decoding has dropped the fields that this release does not know, so a higher level cannot be restored.
-        ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER);
+        ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER_RELEASE_MESSAGE);
         Ok(backup)
     }
 }
 
-fn seal(content: &[u8]) -> Vec<u8> {
+fn add_header(content: &[u8]) -> Vec<u8> {
     [&MAGIC[..], &FORMAT.to_le_bytes()[..], &Sha256::digest(content)[..], content].concat()
 }
 
-fn unseal(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
+fn verify_and_strip_header(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
     // Check the magic first: a file that was named by mistake may be huge.
     let mut magic = Vec::new();
     let mut rest = Vec::new();
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     ensure!(MAGIC.starts_with(&magic), "it was not written by `basaltd --save-state`");
     file.read_to_end(&mut rest)?;
-    let (format, rest) = rest.split_first_chunk::<4>().context(DAMAGED)?;
-    ensure!(u32::from_le_bytes(*format) == FORMAT, "{NEWER}, or is damaged");
-    let (digest, content) = rest.split_first_chunk::<32>().context(DAMAGED)?;
-    ensure!(Sha256::digest(content)[..] == digest[..], DAMAGED);
+    let (format, rest) = rest.split_first_chunk::<4>().context(DAMAGED_MESSAGE)?;
+    ensure!(u32::from_le_bytes(*format) == FORMAT, "{NEWER_RELEASE_MESSAGE}, or is damaged");
+    let (digest, content) = rest.split_first_chunk::<32>().context(DAMAGED_MESSAGE)?;
+    ensure!(Sha256::digest(content)[..] == digest[..], DAMAGED_MESSAGE);
     Ok(content.to_vec())
 }
 
@@ -76,13 +77,13 @@ mod tests {
 
     #[test]
     fn each_cut_and_each_changed_byte_is_noticed() {
-        let whole = seal(b"state");
-        assert_eq!(unseal(&whole[..]).unwrap(), b"state");
+        let whole = add_header(b"state");
+        assert_eq!(verify_and_strip_header(&whole[..]).unwrap(), b"state");
         for at in 0..whole.len() {
-            assert_eq!(unseal(&whole[..at]).unwrap_err().to_string(), DAMAGED, "cut at {at}");
+            assert_eq!(verify_and_strip_header(&whole[..at]).unwrap_err().to_string(), DAMAGED_MESSAGE, "cut at {at}");
             let mut changed = whole.clone();
             changed[at] ^= 1;
-            assert!(unseal(&changed[..]).is_err(), "changed at {at}");
+            assert!(verify_and_strip_header(&changed[..]).is_err(), "changed at {at}");
         }
     }
 }

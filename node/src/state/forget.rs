@@ -13,7 +13,7 @@ pub(super) fn outdated(state: &mut ClusterState) {
     // Logins may have ended since, and login links may have been used. Pending certificates are dropped with their
     // tokens.
     let mut access = Access { logins: Default::default(), ..old.access };
-    old.tokens.keys().for_each(|token| access.forget(&IdentityId::new(Method::Tls, token)));
+    old.tokens.keys().for_each(|token| access.remove_identity(&IdentityId::new(Method::Tls, token)));
     // Every field is listed, so that whoever adds a table must decide here whether a restore keeps it.
     *state = ClusterState {
         instances: Default::default(),

@@ -7,13 +7,13 @@ use basalt_agent::guest::files::NodeFiles;
 use basalt_agent::guest::metadata::NodeMetadata;
 use basalt_agent::{Networks, Overlay, Samples};
 use basalt_api::Api;
-use basalt_backup::store::s3::Stores;
+use basalt_backup::store::s3::S3Client;
 use basalt_backup::targets::BackupTargets;
 use basalt_controller::health::Heartbeats;
 use basalt_driver::Drivers;
 use basalt_lxd_migration::{NodeMigrations, Rsync};
 use basalt_migration::lease::Leases;
-use basalt_migration::pause_lock::Paused;
+use basalt_migration::pause_lock::PauseLocks;
 use basalt_model::Cluster;
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
@@ -38,10 +38,10 @@ use crate::adapter::files::AllFiles;
 use crate::adapter::guests::NodeGuests;
 use crate::adapter::images::NodeImages;
 use crate::adapter::membership::NodeMembership;
-use crate::adapter::own_guests::WithOwnGuests;
+use crate::adapter::own_guests::CorrectedCluster;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::adapter::volumes::NodeVolumes;
-use crate::announce::Abilities;
+use crate::announce::HostCapabilities;
 use crate::config::Config;
 use crate::diagnose::{Diagnostics, OvnConnections};
 use crate::level_guard;
@@ -54,18 +54,18 @@ use crate::peer::transfers::PeerTransfers;
 use crate::recover::search::Search;
 use crate::recover::serve::Recovery;
 
-pub(super) type Identities = tokio::sync::watch::Receiver<Option<Arc<basalt_raft::NodeIdentity>>>;
+pub(super) type IdentityReceiver = tokio::sync::watch::Receiver<Option<Arc<basalt_raft::NodeIdentity>>>;
 
 /// A fully built node that is not listening yet.
-pub(super) struct Built {
+pub(super) struct BuiltNode {
     pub(super) raft: Arc<RaftCluster>,
     pub(super) api: Arc<Api>,
     pub(super) services: member::Services,
-    pub(super) identity: Identities,
+    pub(super) identity: IdentityReceiver,
 }
 
 /// Builds all components.
-pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Result<Built> {
+pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Result<BuiltNode> {
     let supervisor = Supervisor::new(shutdown.clone());
     let registry = prometheus::Registry::new();
     let clock = Clock::default();
@@ -80,35 +80,35 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let engine = engine::build(config, runner.clone(), &supervisor)?;
     let pools = engine.pools(storage);
-    let (abilities, facts) = engine::abilities(config, &engine, &runner).await;
+    let (abilities, facts) = engine::probe_capabilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let links = diagnostics.links.clone();
+    let links = diagnostics.connections.clone();
     let missing_facilities = facts.missing_facilities.clone();
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
     let backup_targets = backup_targets(config, &cluster, &peers, &clock);
     let samples = Arc::new(Samples::default());
-    let paused = Arc::new(Paused::default());
+    let paused = Arc::new(PauseLocks::default());
     let heartbeats = Arc::new(Heartbeats::default());
     let space = Arc::new(PoolSpace::default());
 
-    let others = Arc::new(PeerLiveStates::new(peers.clone()));
+    let peer_live_states = Arc::new(PeerLiveStates::new(peers.clone()));
     let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
-    let telemetry = telemetry(config, others, standbys, &networks, &samples, &heartbeats, &space);
+    let telemetry = telemetry(config, peer_live_states, standbys, &networks, &samples, &heartbeats, &space);
     let (membership, identity) = membership(config, &raft, &peers, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let leases = Arc::<Leases>::default();
-    let own_guests = Arc::new(WithOwnGuests::new(cluster.clone()));
+    let own_guests = Arc::new(CorrectedCluster::new(cluster.clone()));
     let watching = own_guests.clone().watch(engine.drivers.clone(), leases.clone(), shutdown.clone());
-    supervisor.spawn("own guests", basalt_runtime::OnExit::Fatal, watching);
-    let shown: Arc<dyn Cluster> = own_guests;
-    let tasks = tasks(&shown, &pools, &peers, &image_cache, &remotes, shutdown);
+    supervisor.spawn("own guests", basalt_runtime::OnPanic::Fatal, watching);
+    let corrected_cluster: Arc<dyn Cluster> = own_guests;
+    let tasks = tasks(&corrected_cluster, &pools, &peers, &image_cache, &remotes, shutdown);
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &paused),
-        parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
+        image_parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened_directory: None }),
         volumes: volumes(&volume_sender, &peers, &clock, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, &volume_sender, &incoming_volumes),
@@ -143,7 +143,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         heartbeats,
         leases,
         paused,
-        guarding: engine::guard_settings(config),
+        guard_settings: engine::guard_settings(config),
         space,
         telemetry,
         peers,
@@ -156,19 +156,19 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         abilities,
         missing_facilities,
         https: remotes,
-        links,
+        ovn_connections: links,
         backup_targets,
     };
-    Ok(Built { raft, api, services, identity })
+    Ok(BuiltNode { raft, api, services, identity })
 }
 
 /// Starts the API's background tasks.
 fn start_api_tasks(api: &Api, peers: &Arc<PeerClient>) {
     let spawner = &api.tasks.spawner;
     let trials = basalt_service::backup_target::verify_schedule::run(api.service());
-    spawner.spawn("trial restores", level_guard::after_rise(api.tasks.cluster.clone(), trials));
+    spawner.spawn("trial restores", level_guard::run_after_level_rise(api.tasks.cluster.clone(), trials));
     let recorder = Recorder::new(api.service(), api.history(), peers.clone());
-    spawner.spawn("usage history", level_guard::after_rise(api.tasks.cluster.clone(), recorder.run()));
+    spawner.spawn("usage history", level_guard::run_after_level_rise(api.tasks.cluster.clone(), recorder.run()));
 }
 
 /// Builds the source of measurements, from what the agent and the heartbeats keep current.
@@ -183,14 +183,14 @@ fn telemetry(
 ) -> Arc<NodeTelemetry> {
     Arc::new(NodeTelemetry {
         samples: samples.clone(),
-        others,
+        peer_live_states: others,
         traffic: PeerTraffic::new(standbys.peers.clone()),
         standbys,
         networks: networks.clone(),
         heartbeats: heartbeats.clone(),
         space: space.clone(),
-        ovn_log: config.ovn.log.clone(),
-        written: Arc::default(),
+        ovn_log: config.ovn.controller_log.clone(),
+        northbound_version: Arc::default(),
         agent: std::sync::OnceLock::new(),
     })
 }
@@ -202,8 +202,8 @@ fn membership(
     peers: &Arc<PeerClient>,
     clock: &Clock,
     facts: HostFacts,
-    abilities: &Abilities,
-) -> (Arc<NodeMembership>, Identities) {
+    abilities: &HostCapabilities,
+) -> (Arc<NodeMembership>, IdentityReceiver) {
     let (identified, identity) = tokio::sync::watch::channel(raft.identity());
     let membership = NodeMembership {
         raft: raft.clone(),
@@ -214,8 +214,8 @@ fn membership(
         identity_dir: config.state_dir.join("identity"),
         listen: config.listen,
         cluster_listen: config.cluster_listen,
-        busy: tokio::sync::Mutex::default(),
-        identified,
+        attempt_lock: tokio::sync::Mutex::default(),
+        identity_sender: identified,
     };
     (Arc::new(membership), identity)
 }
@@ -229,14 +229,22 @@ fn networking(
 ) -> anyhow::Result<(Arc<Networks>, Option<Arc<Overlay>>, Diagnostics)> {
     let host = Arc::new(basalt_net::Host::new(runner.clone(), config.state_dir.join("networks")));
     let networks = Arc::new(Networks::new(host.clone()));
-    let switch = engine::switch(config, host_network)?;
+    let switch = engine::connect_switch(config, host_network)?;
     let options = config.ovn.clone();
     let links = Arc::new(OvnConnections::default());
     let overlay = switch.clone().map(|switch| Overlay::new(switch, options.clone(), host, runner.clone()));
     let overlay = overlay.map(Arc::new);
     let cluster = cluster.clone();
     let directory = config.state_dir.join("ovn-trace");
-    let diagnostics = Diagnostics { cluster, options, switch, overlay: overlay.clone(), links, runner, directory };
+    let diagnostics = Diagnostics {
+        cluster,
+        options,
+        switch,
+        overlay: overlay.clone(),
+        connections: links,
+        runner,
+        trace_directory: directory,
+    };
     Ok((networks, overlay, diagnostics))
 }
 
@@ -275,11 +283,11 @@ fn migrations(
     Arc::new(NodeMigrations { remotes, sender, incoming_volumes, rsync })
 }
 
-fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, paused: &Arc<Paused>) -> Arc<NodeGuests> {
+fn guests(cluster: &Arc<dyn Cluster>, drivers: &Drivers, paused: &Arc<PauseLocks>) -> Arc<NodeGuests> {
     Arc::new(NodeGuests { cluster: cluster.clone(), drivers: drivers.clone(), paused: paused.clone() })
 }
 
-fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers, paused: &Arc<Paused>) -> Arc<AllFiles> {
+fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers, paused: &Arc<PauseLocks>) -> Arc<AllFiles> {
     let cluster = cluster.clone();
     let pools = pools.clone();
     Arc::new(AllFiles::new(NodeFiles { cluster, drivers: drivers.clone(), pools }, paused.clone()))
@@ -322,11 +330,11 @@ fn backup_targets(
     peers: &Arc<PeerClient>,
     clock: &Clock,
 ) -> Arc<BackupTargets> {
-    let stores = Stores::new(cluster.clone(), config.image_ca_file.clone());
+    let stores = S3Client::new(cluster.clone(), config.image_ca_file.clone());
     let cluster = cluster.clone();
     let peers = peers.clone();
     let keys = config.backup_keys.clone();
-    Arc::new(BackupTargets { cluster, peers, stores, keys, since: clock.now() })
+    Arc::new(BackupTargets { cluster, peers, s3: stores, key_directory: keys, started_at: clock.now() })
 }
 
 fn stored_backups(
@@ -350,12 +358,12 @@ fn recovery(
     supervisor: &Supervisor,
 ) -> Arc<Recovery> {
     let search = Search { cluster: cluster.clone(), pools: pools.clone(), drivers: drivers.clone() };
-    Arc::new(Recovery { search, peers: peers.clone(), supervisor: supervisor.clone(), busy: Default::default() })
+    Arc::new(Recovery { search, peers: peers.clone(), supervisor: supervisor.clone(), import_lock: Default::default() })
 }
 
 pub(super) fn raft_options(config: &Config) -> basalt_raft::Options {
     let mut options = basalt_raft::Options::new(config.state_dir.join("raft"), config.state_dir.join("identity"));
-    options.heartbeat = config.heartbeat;
+    options.heartbeat_interval = config.heartbeat;
     (options.election_min, options.election_max) = config.election;
     options
 }

@@ -47,9 +47,9 @@ pub(super) fn routes(services: &Services) -> Router {
 /// Succeeds once this node manages its guests and has caught up. A node without a cluster is ready at once: it
 /// waits for `basalt init`.
 async fn ready(State(control): State<Control>) -> Answer {
-    let standing = control.cluster.standing();
-    let catches_up = standing.stale && control.started.elapsed() < CATCH_UP_TIMEOUT;
-    if standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !catches_up {
+    let standing = control.cluster.raft_status();
+    let is_catching_up = standing.stale && control.started.elapsed() < CATCH_UP_TIMEOUT;
+    if standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !is_catching_up {
         (StatusCode::OK, Json(Envelope::sync(None)))
     } else {
         let why = "this member has not received the state of its cluster yet".to_owned();

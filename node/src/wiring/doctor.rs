@@ -22,7 +22,7 @@ pub async fn doctor(config: &Config, scratch: &Path) -> anyhow::Result<Checkup> 
     let probing = Config { state_dir: scratch.to_owned(), ..config.clone() };
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
     let built = engine::build(&probing, runner.clone(), &Supervisor::new(Shutdown::new()))?;
-    let (_, facts) = engine::abilities(&probing, &built, &runner).await;
+    let (_, facts) = engine::probe_capabilities(&probing, &built, &runner).await;
     let state_dir = fs::canonicalize(&config.state_dir).unwrap_or_else(|_| config.state_dir.clone());
     let hostname = facts.hostname.clone();
     let mut checkup = examine_host(&state_dir, facts, false).await;

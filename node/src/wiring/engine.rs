@@ -23,10 +23,10 @@ use basalt_storage::StorageHost;
 use basalt_vm::Options;
 use futures_util::future::join_all;
 
-use crate::announce::{Abilities, soft_limits};
+use crate::announce::{HostCapabilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
 
-pub(super) struct Built {
+pub(super) struct Engines {
     pub(super) drivers: Drivers,
     /// The driver that opens layers and remote disks itself, and so works with the pools.
     pub(super) qemu: Option<Arc<QemuDriver>>,
@@ -36,8 +36,12 @@ pub(super) struct Built {
 }
 
 /// Builds the drivers of the configured engine.
-pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor: &Supervisor) -> anyhow::Result<Built> {
-    let mut with_pools = None;
+pub(super) fn build(
+    config: &Config,
+    runner: Arc<dyn CommandRunner>,
+    supervisor: &Supervisor,
+) -> anyhow::Result<Engines> {
+    let mut qemu_driver = None;
     let (drivers, boot) = match config.engine {
         Engine::Lxc => {
             let state_dir = config.state_dir.clone();
@@ -49,21 +53,21 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
             let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
-            with_pools = Some(Arc::clone(&qemu));
+            qemu_driver = Some(Arc::clone(&qemu));
             (Drivers::new([lxc, qemu, micro]), boot_id()?)
         }
         Engine::Fake => {
             let host = FakeHost::in_directory(config.state_dir.join("fake")).context("the fake engine's directory")?;
-            let boot = host.boot()?.to_string();
+            let boot = host.boot_number()?.to_string();
             let fake: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(host));
             (Drivers::new([fake]), boot)
         }
     };
     let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
-    Ok(Built { drivers, qemu: with_pools, host_network: config.engine == Engine::Lxc, boot })
+    Ok(Engines { drivers, qemu: qemu_driver, host_network: config.engine == Engine::Lxc, boot })
 }
 
-impl Built {
+impl Engines {
     /// Returns the pools of this host, connected with the engine.
     pub(super) fn pools(&self, host: StorageHost) -> Arc<Pools> {
         let engine = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::Engine>);
@@ -75,7 +79,7 @@ impl Built {
     }
 }
 
-/// Returns the settings with which the guard process finds the guests of this node: see [`guarded`].
+/// Returns the settings with which the guard process finds the guests of this node: see [`guard_drivers`].
 pub(super) fn guard_settings(config: &Config) -> guard::Settings {
     let engine = match config.engine {
         Engine::Lxc => "lxc",
@@ -87,7 +91,7 @@ pub(super) fn guard_settings(config: &Config) -> guard::Settings {
 }
 
 /// Builds the drivers for the guard process.
-pub(super) fn guarded(settings: &guard::Settings, supervisor: &Supervisor) -> anyhow::Result<Drivers> {
+pub(super) fn guard_drivers(settings: &guard::Settings, supervisor: &Supervisor) -> anyhow::Result<Drivers> {
     let config = Config::try_from(Raw {
         state_dir: Some(settings.state_dir.clone()),
         cgroup_prefix: Some(settings.cgroup_prefix.clone()),
@@ -98,23 +102,23 @@ pub(super) fn guarded(settings: &guard::Settings, supervisor: &Supervisor) -> an
 }
 
 /// Connects to this host's switch; `None` if there is none and the configuration does not ask for one.
-pub(super) fn switch(config: &Config, host_network: bool) -> anyhow::Result<Option<Switch>> {
+pub(super) fn connect_switch(config: &Config, host_network: bool) -> anyhow::Result<Option<Switch>> {
     let ovn = &config.ovn;
-    if !host_network || !(ovn.asked || fs::exists(&ovn.switch)) {
+    if !host_network || !(ovn.is_configured || fs::exists(&ovn.switch_socket)) {
         return Ok(None);
     }
-    Switch::connect(Remote::Unix(ovn.switch.clone())).map(Some).context("the host's switch")
+    Switch::connect(Remote::Unix(ovn.switch_socket.clone())).map(Some).context("the host's switch")
 }
 
 /// Returns this host's abilities, for the cluster and for `GET /1.0`.
-pub(super) async fn abilities(
+pub(super) async fn probe_capabilities(
     config: &Config,
-    engine: &Built,
+    engine: &Engines,
     runner: &Arc<dyn CommandRunner>,
-) -> (Abilities, HostFacts) {
+) -> (HostCapabilities, HostFacts) {
     // Each probe starts programs, and the API is not served before all have finished.
     let probes = join_all(engine.drivers.all().map(|driver| async move { (driver.engine(), driver.probe().await) }));
-    let (storage_drivers, probes) = tokio::join!(storage(runner, config.engine), probes);
+    let (storage_drivers, probes) = tokio::join!(probe_storage_drivers(runner, config.engine), probes);
     let mut probes = BTreeMap::from_iter(probes);
     for shortfall in probes.values().flat_map(|probe| &probe.missing) {
         tracing::warn!("{shortfall}");
@@ -129,17 +133,23 @@ pub(super) async fn abilities(
         instance::Engine::Lxc | instance::Engine::Qemu => engine.kind().as_str(),
         instance::Engine::Vmm => engine.as_str(),
     };
-    let able = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
-    let drivers = able.map(|(engine, version)| (announced(engine).to_owned(), version)).collect();
+    let available = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
+    let drivers = available.map(|(engine, version)| (announced(engine).to_owned(), version)).collect();
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
     let vm_driver = engine.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
-    let abilities =
-        Abilities { host_info: HostInfo::read(), drivers, storage_drivers, emulates, vm_driver, discards_soft_limits };
+    let abilities = HostCapabilities {
+        host_info: HostInfo::read(),
+        drivers,
+        storage_drivers,
+        emulates_vms: emulates,
+        vm_driver,
+        discards_soft_limits,
+    };
     let facts = host_facts(&abilities, probes);
     (abilities, facts)
 }
 
-fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) -> HostFacts {
+fn host_facts(abilities: &HostCapabilities, probes: BTreeMap<instance::Engine, Probe>) -> HostFacts {
     let host_info = &abilities.host_info;
     let mut facts = HostFacts {
         kernel: host_info.kernel.clone(),
@@ -163,17 +173,17 @@ fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) 
 
 /// Returns the storage drivers that work here, with their versions. With the fake engine, missing drivers are not
 /// logged.
-async fn storage(runner: &Arc<dyn CommandRunner>, engine: Engine) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+async fn probe_storage_drivers(runner: &Arc<dyn CommandRunner>, engine: Engine) -> BTreeMap<String, String> {
+    let mut versions = BTreeMap::new();
     let (local, shared) = tokio::join!(basalt_storage::probe(&**runner), basalt_shared::probe(&**runner));
     for (kind, verdict) in local.into_iter().chain(shared) {
         match verdict {
             Ok(version) => {
-                found.insert(kind.as_str().to_owned(), version);
+                versions.insert(kind.as_str().to_owned(), version);
             }
             Err(why) if engine == Engine::Lxc => tracing::info!(driver = kind.as_str(), why, "not available here"),
             Err(_) => {}
         }
     }
-    found
+    versions
 }

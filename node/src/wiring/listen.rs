@@ -11,12 +11,12 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use basalt_api::serve::{Limits, OtherProtocol, Reception, TlsSlot};
+use basalt_api::serve::{AcceptSettings, Limits, OtherProtocol, TlsSlot};
 use basalt_api::{Api, Origin};
 use basalt_model::secrets::Secrets;
 use basalt_model::{Cluster, Fingerprint, NodeId, keys};
 use basalt_raft::RaftCluster;
-use basalt_runtime::{OnExit, Shutdown, block_in_place, fs};
+use basalt_runtime::{OnPanic, Shutdown, block_in_place, fs};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, UnixListener};
@@ -53,7 +53,7 @@ pub(super) async fn open(
     let supervisor = &services.supervisor;
     let stop = supervisor.shutdown().token();
     let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
-    let limits = Limits::within(files.map_or(1024, |(soft, _)| soft));
+    let limits = Limits::for_open_file_limit(files.map_or(1024, |(soft, _)| soft));
 
     let socket = config.state_dir.join("unix.socket");
     let _ = fs::remove_file(&socket);
@@ -64,17 +64,17 @@ pub(super) async fn open(
     let guard = RequestGuard::new(services.cluster.clone());
     let routes = guard.protect(basalt_api::router(api));
     let router = routes.clone().merge(guard.protect(control::routes(services)));
-    supervisor.spawn("api unix", OnExit::Fatal, {
+    supervisor.spawn("api unix", OnPanic::Fatal, {
         let stop = stop.clone();
         async move { basalt_api::serve_unix(unix, router, limits, stop).await }
     });
 
     let public = bind(config.listen).await?;
-    let reception = Reception::default();
+    let reception = AcceptSettings::default();
     let admission = Admission { cluster: services.cluster.clone(), clock: services.clock.clone() };
     let console = |router| basalt_api::ui::with_console(router, config.web_dir.clone());
     let router = console(routes.clone().merge(guard.protect(join::routes(admission))));
-    supervisor.spawn("api tls", OnExit::Fatal, {
+    supervisor.spawn("api tls", OnPanic::Fatal, {
         let stop = stop.clone();
         let reception = reception.clone();
         async move { basalt_api::serve_tls(public, reception, router, limits, stop).await }
@@ -82,8 +82,13 @@ pub(super) async fn open(
     let web_tls = TlsSlot::default();
     supervisor.spawn(
         "api certificate",
-        OnExit::Fatal,
-        keep_current(reception.clone(), web_tls.clone(), services.cluster.clone(), supervisor.shutdown().clone()),
+        OnPanic::Fatal,
+        follow_certificates(
+            reception.clone(),
+            web_tls.clone(),
+            services.cluster.clone(),
+            supervisor.shutdown().clone(),
+        ),
     );
 
     let cluster_port = bind(config.cluster_listen).await?;
@@ -93,12 +98,13 @@ pub(super) async fn open(
         ("metrics port", metrics::service(routes.clone(), reception, limits)),
     ] {
         let serving = optional_port::serve(services.cluster.clone(), service, supervisor.shutdown().clone());
-        supervisor.spawn(name, OnExit::Fatal, serving);
+        supervisor.spawn(name, OnPanic::Fatal, serving);
     }
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
     let router = cluster_router(routes, &guard, api, raft, services);
-    supervisor.spawn("cluster port", OnExit::Fatal, {
-        let reception = Reception { other: Some(frames(raft.clone())), ..cluster_tls.clone().into() };
+    supervisor.spawn("cluster port", OnPanic::Fatal, {
+        let reception =
+            AcceptSettings { other_protocol: Some(raft_frame_protocol(raft.clone())), ..cluster_tls.clone().into() };
         async move { basalt_api::serve_cluster(cluster_port, reception, router, limits, stop).await }
     });
     Ok(Listeners { cluster_tls, socket })
@@ -109,13 +115,18 @@ async fn bind(address: std::net::SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 /// Keeps the certificates and the trusted proxies as they are in the replicated state.
-async fn keep_current(reception: Reception, web_tls: TlsSlot, cluster: Arc<dyn Cluster>, shutdown: Shutdown) {
+async fn follow_certificates(
+    reception: AcceptSettings,
+    web_tls: TlsSlot,
+    cluster: Arc<dyn Cluster>,
+    shutdown: Shutdown,
+) {
     let mut view = cluster.view();
     let mut served = Secrets::default();
     loop {
         let secrets = &view.secrets;
         if !secrets.api_certificate.is_empty() && *secrets != served {
-            match basalt_api::serve::tls::public(&secrets.api_certificate, &secrets.api_key) {
+            match basalt_api::serve::tls::public_config(&secrets.api_certificate, &secrets.api_key) {
                 Ok(config) => reception.tls.store(Some(config)),
                 Err(error) => tracing::error!(%error, "cannot serve the cluster's API certificate"),
             }
@@ -125,8 +136,8 @@ async fn keep_current(reception: Reception, web_tls: TlsSlot, cluster: Arc<dyn C
             served = secrets.clone();
         }
         let proxies = keys::cluster::CORE_HTTPS_TRUSTED_PROXY.of(&view.config).unwrap_or_default();
-        if **reception.proxies.load() != proxies {
-            reception.proxies.store(Arc::new(proxies));
+        if **reception.trusted_proxies.load() != proxies {
+            reception.trusted_proxies.store(Arc::new(proxies));
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -136,9 +147,9 @@ async fn keep_current(reception: Reception, web_tls: TlsSlot, cluster: Arc<dyn C
 }
 
 /// Returns the protocol that carries the leader's Raft entries and heartbeats.
-fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
+fn raft_frame_protocol(raft: Arc<RaftCluster>) -> OtherProtocol {
     let serve = Arc::new(move |stream| raft.clone().serve_frames(stream).boxed());
-    OtherProtocol { name: basalt_raft::tls::FRAMES, serve, config: None }
+    OtherProtocol { name: basalt_raft::tls::FRAMES_PROTOCOL, serve, config: None }
 }
 
 /// Routes for all other traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
@@ -154,7 +165,7 @@ fn cluster_router(
     let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let sender = services.volume_sender.clone();
     let peers = services.peers.clone();
-    let callers = Arc::new(Callers { cluster: raft.clone(), known: Mutex::default() });
+    let callers = Arc::new(Callers { cluster: raft.clone(), cache: Mutex::default() });
     let internal = Router::new()
         .merge(crate::peer::history::routes(api.history()))
         .merge(images::routes(services.image_cache.store.clone()))
@@ -173,14 +184,14 @@ fn cluster_router(
         .protect(internal)
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .layer(middleware::from_fn_with_state(callers.clone(), only_members));
-    let raft = raft.service().layer(middleware::from_fn(show_certificate));
+    let raft = raft.service().layer(middleware::from_fn(pass_certificate_to_raft));
     let api = routes.layer(middleware::from_fn_with_state(callers, only_members));
     // tonic's router answers unknown paths with its own "unimplemented"; one fallback is enough.
     api.merge(internal).merge(raft.reset_fallback())
 }
 
 /// Passes the certificate on to Raft, which checks it itself: a new joiner has no state to check it against.
-async fn show_certificate(mut request: Request, next: Next) -> Response {
+async fn pass_certificate_to_raft(mut request: Request, next: Next) -> Response {
     if let Some(Origin::Cluster { certificate, .. }) = request.extensions().get::<Origin>() {
         let shown = basalt_raft::transport::PeerCertificate(certificate.fingerprint.clone());
         request.extensions_mut().insert(shown);
@@ -209,7 +220,7 @@ async fn only_members(
 struct Callers {
     cluster: Arc<RaftCluster>,
     /// A cache. Each hit is verified against the state.
-    known: Mutex<BTreeMap<Fingerprint, NodeId>>,
+    cache: Mutex<BTreeMap<Fingerprint, NodeId>>,
 }
 
 impl Callers {
@@ -221,13 +232,13 @@ impl Callers {
     fn find(&self, origin: Option<&Origin>) -> Option<Caller> {
         let Some(Origin::Cluster { certificate, .. }) = origin else { return None };
         let view = self.cluster.view();
-        let shown = &certificate.fingerprint;
-        let mut known = self.known.lock();
-        if let Some(id) = known.get(shown).filter(|id| view.is_certificate_of(**id, shown.as_str())) {
+        let fingerprint = &certificate.fingerprint;
+        let mut known = self.cache.lock();
+        if let Some(id) = known.get(fingerprint).filter(|id| view.is_certificate_of(**id, fingerprint.as_str())) {
             return Some(Caller(*id));
         }
-        let id = view.member_with_certificate(shown.as_str())?;
-        known.insert(shown.clone(), id);
+        let id = view.member_with_certificate(fingerprint.as_str())?;
+        known.insert(fingerprint.clone(), id);
         Some(Caller(id))
     }
 }

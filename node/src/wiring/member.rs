@@ -16,7 +16,7 @@ use basalt_controller::health::{Heartbeats, MemberHealth};
 use basalt_controller::images::ImageUpdates;
 use basalt_controller::metrics::{FailoverMetrics, NetworkMetrics, SchedulerMetrics};
 use basalt_controller::moves::InstanceMoves;
-use basalt_controller::network::{self, Connect, LogicalNetworks};
+use basalt_controller::network::{self, Connector, LogicalNetworks};
 use basalt_controller::placement::InstancePlacement;
 use basalt_controller::shared_volumes::SharedVolumes;
 use basalt_controller::snapshot_expiry::SnapshotExpiry;
@@ -27,7 +27,7 @@ use basalt_controller::warnings::ClusterWarnings;
 use basalt_driver::Drivers;
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::{self, Guard};
-use basalt_migration::pause_lock::Paused;
+use basalt_migration::pause_lock::PauseLocks;
 use basalt_model::failover::Round;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::Pools;
@@ -38,7 +38,7 @@ use basalt_pools::space::{self, PoolSpace};
 use basalt_raft::{NodeIdentity, tls};
 use basalt_runtime::clock::Clock;
 use basalt_runtime::host_info::HostInfo;
-use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
+use basalt_runtime::{HostRunner, OnPanic, Shutdown, Supervisor};
 use basalt_scheduler::Destinations;
 use basalt_service::TaskContext;
 use basalt_transfer::external::IncomingVolumes;
@@ -49,7 +49,7 @@ use crate::acme::WebCertificates;
 use crate::adapter::guest_ends;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::announce::host_warnings::HostWarnings;
-use crate::announce::{self, Abilities};
+use crate::announce::{self, HostCapabilities};
 use crate::ca_rotation::Credentials;
 use crate::diagnose::OvnConnections;
 use crate::level_guard::{self, LeasesFirst};
@@ -75,8 +75,8 @@ pub(super) struct Services {
     pub(super) samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) leases: Arc<Leases>,
-    pub(super) paused: Arc<Paused>,
-    pub(super) guarding: guard::Settings,
+    pub(super) paused: Arc<PauseLocks>,
+    pub(super) guard_settings: guard::Settings,
     pub(super) space: Arc<PoolSpace>,
     pub(super) telemetry: Arc<NodeTelemetry>,
     pub(super) peers: Arc<PeerClient>,
@@ -87,11 +87,11 @@ pub(super) struct Services {
     pub(super) boot: HostBoot,
     pub(super) host_info: HostInfo,
     pub(super) registry: prometheus::Registry,
-    pub(super) abilities: Abilities,
+    pub(super) abilities: HostCapabilities,
     /// Capabilities that the host is missing, each with its remedy.
     pub(super) missing_facilities: Vec<String>,
     pub(super) https: Arc<dyn basalt_port::https::Https>,
-    pub(super) links: Arc<OvnConnections>,
+    pub(super) ovn_connections: Arc<OvnConnections>,
     pub(super) recovery: Arc<Recovery>,
     pub(super) backup_targets: Arc<BackupTargets>,
 }
@@ -103,31 +103,31 @@ struct LeaderMetrics {
 }
 
 /// Starts all tasks once this node has an identity: immediately on a restart, later on a new host.
-pub(super) fn when_identified(
+pub(super) fn start_when_identified(
     services: Services,
     mut identity: watch::Receiver<Option<Arc<NodeIdentity>>>,
     credentials: Credentials,
 ) {
     let supervisor = services.supervisor.clone();
-    supervisor.spawn("membership", OnExit::Fatal, async move {
+    supervisor.spawn("membership", OnPanic::Fatal, async move {
         let shutdown = services.supervisor.shutdown().clone();
         let found = tokio::select! {
             () = shutdown.cancelled() => return,
             found = identity.wait_for(Option::is_some) => found.ok().and_then(|held| held.clone()),
         };
         let Some(identity) = found else { return };
-        if let Err(error) = begin(services, &identity, credentials).await {
+        if let Err(error) = start_member(services, &identity, credentials).await {
             tracing::error!(%error, "cannot start this member's services; stopping");
             shutdown.cancel();
         }
     });
 }
 
-async fn begin(services: Services, identity: &NodeIdentity, credentials: Credentials) -> anyhow::Result<()> {
-    services.peers.identify(tls::client_config(identity)?);
+async fn start_member(services: Services, identity: &NodeIdentity, credentials: Credentials) -> anyhow::Result<()> {
+    services.peers.set_identity(tls::client_config(identity)?);
     credentials.cluster_tls.store(Some(tls::server_config(identity)?));
     let rotating = credentials.run(services.supervisor.shutdown().clone());
-    services.supervisor.spawn("rotation of the CA", OnExit::Fatal, rotating);
+    services.supervisor.spawn("rotation of the CA", OnPanic::Fatal, rotating);
     let me = identity.node_id;
     // Wait until a joiner's state is replicated. An agent that started earlier would treat everything on this host as
     // an orphan.
@@ -138,8 +138,8 @@ async fn begin(services: Services, identity: &NodeIdentity, credentials: Credent
             changed = services.cluster.changed_since(view.version) => view = changed,
         }
     }
-    let agent = agent(&services, me)?;
-    keep_leases(&services, &agent)?;
+    let agent = build_agent(&services, me)?;
+    start_lease_tasks(&services, &agent)?;
     let stopping = services.supervisor.shutdown().token();
     if stopping.run_until_cancelled(level_guard::announce_until_rise(&*services.cluster)).await.is_none() {
         return Ok(());
@@ -151,14 +151,17 @@ async fn begin(services: Services, identity: &NodeIdentity, credentials: Credent
         scheduler: SchedulerMetrics::register(&services.registry)?,
         networks: NetworkMetrics::register(&services.registry)?,
     };
-    services.tasks.spawner.spawn("ends of guests", guest_ends::publish(agent.ends(), services.tasks.events.clone()));
+    services
+        .tasks
+        .spawner
+        .spawn("ends of guests", guest_ends::publish(agent.subscribe_to_guest_exits(), services.tasks.events.clone()));
     watch_pools(&services)?;
     send_backups(&services)?;
-    start(services, me, agent, metrics);
+    start_tasks(services, me, agent, metrics);
     Ok(())
 }
 
-fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
+fn build_agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
     Ok(Agent::new(basalt_agent::Context {
         me,
         cluster: services.cluster.clone(),
@@ -168,32 +171,32 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         overlay: services.overlay.clone(),
         images: services.image_cache.clone(),
         volume_sender: services.volume_sender.clone(),
-        transport: Arc::new(PeerVolumes(services.peers.clone())),
-        vms: services.peers.clone(),
+        volume_transport: Arc::new(PeerVolumes(services.peers.clone())),
+        vm_transport: services.peers.clone(),
         incoming_volumes: services.incoming_volumes.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
-        paused: services.paused.clone(),
-        guard: Arc::new(Guard::new(services.guarding.clone(), Arc::new(HostRunner))),
+        paused_guests: services.paused.clone(),
+        guard: Arc::new(Guard::new(services.guard_settings.clone(), Arc::new(HostRunner))),
         supervisor: services.supervisor.clone(),
         clock: services.clock.clone(),
         boot: services.boot.clone(),
         metrics: AgentMetrics::register(&services.registry)?,
-        cpus: services.host_info.cpus,
-        memory: services.host_info.memory,
-        host_network: services.host_network,
+        host_cpu_count: services.host_info.cpus,
+        host_memory_bytes: services.host_info.memory,
+        manages_host_network: services.host_network,
     }))
 }
 
 /// Starts the tasks that renew this member's lease, and grant those of others while it leads.
-fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
+fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
     let Services { cluster, heartbeats, leases, peers, pools, space, clock, supervisor, tasks, registry, .. } =
         services;
-    agent.follow_lease();
+    agent.spawn_lease_task();
     let shutdown = supervisor.shutdown().clone();
     let beating =
         heartbeat::run(cluster.clone(), peers.clone(), space.clone(), heartbeats.clone(), leases.clone(), shutdown);
-    supervisor.spawn("heartbeat", OnExit::Fatal, beating);
+    supervisor.spawn("heartbeat", OnPanic::Fatal, beating);
     let standbys = PeerStandbys { pools: pools.clone(), peers: peers.clone(), clock: clock.clone() };
     let failover = Failover {
         cluster: cluster.clone(),
@@ -206,7 +209,7 @@ fn keep_leases(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<()> {
         attempts: Attempts::default(),
         takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
     };
-    Start { cluster: cluster.clone(), supervisor }.controller("failover", LeasesFirst(failover));
+    ControllerStarter { cluster: cluster.clone(), supervisor }.spawn("failover", LeasesFirst(failover));
     Ok(())
 }
 
@@ -216,7 +219,7 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
     let pools = pools.clone();
     let space = space.clone();
     let watching = PoolWatch { cluster, pools, space, metrics: PoolMetrics::register(registry)? };
-    supervisor.spawn("health of pools", OnExit::Fatal, watching.run(supervisor.shutdown().clone()));
+    supervisor.spawn("health of pools", OnPanic::Fatal, watching.run(supervisor.shutdown().clone()));
     Ok(())
 }
 
@@ -235,51 +238,53 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         describe: basalt_service::backup::describe,
     };
     let follow = sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
-    supervisor.spawn("last good backups", OnExit::Fatal, follow);
-    supervisor.spawn("scheduled backups", OnExit::Fatal, sender.run(supervisor.shutdown().clone()));
+    supervisor.spawn("last good backups", OnPanic::Fatal, follow);
+    supervisor.spawn("scheduled backups", OnPanic::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())
 }
 
-fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
+fn start_tasks(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
     let Services { cluster, supervisor, records_shutdown, pools, space, clock, .. } = services;
-    let Services { abilities, image_cache, missing_facilities, overlay, links, telemetry, .. } = services;
+    let Services { abilities, image_cache, missing_facilities, overlay, ovn_connections: links, telemetry, .. } =
+        services;
     let shutdown = supervisor.shutdown().clone();
-    let chassis = overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.chassis());
+    let chassis =
+        overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_chassis_name());
     let discards_soft_limits = abilities.discards_soft_limits;
     let announcing = announce::run(cluster.clone(), me, abilities, chassis, shutdown.clone());
-    supervisor.spawn("announce", OnExit::Log, announcing);
+    supervisor.spawn("announce", OnPanic::Log, announcing);
     let warnings = HostWarnings {
         cluster: cluster.clone(),
         me,
         missing_facilities,
         discards_soft_limits,
         networks: telemetry.networks.clone(),
-        switch: overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.fault()),
+        switch_error: overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_fault()),
         pools: pools.health(),
-        copies: pools.copies.late(),
+        late_copies: pools.copies.subscribe_overdue(),
         clock,
     };
-    supervisor.spawn("host warnings", OnExit::Fatal, warnings.run(shutdown.clone()));
+    supervisor.spawn("host warnings", OnPanic::Fatal, warnings.run(shutdown.clone()));
     if let Some(overlay) = overlay {
         let cluster = cluster.clone();
         let shutdown = shutdown.clone();
-        supervisor.spawn("chassis", OnExit::Fatal, async move {
+        supervisor.spawn("chassis", OnPanic::Fatal, async move {
             tokio::join!(overlay.run(shutdown.clone()), overlay.watch_health(&*cluster, shutdown));
         });
     }
     let records = Records::new(me, cluster.clone(), pools.clone());
-    supervisor.spawn("records of volumes", OnExit::Fatal, records.run(records_shutdown));
-    supervisor.spawn("traffic", OnExit::Fatal, basalt_agent::network::traffic::run(agent.clone()));
-    supervisor.spawn("agent", OnExit::Fatal, agent.clone().run());
-    supervisor.spawn("sampler", OnExit::Fatal, basalt_agent::instance::sample::run(agent));
+    supervisor.spawn("records of volumes", OnPanic::Fatal, records.run(records_shutdown));
+    supervisor.spawn("traffic", OnPanic::Fatal, basalt_agent::network::traffic::run(agent.clone()));
+    supervisor.spawn("agent", OnPanic::Fatal, agent.clone().run());
+    supervisor.spawn("sampler", OnPanic::Fatal, basalt_agent::instance::sample::run(agent));
     let reporter = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
-    supervisor.spawn("network zones", OnExit::Log, reporter);
+    supervisor.spawn("network zones", OnPanic::Log, reporter);
     let copying = basalt_agent::image::replicas::run(me, cluster, image_cache, shutdown.clone());
-    supervisor.spawn("image copies", OnExit::Fatal, copying);
-    supervisor.spawn("links to OVN", OnExit::Fatal, links.run(shutdown.clone()));
-    let measuring = space.run(move || space::measure(&pools), shutdown);
-    supervisor.spawn("space of pools", OnExit::Fatal, measuring);
+    supervisor.spawn("image copies", OnPanic::Fatal, copying);
+    supervisor.spawn("links to OVN", OnPanic::Fatal, links.run(shutdown.clone()));
+    let measuring = space.run(move || space::measurements(&pools), shutdown);
+    supervisor.spawn("space of pools", OnPanic::Fatal, measuring);
 }
 
 /// Starts the controllers, which act only while this member leads.
@@ -289,7 +294,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let heartbeats = || heartbeats.clone();
     let clock = || clock.clone();
     let (findings, found) = watch::channel(network::Findings::new());
-    let start = Start { cluster: cluster(), supervisor };
+    let start = ControllerStarter { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks } = metrics;
     let placement = InstancePlacement {
         cluster: cluster(),
@@ -298,35 +303,35 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
         metrics: scheduler,
         ledger: Default::default(),
     };
-    start.controller("placement", placement);
-    start.controller("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
+    start.spawn("placement", placement);
+    start.spawn("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
     let destinations = Destinations::default();
     let evacuations = Evacuations { cluster: cluster(), heartbeats: heartbeats(), clock: clock(), destinations };
-    start.controller("evacuation", evacuations);
-    start.controller("expired snapshots", SnapshotExpiry { cluster: cluster(), clock: clock() });
-    start.controller("scheduled snapshots", SnapshotSchedule::new(cluster(), clock()));
+    start.spawn("evacuation", evacuations);
+    start.spawn("expired snapshots", SnapshotExpiry { cluster: cluster(), clock: clock() });
+    start.spawn("scheduled snapshots", SnapshotSchedule::new(cluster(), clock()));
     let schedule = BackupSchedule::new(cluster(), clock());
-    let backups = schedule.overdue();
-    start.controller("scheduled backups", schedule);
-    start.controller("shared volumes", SharedVolumes { cluster: cluster() });
-    start.controller("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
-    start.controller("images", ImageUpdates::new(tasks.clone(), clock()));
-    let written = telemetry.written.clone();
-    start.controller("networks", LogicalNetworks::new(cluster(), Connect::live(), networks, findings, written));
-    start.controller("traffic limits", TrafficLimits::new(cluster(), telemetry.clone()));
-    start.controller("warnings", ClusterWarnings { cluster: cluster(), networks: found, backups, clock: clock() });
-    start.controller("web certificate", WebCertificates::new(cluster(), services.https.clone(), clock()));
-    start.controller("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
+    let backups = schedule.subscribe_overdue();
+    start.spawn("scheduled backups", schedule);
+    start.spawn("shared volumes", SharedVolumes { cluster: cluster() });
+    start.spawn("standby copies", StandbyCopies { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
+    start.spawn("images", ImageUpdates::new(tasks.clone(), clock()));
+    let written = telemetry.northbound_version.clone();
+    start.spawn("networks", LogicalNetworks::new(cluster(), Connector::live(), networks, findings, written));
+    start.spawn("traffic limits", TrafficLimits::new(cluster(), telemetry.clone()));
+    start.spawn("warnings", ClusterWarnings { cluster: cluster(), networks: found, backups, clock: clock() });
+    start.spawn("web certificate", WebCertificates::new(cluster(), services.https.clone(), clock()));
+    start.spawn("health", MemberHealth { cluster: cluster(), heartbeats: heartbeats(), clock: clock() });
 }
 
-struct Start<'a> {
+struct ControllerStarter<'a> {
     cluster: Arc<dyn Cluster>,
     supervisor: &'a Supervisor,
 }
 
-impl Start<'_> {
-    fn controller(&self, name: &'static str, controller: impl Controller + 'static) {
+impl ControllerStarter<'_> {
+    fn spawn(&self, name: &'static str, controller: impl Controller + 'static) {
         let shutdown = self.supervisor.shutdown().clone();
-        self.supervisor.spawn(name, OnExit::Fatal, basalt_controller::run(controller, self.cluster.clone(), shutdown));
+        self.supervisor.spawn(name, OnPanic::Fatal, basalt_controller::run(controller, self.cluster.clone(), shutdown));
     }
 }

@@ -4,33 +4,33 @@ use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use basalt_api::serve::{Limits, Reception};
+use basalt_api::serve::{AcceptSettings, Limits};
 use basalt_model::keys::member::{CORE_METRICS_ADDRESS, METRICS_PORT};
 use basalt_types::envelope::Envelope;
 use http::StatusCode;
 
 use super::optional_port::Service;
 
-const PAGE: &str = "/1.0/metrics";
+const METRICS_PATH: &str = "/1.0/metrics";
 /// Concurrent connections: monitoring needs few, and the API must not run out of file descriptors for its own.
-const CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 
 /// Returns the service for the metrics page of `router`.
-pub(super) fn service(router: Router, reception: Reception, limits: Limits) -> Service {
+pub(super) fn service(router: Router, reception: AcceptSettings, limits: Limits) -> Service {
     Service {
         key: &CORE_METRICS_ADDRESS,
-        port: METRICS_PORT,
+        default_port: METRICS_PORT,
         router: router.layer(middleware::from_fn(only_metrics)),
         reception,
-        limits: Limits { connections: CONNECTIONS, ..limits },
+        limits: Limits { max_connections: MAX_CONNECTIONS, ..limits },
     }
 }
 
 async fn only_metrics(request: Request, next: Next) -> Response {
-    if request.uri().path() == PAGE {
+    if request.uri().path() == METRICS_PATH {
         return next.run(request).await;
     }
-    let why = format!("only {PAGE} is served at this address");
+    let why = format!("only {METRICS_PATH} is served at this address");
     (StatusCode::NOT_FOUND, Json(Envelope::<()>::error(404, why))).into_response()
 }
 
@@ -44,9 +44,12 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_but_metrics_is_served() {
-        let router = Router::new().route(PAGE, get(|| async { "metrics" })).route("/1.0", get(|| async { "all" }));
-        let router = service(router, Reception::default(), Limits::default()).router;
-        for (path, status) in [(PAGE, StatusCode::OK), ("/1.0", StatusCode::NOT_FOUND), ("/x", StatusCode::NOT_FOUND)] {
+        let router =
+            Router::new().route(METRICS_PATH, get(|| async { "metrics" })).route("/1.0", get(|| async { "all" }));
+        let router = service(router, AcceptSettings::default(), Limits::default()).router;
+        for (path, status) in
+            [(METRICS_PATH, StatusCode::OK), ("/1.0", StatusCode::NOT_FOUND), ("/x", StatusCode::NOT_FOUND)]
+        {
             let request = Request::get(path).body(Body::empty()).unwrap();
             assert_eq!(router.clone().oneshot(request).await.unwrap().status(), status, "{path}");
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use basalt_api::serve::{Limits, Reception};
+use basalt_api::serve::{AcceptSettings, Limits};
 use basalt_model::keys::OptionalKey;
 use basalt_model::keys::parse::parse_listen;
 use basalt_model::{Cluster, StateView};
@@ -23,16 +23,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Service {
     pub(super) key: &'static OptionalKey<String>,
     /// The port if the key names none.
-    pub(super) port: u16,
+    pub(super) default_port: u16,
     pub(super) router: Router,
-    pub(super) reception: Reception,
+    pub(super) reception: AcceptSettings,
     pub(super) limits: Limits,
 }
 
 /// Serves `service` on this member's configured address, until shutdown.
 pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown: Shutdown) {
     while !shutdown.is_cancelled() {
-        let address = address(&*cluster, &cluster.view(), &service);
+        let address = configured_address(&*cluster, &cluster.view(), &service);
         let stop = shutdown.token().child_token();
         tokio::select! {
             () = listen(address, service.clone(), stop.clone()) => {}
@@ -43,31 +43,31 @@ pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown:
     }
 }
 
-fn address(cluster: &dyn Cluster, view: &StateView, service: &Service) -> Option<SocketAddr> {
-    let me = view.members.get(&cluster.standing().me)?;
-    parse_listen(service.key.text(&me.config)?, service.port).ok()
+fn configured_address(cluster: &dyn Cluster, view: &StateView, service: &Service) -> Option<SocketAddr> {
+    let me = view.members.get(&cluster.raft_status().me)?;
+    parse_listen(service.key.text(&me.config)?, service.default_port).ok()
 }
 
 /// Waits until this member has another address.
 async fn until_address_changes(cluster: &dyn Cluster, from: Option<SocketAddr>, service: &Service) {
     let mut view = cluster.view();
-    while address(cluster, &view, service) == from {
+    while configured_address(cluster, &view, service) == from {
         view = cluster.settings_changed_since(view.version).await;
     }
 }
 
 async fn listen(address: Option<SocketAddr>, service: Service, stop: CancellationToken) {
     let Some(address) = address else { return stop.cancelled().await };
-    let mut refused = false;
+    let mut has_warned = false;
     let listener = loop {
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
-            Err(error) if !refused => {
+            Err(error) if !has_warned => {
                 tracing::warn!(key = service.key.name(), %address, %error, "cannot listen; trying again")
             }
             Err(_) => {}
         }
-        refused = true;
+        has_warned = true;
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_DELAY) => {}
@@ -118,10 +118,10 @@ mod tests {
         let shutdown = Shutdown::new();
         let service = Service {
             key: &keys::member::CORE_METRICS_ADDRESS,
-            port: 1,
+            default_port: 1,
             router: Router::new(),
-            reception: Reception::default(),
-            limits: Limits { drain: Duration::ZERO, ..Limits::default() },
+            reception: AcceptSettings::default(),
+            limits: Limits { drain_timeout: Duration::ZERO, ..Limits::default() },
         };
         let serving = basalt_runtime::spawn("metrics", serve(cluster.clone(), service, shutdown.clone()));
         notify(first);

@@ -15,10 +15,10 @@ use nix::fcntl::{Flock, FlockArg};
 pub(super) struct Lock(#[allow(dead_code, reason = "the lock is released when this is dropped")] Flock<File>);
 
 /// How long to wait for the lock of a basaltd that has just ended.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates the directory and locks it; `basaltd.pid` contains this process's pid.
-pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
+pub(super) fn create_and_lock(dir: &Path) -> anyhow::Result<Lock> {
     block_in_place(|| {
         // Other users may traverse the directory, because id-mapped containers must reach their roots, but not list it.
         DirBuilder::new()
@@ -34,7 +34,7 @@ pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(lock) => break lock,
                 // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
-                Err((given_back, _)) if begun.elapsed() < TIMEOUT => file = given_back,
+                Err((given_back, _)) if begun.elapsed() < LOCK_TIMEOUT => file = given_back,
                 Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
             }
             std::thread::sleep(Duration::from_millis(20));

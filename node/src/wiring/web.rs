@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use basalt_api::serve::{Limits, OtherProtocol, Reception, TlsSlot, tls};
+use basalt_api::serve::{AcceptSettings, Limits, OtherProtocol, TlsSlot, tls};
 use basalt_model::Cluster;
 use basalt_model::keys::cluster::ACME_DOMAIN;
 use basalt_model::keys::member::{CORE_WEB_ADDRESS, WEB_PORT};
@@ -24,20 +24,24 @@ pub(super) fn service(
     router: Router,
     tls: TlsSlot,
     cluster: Arc<dyn Cluster>,
-    public: &Reception,
+    public: &AcceptSettings,
     limits: Limits,
 ) -> Service {
     // The certificate in the handshake is the whole answer to a challenge.
     let last = Arc::<LastRead>::default();
-    let answer = move || confirmed(cluster.clone(), last.clone()).boxed();
-    let acme = OtherProtocol { name: tls::ACME, serve: Arc::new(|_| async {}.boxed()), config: Some(Arc::new(answer)) };
+    let answer = move || confirmed_tls_config(cluster.clone(), last.clone()).boxed();
+    let acme = OtherProtocol {
+        name: tls::ACME_PROTOCOL,
+        serve: Arc::new(|_| async {}.boxed()),
+        config: Some(Arc::new(answer)),
+    };
     Service {
         key: &CORE_WEB_ADDRESS,
-        port: WEB_PORT,
+        default_port: WEB_PORT,
         router,
-        reception: Reception { tls, proxies: public.proxies.clone(), other: Some(acme) },
+        reception: AcceptSettings { tls, trusted_proxies: public.trusted_proxies.clone(), other_protocol: Some(acme) },
         // Each of the three other listeners may use a quarter of the file descriptors.
-        limits: Limits { connections: limits.connections / 2, ..limits },
+        limits: Limits { max_connections: limits.max_connections / 2, ..limits },
     }
 }
 
@@ -47,7 +51,7 @@ type LastRead = Mutex<Option<(Instant, Option<Arc<ServerConfig>>)>>;
 /// Returns the TLS configuration from a linearizable read: the authority may connect before this member has applied the
 /// challenge's answer. Anybody can trigger this, so only one read runs at a time, and it serves all callers that were
 /// waiting when it began.
-async fn confirmed(cluster: Arc<dyn Cluster>, last: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
+async fn confirmed_tls_config(cluster: Arc<dyn Cluster>, last: Arc<LastRead>) -> Option<Arc<ServerConfig>> {
     ACME_DOMAIN.of(&cluster.view().config)?;
     let arrived = Instant::now();
     let mut last = last.lock().await;
@@ -66,6 +70,6 @@ pub(super) fn config(secrets: &Secrets) -> Option<Arc<ServerConfig>> {
         None => (&secrets.api_certificate, &secrets.api_key),
     };
     let challenge = secrets.acme_challenge.as_ref().map(|answer| (&*answer.certificate, &*answer.key));
-    let config = tls::web(certificate, key, challenge);
+    let config = tls::web_config(certificate, key, challenge);
     config.inspect_err(|error| tracing::error!(%error, "cannot serve the web certificate")).ok()
 }

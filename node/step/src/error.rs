@@ -27,10 +27,10 @@ pub enum StepError {
     Missing(String),
     /// A clean stop timed out; the guest is still running.
     #[error("{0}")]
-    StillRuns(String),
+    StillRunning(String),
     /// A newer request has replaced this one.
     #[error("superseded by a newer request")]
-    Overtaken,
+    Superseded,
     /// An operation on the host failed.
     #[error("{0}")]
     Host(String),
@@ -48,8 +48,8 @@ impl StepError {
             | StepError::Refused(_)
             | StepError::Problems(_)
             | StepError::Missing(_)
-            | StepError::StillRuns(_)
-            | StepError::Overtaken
+            | StepError::StillRunning(_)
+            | StepError::Superseded
             | StepError::Host(_) => false,
         }
     }
@@ -61,15 +61,15 @@ impl StepError {
 
     /// Adds the name of the device that the error is about.
     pub fn of_device(self, device: &str) -> Self {
-        self.about(&format!("device {device}"))
+        self.with_prefix(&format!("device {device}"))
     }
 
     /// Adds the name of the storage volume that the error is about.
     pub fn of_volume(self, volume: &VolumeName) -> Self {
-        self.about(&format!("storage volume {volume}"))
+        self.with_prefix(&format!("storage volume {volume}"))
     }
 
-    fn about(self, what: &str) -> Self {
+    fn with_prefix(self, what: &str) -> Self {
         let named = |why: String| format!("{what}: {why}");
         match self {
             StepError::NoSpace(why) => StepError::NoSpace(named(why)),
@@ -81,10 +81,10 @@ impl StepError {
                 StepError::Problems(problems.into_iter().map(named).collect())
             }
             StepError::Missing(why) => StepError::Missing(named(why)),
-            StepError::StillRuns(why) => StepError::StillRuns(named(why)),
+            StepError::StillRunning(why) => StepError::StillRunning(named(why)),
             StepError::Host(why) => StepError::Host(named(why)),
             StepError::NoQuorum(why) => StepError::NoQuorum(named(why)),
-            StepError::Overtaken => StepError::Overtaken,
+            StepError::Superseded => StepError::Superseded,
         }
     }
 
@@ -108,7 +108,9 @@ impl StepError {
             | StepError::Missing(_)
             | StepError::Host(_)
             | StepError::NoQuorum(_) => true,
-            StepError::Refused(_) | StepError::Problems(_) | StepError::StillRuns(_) | StepError::Overtaken => false,
+            StepError::Refused(_) | StepError::Problems(_) | StepError::StillRunning(_) | StepError::Superseded => {
+                false
+            }
         }
     }
 }
@@ -158,7 +160,7 @@ impl From<basalt_driver::Error> for StepError {
             basalt_driver::Error::Deferred { .. } | basalt_driver::Error::Changes(_) => {
                 StepError::Problems(error.problems())
             }
-            basalt_driver::Error::Timeout { .. } => StepError::StillRuns(why),
+            basalt_driver::Error::Timeout { .. } => StepError::StillRunning(why),
             basalt_driver::Error::Host(_) => StepError::Missing(why),
             basalt_driver::Error::Frozen { .. }
             | basalt_driver::Error::NoAgent { .. }

@@ -4,15 +4,15 @@ use basalt_port::PortError;
 use basalt_storage::ErrorKind;
 
 use crate::error::StepError;
-use crate::user_error::answer;
+use crate::user_error::redact_for_response;
 
 /// Converts an error of a pool, or of the image store.
-pub fn error(error: basalt_storage::Error) -> PortError {
-    of_kind(error.kind(), answer(basalt_runtime::chain(&error)))
+pub fn from_storage_error(error: basalt_storage::Error) -> PortError {
+    from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error)))
 }
 
 /// Returns the error of this kind.
-pub fn of_kind(kind: ErrorKind, text: String) -> PortError {
+pub fn from_kind(kind: ErrorKind, text: String) -> PortError {
     match kind {
         // `PortError::NotFound` appends " not found" itself.
         ErrorKind::NotFound => PortError::NotFound(text.trim_end_matches(" not found").to_owned()),
@@ -24,16 +24,16 @@ pub fn of_kind(kind: ErrorKind, text: String) -> PortError {
 }
 
 /// Converts the error of a step on a volume.
-pub fn refused(error: StepError) -> PortError {
+pub fn from_step_error(error: StepError) -> PortError {
     let text = error.to_string();
     match error {
-        StepError::NoSpace(_) => PortError::NoSpace(answer(text)),
-        StepError::Busy(_) | StepError::Overtaken => PortError::Conflict(answer(text)),
-        StepError::PeerGone(_) | StepError::NoQuorum(_) => PortError::Unavailable(answer(text)),
-        StepError::Refused(_) | StepError::Problems(_) | StepError::Missing(_) | StepError::StillRuns(_) => {
-            PortError::Invalid(answer(text))
+        StepError::NoSpace(_) => PortError::NoSpace(redact_for_response(text)),
+        StepError::Busy(_) | StepError::Superseded => PortError::Conflict(redact_for_response(text)),
+        StepError::PeerGone(_) | StepError::NoQuorum(_) => PortError::Unavailable(redact_for_response(text)),
+        StepError::Refused(_) | StepError::Problems(_) | StepError::Missing(_) | StepError::StillRunning(_) => {
+            PortError::Invalid(redact_for_response(text))
         }
-        StepError::Host(_) => PortError::Internal(answer(text)),
+        StepError::Host(_) => PortError::Internal(redact_for_response(text)),
     }
 }
 
@@ -41,7 +41,7 @@ pub fn refused(error: StepError) -> PortError {
 mod tests {
     #[test]
     fn what_is_missing_is_said_once() {
-        let missing = super::error(basalt_storage::Error::NotFound { what: "volume v1".into() });
+        let missing = super::from_storage_error(basalt_storage::Error::NotFound { what: "volume v1".into() });
         assert_eq!(missing.to_string(), "volume v1 not found");
     }
 }

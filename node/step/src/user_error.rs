@@ -19,18 +19,18 @@ const FAILURE_MARKERS: [&str; 2] = [" failed (", " did not end within "];
 
 /// Shortens each path of the host to its last name, and each failed command to its program. The paths in `own`, and
 /// those below them, are known to the user and stay.
-pub fn plain(text: &str, own: &[String]) -> String {
+pub fn redact(text: &str, own: &[String]) -> String {
     let text = without_commands(text);
     let mut out = String::with_capacity(text.len());
     let mut rest = text.as_str();
     let mut before = ' ';
     while let Some(next) = rest.chars().next() {
-        let (shown, length) = match path(rest, before) {
-            Some(path) if is_known(path, own) => (path, path.len()),
+        let (shown, length) = match leading_path(rest, before) {
+            Some(path) if may_be_shown(path, own) => (path, path.len()),
             // A user's path may contain characters that normally end a path, as in `/srv/Windows 11 (x64).iso`.
             Some(path) => match own.iter().find(|own| own.len() > path.len() && rest.starts_with(own.as_str())) {
                 Some(own) => (own.as_str(), own.len()),
-                None => (last_name(path), path.len()),
+                None => (last_component(path), path.len()),
             },
             None => (&rest[..next.len_utf8()], next.len_utf8()),
         };
@@ -41,31 +41,31 @@ pub fn plain(text: &str, own: &[String]) -> String {
     out
 }
 
-/// Like [`plain`], for the problems of an instance or its move that member `me` records.
+/// Like [`redact`], for the problems of an instance or its move that member `me` records.
 pub fn recorded_reason(view: &ClusterState, id: InstanceId, me: NodeId, problems: &[Problem]) -> Reason {
-    let own = view.instances.get(&id).map(|instance| own_paths(view, instance)).unwrap_or_default();
-    plain_reason(view, me, problems, &own).for_level(view.feature_level)
+    let own = view.instances.get(&id).map(|instance| configured_paths(view, instance)).unwrap_or_default();
+    redacted_reason(view, me, problems, &own).for_level(view.feature_level)
 }
 
 /// Like [`recorded_reason`], for an error that is recorded only as text.
-pub fn recorded(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
+pub fn redact_for_record(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
     recorded_reason(view, id, me, &[Problem::other(text)]).to_string()
 }
 
-/// Like [`plain`], for a recorded error of member `me`. Adds a hint where the full text can be read.
-pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
-    plain_reason(view, me, &[Problem::other(text)], own).to_string()
+/// Like [`redact`], for a recorded error of member `me`. Adds a hint where the full text can be read.
+pub fn redact_with_hint(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
+    redacted_reason(view, me, &[Problem::other(text)], own).to_string()
 }
 
-fn plain_reason(view: &ClusterState, me: NodeId, full: &[Problem], own: &[String]) -> Reason {
-    let problems: Vec<Problem> = full.iter().map(|one| Problem::new(one.cause, plain(&one.text, own))).collect();
+fn redacted_reason(view: &ClusterState, me: NodeId, full: &[Problem], own: &[String]) -> Reason {
+    let problems: Vec<Problem> = full.iter().map(|one| Problem::new(one.cause, redact(&one.text, own))).collect();
     let logged_on = if problems == full { None } else { view.members.get(&me).map(|member| member.name.clone()) };
     Reason::Problems { problems, logged_on }
 }
 
-/// Like [`plain`], for an error in the response to a request. Logs the full text.
-pub fn answer(text: String) -> String {
-    let shorter = plain(&text, &[]);
+/// Like [`redact`], for an error in the response to a request. Logs the full text.
+pub fn redact_for_response(text: String) -> String {
+    let shorter = redact(&text, &[]);
     if shorter != text {
         tracing::warn!(error = text, "a request failed; paths are omitted from the client's error");
     }
@@ -73,7 +73,7 @@ pub fn answer(text: String) -> String {
 }
 
 /// Paths in the configuration of an instance.
-pub fn own_paths(view: &ClusterState, instance: &Instance) -> Vec<String> {
+pub fn configured_paths(view: &ClusterState, instance: &Instance) -> Vec<String> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let raw = config.iter().filter(|(key, _)| key.starts_with("raw."));
@@ -93,7 +93,7 @@ fn without_commands(text: &str) -> String {
         out.push_str(start);
         match quoted.split_once('`') {
             Some((command, end)) if FAILURE_MARKERS.iter().any(|failed| end.starts_with(failed)) => {
-                out.push_str(last_name(command.split(' ').next().unwrap_or_default()));
+                out.push_str(last_component(command.split(' ').next().unwrap_or_default()));
                 rest = end;
             }
             Some(_) | None => {
@@ -106,7 +106,7 @@ fn without_commands(text: &str) -> String {
 }
 
 /// Returns the path at the start of `text`, if a path can begin after the character `before`.
-fn path(text: &str, before: char) -> Option<&str> {
+fn leading_path(text: &str, before: char) -> Option<&str> {
     if !before.is_whitespace() && !"\"'(=:[<,".contains(before) {
         return None;
     }
@@ -135,11 +135,11 @@ fn is_dataset(quoted: &str) -> bool {
     quoted.starts_with(|c: char| c.is_ascii_alphabetic()) && quoted.contains('/') && quoted.chars().all(plain)
 }
 
-fn last_name(path: &str) -> &str {
+fn last_component(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
-fn is_known(path: &str, own: &[String]) -> bool {
+fn may_be_shown(path: &str, own: &[String]) -> bool {
     let mut trees = COMMON_TREES.into_iter().chain(own.iter().map(String::as_str));
     let path = Path::new(path);
     let directory = path.parent();
@@ -176,7 +176,7 @@ mod tests {
             ("cannot connect to unix:/run/basalt/x.sock", "cannot connect to unix:x.sock"),
             ("/srv/basalt/pool/1: prepare disk: Input/output error", "1: prepare disk: Input/output error"),
         ] {
-            assert_eq!(plain(text, &[]), reported);
+            assert_eq!(redact(text, &[]), reported);
         }
     }
 
@@ -185,12 +185,12 @@ mod tests {
         let mut instance = testing::instance("c1");
         instance.spec.config = map(&[("raw.lxc", "lxc.mount.entry = /srv/my opt/my none bind")]);
         instance.spec.devices = [("web".to_owned(), map(&[("listen", "unix:/run/web.sock")]))].into();
-        let own = own_paths(&ClusterState::default(), &instance);
+        let own = configured_paths(&ClusterState::default(), &instance);
         let text = "the line lxc.mount.entry = /srv/my/a opt/my: no; unix:/run/web.sock: Address already in use";
-        assert_eq!(plain(text, &own), text);
-        assert_eq!(plain("/srv/pool/1", &own), "1");
+        assert_eq!(redact(text, &own), text);
+        assert_eq!(redact("/srv/pool/1", &own), "1");
         let missing = "device cd: /srv/iso/Windows 11 (x64).iso: No such file or directory";
-        assert_eq!(plain(missing, &["/srv/iso/Windows 11 (x64).iso".into()]), missing);
+        assert_eq!(redact(missing, &["/srv/iso/Windows 11 (x64).iso".into()]), missing);
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
             "/1.0/exec: no valid answer; cannot set x=1; where /proc/sys is read-only, neither /dev/zfs nor /dev/fuse",
             "",
         ] {
-            assert_eq!(plain(text, &["/srv/data".into()]), text);
+            assert_eq!(redact(text, &["/srv/data".into()]), text);
         }
     }
 }

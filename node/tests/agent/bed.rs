@@ -21,7 +21,7 @@ use basalt_model::{
     Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, SnapshotId, SnapshotName, Timestamp, testing,
 };
 use basalt_pools::Pools;
-use basalt_pools::image_cache::{Fetch, ImageCache};
+use basalt_pools::image_cache::{ImageCache, ImageFetcher};
 use basalt_raft::testing::LocalCluster;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
@@ -41,7 +41,7 @@ pub(crate) const ME: NodeId = NodeId(1);
 pub(crate) struct Hangs(pub(crate) tokio::sync::Notify);
 
 #[async_trait::async_trait]
-impl Fetch for Hangs {
+impl ImageFetcher for Hangs {
     async fn fetch(&self, _: &Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
         self.0.notify_one();
         std::future::pending().await
@@ -154,7 +154,7 @@ impl Node {
             member: MemberName::new("node1").unwrap(),
             engine: None,
         }));
-        let vms = FakeDriver::of_engine(self.vms.clone(), Engine::Qemu);
+        let vms = FakeDriver::for_engine(self.vms.clone(), Engine::Qemu);
         let stays = self.stays.clone();
         let steps = self.steps.clone();
         let vms: Arc<dyn InstanceDriver> = Arc::new(Vms { driver: vms, stays, steps });
@@ -171,8 +171,8 @@ impl Node {
             me: ME,
             cluster: self.cluster.clone(),
             volume_sender,
-            transport: Arc::new(NoTransfers(self.exported.clone())),
-            vms: Arc::new(NoTransfers::default()),
+            volume_transport: Arc::new(NoTransfers(self.exported.clone())),
+            vm_transport: Arc::new(NoTransfers::default()),
             incoming_volumes: self.incoming_volumes.clone(),
             drivers,
             pools,
@@ -184,7 +184,7 @@ impl Node {
             images: Arc::new(ImageCache::new(store, self.fetch.clone())),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            paused: Arc::default(),
+            paused_guests: Arc::default(),
             guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: self.dir.path().to_owned(),
@@ -195,14 +195,17 @@ impl Node {
             )),
             supervisor: supervisor.clone(),
             clock: Clock::default(),
-            boot: HostBoot { id: self.host.boot().unwrap().to_string(), file: self.dir.path().join("boot.json") },
+            boot: HostBoot {
+                id: self.host.boot_number().unwrap().to_string(),
+                file: self.dir.path().join("boot.json"),
+            },
             metrics: AgentMetrics::register(&prometheus::Registry::new()).unwrap(),
-            cpus: 4,
-            memory: 8 << 30,
-            host_network: false,
+            host_cpu_count: 4,
+            host_memory_bytes: 8 << 30,
+            manages_host_network: false,
         });
-        agent.follow_lease();
-        supervisor.spawn("agent", basalt_runtime::OnExit::Fatal, Arc::clone(&agent).run());
+        agent.spawn_lease_task();
+        supervisor.spawn("agent", basalt_runtime::OnPanic::Fatal, Arc::clone(&agent).run());
         agent
     }
 
@@ -242,7 +245,7 @@ impl Node {
     pub(crate) async fn settled(&self, id: InstanceId) -> (Phase, Option<String>) {
         self.until(|view| {
             let instance = view.instances.get(&id)?;
-            let report = instance.current_report().filter(|_| instance.settled())?;
+            let report = instance.current_report().filter(|_| instance.is_settled())?;
             Some((report.phase, report.reason_text()))
         })
         .await

@@ -332,7 +332,7 @@ async fn a_vm_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown() {
     let source = node.vms.disks(guest).unwrap()["more"].clone();
     assert_eq!(source.metadata().unwrap().len(), 1 << 20);
 
-    let calls = |op| node.vms.calls(guest, op).unwrap();
+    let calls = |op| node.vms.call_count(guest, op).unwrap();
     node.snapshot_of(id).await;
     assert_eq!((calls(Op::Pause), calls(Op::Resume)), (1, 1));
     assert_eq!(node.cluster.view().instances.get(&guest).unwrap().phase(), Some(Phase::Running));
@@ -381,7 +381,7 @@ async fn a_vm_pauses_once_for_a_snapshot_group() {
     let [root, disk] = request_group(&node, guest);
     assert_eq!(node.stage(guest, root.1).await, Some(snapshot::Stage::Ready));
     assert!(node.cluster.view().volume_snapshots.get(&disk).unwrap().is_ready());
-    assert_eq!([Op::Pause, Op::Resume].map(|op| node.vms.calls(guest, op).unwrap()), [1, 1]);
+    assert_eq!([Op::Pause, Op::Resume].map(|op| node.vms.call_count(guest, op).unwrap()), [1, 1]);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_agent::Agent;
-use basalt_agent::instance::desired::configuration;
+use basalt_agent::instance::desired::combined_generation;
 use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_model::command::{InstanceCommand, ProfileCommand};
@@ -43,7 +43,9 @@ impl Node {
     /// Waits until the agent says that the guests follow the current state.
     async fn followed(&self, agent: &Agent) {
         let version = self.cluster.view().version;
-        tokio::time::timeout(Duration::from_secs(20), agent.guests_follow(version)).await.expect("they follow in time");
+        tokio::time::timeout(Duration::from_secs(20), agent.wait_for_guest_updates(version))
+            .await
+            .expect("they follow in time");
     }
 
     /// Whether a guest has the current configuration of its instance and its profiles.
@@ -51,7 +53,7 @@ impl Node {
         let view = self.cluster.view();
         let guests = self.host.guests().unwrap();
         let guest = guests.iter().find(|guest| guest.id == id).unwrap();
-        guest.generation == configuration(&view, view.instances.get(&id).unwrap())
+        guest.generation == combined_generation(&view, view.instances.get(&id).unwrap())
     }
 }
 
@@ -67,7 +69,7 @@ async fn a_life_from_creation_to_deletion() {
         node.run(id, intent);
         assert_eq!(node.settled(id).await, (phase, None), "{intent:?}");
     }
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1, "a thaw is not a start");
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1, "a thaw is not a start");
     node.run(id, Intent::Deleted);
     node.until(|view| view.instances.get(&id).is_none().then_some(())).await;
     assert!(!volume(node.dir.path(), id));
@@ -84,7 +86,7 @@ async fn a_start_that_fails_is_reported_and_not_tried_for_ever() {
     let (phase, reason) = node.settled(id).await;
     assert_eq!(phase, Phase::Failed);
     assert!(reason.unwrap().contains("no such kernel feature"));
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1);
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1);
     node.run(id, Intent::Running);
     assert_eq!(node.settled(id).await.0, Phase::Running);
 }
@@ -104,7 +106,7 @@ async fn a_value_that_cannot_be_applied_harms_no_running_guest() {
     node.propose(InstanceCommand::SetRun { id, intent: Intent::Running, restart: true, stop, at: Timestamp(2) });
     let (phase, reason) = node.settled(id).await;
     assert!(phase == Phase::Running && no_cpu(reason.as_deref()), "{phase:?} {reason:?}");
-    assert_eq!(node.host.calls(id, Op::Stop).unwrap(), 0);
+    assert_eq!(node.host.call_count(id, Op::Stop).unwrap(), 0);
     // A valid value clears the error.
     node.set_profile("limits.cpu", "1");
     node.reported(id, Phase::Running, |reason| reason.is_none()).await;
@@ -116,7 +118,7 @@ async fn a_value_that_cannot_be_applied_harms_no_running_guest() {
     node.reported(id, Phase::Running, |reason| reason.is_some_and(|why| why.contains("the kernel says no"))).await;
     node.run(id, Intent::Stopped);
     assert_eq!(node.settled(id).await, (Phase::Stopped, None));
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1);
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1);
 }
 
 #[tokio::test]
@@ -198,7 +200,7 @@ async fn guests_that_never_stop_hold_up_nobody() {
     assert_eq!(node.settled(other).await, (Phase::Running, None));
     let snapshot = node.snapshot(deaf[0], "s0");
     assert_eq!(node.stage(deaf[0], snapshot).await, Some(Stage::Ready));
-    assert!(!node.cluster.view().instances.get(&deaf[0]).unwrap().settled(), "it is still asked to stop");
+    assert!(!node.cluster.view().instances.get(&deaf[0]).unwrap().is_settled(), "it is still asked to stop");
 }
 
 #[tokio::test]
@@ -243,7 +245,7 @@ async fn a_restart_without_what_its_devices_need_harms_no_running_guest() {
         node.propose(InstanceCommand::SetRun { id, intent: Intent::Running, restart: true, stop, at: Timestamp(2) });
         let (phase, reason) = node.settled(id).await;
         assert!(phase == Phase::Running && reason.as_ref().is_some_and(|why| why.starts_with(shortfall)), "{reason:?}");
-        assert_eq!(node.host.calls(id, Op::Stop).unwrap(), 0);
+        assert_eq!(node.host.call_count(id, Op::Stop).unwrap(), 0);
     }
 }
 
@@ -267,7 +269,7 @@ async fn a_start_without_an_interface_of_the_host_names_it() {
         node.run(id, Intent::Running);
         let shortfall = "device own: member node1 has no interface no-such-link".to_owned();
         assert_eq!(node.settled(id).await, (Phase::Failed, Some(shortfall)), "{kind}");
-        assert_eq!(node.host.calls(id, Op::Start).unwrap(), 0);
+        assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 0);
     }
 }
 
@@ -307,7 +309,7 @@ async fn a_block_device_is_refused_as_the_disk_of_a_container() {
 async fn each_end_without_a_request_is_announced_once() {
     let node = Node::without_agent();
     let agent = node.start_agent();
-    let mut ends = agent.ends();
+    let mut ends = agent.subscribe_to_guest_exits();
     let [stopped, restarted, ended] = ["stopped", "restarted", "ended"].map(|name| node.create(name));
     for id in [stopped, restarted, ended] {
         node.run(id, Intent::Running);
@@ -320,7 +322,7 @@ async fn each_end_without_a_request_is_announced_once() {
         node.followed(&agent).await;
         assert!(node.host.kill(id).unwrap());
         let end = tokio::time::timeout(Duration::from_secs(20), ends.recv()).await.unwrap().unwrap();
-        assert_eq!((end.name.as_str(), end.kind), (name, basalt_agent::instance::end::EndKind::Shutdown));
+        assert_eq!((end.name.as_str(), end.kind), (name, basalt_agent::instance::end::GuestExitKind::Shutdown));
     }
     assert_eq!([node.settled(restarted).await.0, node.settled(ended).await.0], [Phase::Running, Phase::Stopped]);
     assert!(ends.try_recv().is_err());

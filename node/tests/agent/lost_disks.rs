@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_migration::failover::preserve;
 use basalt_model::{Cluster, ClusterState, Epoch, VolumeId};
-use basalt_storage::RECORD;
+use basalt_storage::RECORD_FILE;
 use basalt_storage::confined::Tree;
 use serde_json::json;
 
@@ -31,13 +31,13 @@ async fn a_lost_disk_is_kept_with_all_snapshots_whatever_it_holds() {
     // After a failover, the cluster only knows the snapshots that the standby copy had.
     let mut state = ClusterState::clone(&node.cluster.view());
     let record = json!({"of": {"Instance": {"snapshots": [state.snapshots.get(&taken[1]).unwrap()]}}});
-    std::fs::write(root.with_file_name(RECORD), record.to_string()).unwrap();
+    std::fs::write(root.with_file_name(RECORD_FILE), record.to_string()).unwrap();
     for key in &taken[1..] {
         state.snapshots.remove(key);
     }
     let mut instance = state.instances.get(&id).unwrap().clone();
     instance.pending.abandoned = BTreeSet::from([Epoch(1)]);
-    preserve::root(agent.migration(), &with_instance(state, &instance), &instance).await.unwrap();
+    preserve::preserve_root(agent.migration_context(), &with_instance(state, &instance), &instance).await.unwrap();
 
     let view = node.cluster.view();
     let lost = view.volumes.get(&VolumeId::abandoned(id, Epoch(1))).unwrap();

@@ -46,7 +46,7 @@ impl Node {
     async fn goes_on(&self, id: InstanceId) -> bool {
         assert_eq!(self.settled(id).await, (Phase::Running, None));
         assert!(!self.has_memory(id), "it is used once");
-        self.vms.went_on(id).unwrap()
+        self.vms.resumed_from_memory(id).unwrap()
     }
 }
 
@@ -77,10 +77,10 @@ async fn a_pause_for_a_snapshot_waits_for_a_stateful_stop() {
     let id = vm(&node).await;
     node.vms.set_delay(Op::Save, Duration::from_millis(300));
     node.ask_for(id, Intent::Stopped, Memory::Save);
-    soon(|| agent.migration().paused.contains(id)).await;
+    soon(|| agent.migration_context().paused.is_locked(id)).await;
     let view = node.cluster.view();
     while_paused(&agent, &[view.instances.get(&id).unwrap()], async { Ok(()) }).await.unwrap();
-    assert_eq!([Op::Save, Op::Pause, Op::Resume].map(|op| node.vms.calls(id, op).unwrap()), [1, 0, 0]);
+    assert_eq!([Op::Save, Op::Pause, Op::Resume].map(|op| node.vms.call_count(id, op).unwrap()), [1, 0, 0]);
     assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
     node.run(id, Intent::Running);
     assert!(node.goes_on(id).await);
@@ -94,7 +94,7 @@ async fn a_vm_whose_memory_cannot_be_saved_runs_on() {
     node.ask_for(id, Intent::Stopped, Memory::Save);
     let (phase, why) = node.settled(id).await;
     assert!(phase == Phase::Running && why.as_ref().is_some_and(|why| why.contains("a device refuses")), "{why:?}");
-    assert_eq!(node.vms.calls(id, Op::Stop).unwrap(), 0);
+    assert_eq!(node.vms.call_count(id, Op::Stop).unwrap(), 0);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn no_more_memory_is_saved_than_the_quota_has_counted() {
     node.ask_for(id, Intent::Stopped, Memory::Save);
     size_state(&node, "900MiB");
     node.start_agent();
-    soon(|| node.vms.calls(id, Op::Save).unwrap() > 0).await;
+    soon(|| node.vms.call_count(id, Op::Save).unwrap() > 0).await;
     assert_eq!((node.settled(id).await.0, node.has_memory(id)), (Phase::Running, false));
     node.ask_for(id, Intent::Stopped, Memory::Save);
     assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
@@ -131,7 +131,7 @@ async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
     let expires_at = Timestamp::NEVER;
     node.ask(SnapshotCommand::CreateWithMemory { instance: id, id: snapshot, name, at, expires_at });
     assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
-    let calls = |op| node.vms.calls(id, op).unwrap();
+    let calls = |op| node.vms.call_count(id, op).unwrap();
     assert_eq!([Op::Save, Op::Resume, Op::Start].map(calls), [1, 1, 1], "it runs on");
     let spec = node.cluster.view().snapshots.get(&(id, snapshot)).unwrap().spec.clone();
     let stop = StopMode { force: true, timeout_secs: None };
@@ -156,7 +156,7 @@ async fn a_restore_without_memory_leaves_none_on_the_disk() {
     node.settled(id).await;
     let snapshot = node.snapshot(id, "s0");
     assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
-    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
+    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::for_engine(node.vms.clone(), Engine::Qemu));
     let drivers = Drivers::new([driver]);
     let directory = node.dir.path().join(format!("storage-pools/default/instances/{id}/state"));
     let mut spec = Box::new(node.cluster.view().instances.get(&id).unwrap().spec.clone());
@@ -164,7 +164,7 @@ async fn a_restore_without_memory_leaves_none_on_the_disk() {
         spec.config.insert("volatile.last_state.memory".into(), name.map(|name| name.to_string()).unwrap_or_default());
         node.propose(InstanceCommand::Restore { id, snapshot, spec: spec.clone(), stop: StopMode::default() });
         assert_eq!(node.settled(id).await, (Phase::Stopped, None));
-        assert_eq!(drivers.saved(&directory).await.unwrap(), name);
+        assert_eq!(drivers.saved_memory_name(&directory).await.unwrap(), name);
     }
 }
 
@@ -183,13 +183,13 @@ async fn vms_go_on_after_their_host_has_booted() {
     let mut node = Node::begin().await;
     let id = vm(&node).await;
     node.kill_agent().await;
-    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
+    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::for_engine(node.vms.clone(), Engine::Qemu));
     let drivers = Drivers::new([driver]);
     stop_guests(&drivers, &node.cluster.view()).await;
-    assert_eq!((node.vms.running().unwrap(), node.vms.calls(id, Op::Save).unwrap()), (0, 1));
+    assert_eq!((node.vms.running_count().unwrap(), node.vms.call_count(id, Op::Save).unwrap()), (0, 1));
     node.vms.reboot().unwrap();
     node.host.reboot().unwrap();
     node.start_agent();
-    soon(|| node.vms.went_on(id).unwrap()).await;
-    assert_eq!(node.vms.running().unwrap(), 1);
+    soon(|| node.vms.resumed_from_memory(id).unwrap()).await;
+    assert_eq!(node.vms.running_count().unwrap(), 1);
 }

@@ -82,7 +82,7 @@ async fn snapshots_and_copies_show_one_moment() {
         assert_eq!(while_counting(&node, id, &root, node.settled(copy)).await, (Phase::Stopped, None));
         assert_one_moment(&node.root_in(pool, copy));
     }
-    assert_eq!((node.host.calls(id, Op::Pause).unwrap(), state(&node, id)), (3, State::Running));
+    assert_eq!((node.host.call_count(id, Op::Pause).unwrap(), state(&node, id)), (3, State::Running));
     let snapshots = node.dir.path().join(format!("storage-pools/default/snapshots/{id}"));
     soon(|| std::fs::read_dir(&snapshots).unwrap().count() == 1).await;
 
@@ -109,7 +109,7 @@ async fn the_moments_for_a_standby_copy_share_their_unchanged_files() {
     soon(|| clock() > written_at).await;
     let mut versions = BTreeSet::new();
     for _ in 0..2 {
-        let take = sender.take_moment(&store, id.into(), Recurrence::Regular);
+        let take = sender.snapshot_if_written(&store, id.into(), Recurrence::Regular);
         let moment = while_counting(&node, id, &node.root(id), take).await.unwrap().unwrap();
         let root = in_snapshot(&node, id.into(), moment.snapshot);
         assert_one_moment(&root);
@@ -140,14 +140,14 @@ async fn a_container_is_thawed_if_its_copy_is_cancelled() {
     let sender = node.sender();
     let store = sender.pools.get(&PoolName::new("default").unwrap()).unwrap();
     let frozen = async {
-        while node.host.calls(id, Op::Pause).unwrap() == 0 {
+        while node.host.call_count(id, Op::Pause).unwrap() == 0 {
             tokio::task::yield_now().await;
         }
     };
     tokio::select! {
         biased;
         () = frozen => {}
-        taken = sender.take_moment(&store, id.into(), Recurrence::Once) => panic!("it was not frozen: {taken:?}"),
+        taken = sender.snapshot_if_written(&store, id.into(), Recurrence::Once) => panic!("it was not frozen: {taken:?}"),
     }
     soon(|| state(&node, id) == State::Running).await;
     assert!(store.snapshots.list(id.into()).await.unwrap().is_empty());

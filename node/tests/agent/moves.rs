@@ -12,7 +12,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::volume::{Content, CustomVolume};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, StateView, Timestamp, VolumeId, testing};
-use basalt_transfer::{Library, Request};
+use basalt_transfer::{Request, VolumeProvider};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};
@@ -86,7 +86,7 @@ async fn a_guest_that_cannot_be_stopped_runs_on() {
     let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await.to_string();
     assert!(why.contains("it is stuck"), "{why}");
     assert_eq!(node.settled(id).await, (Phase::Running, None));
-    assert_eq!([Op::Stop, Op::Start].map(|op| node.host.calls(id, op).unwrap()), [1, 1]);
+    assert_eq!([Op::Stop, Op::Start].map(|op| node.host.call_count(id, op).unwrap()), [1, 1]);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn a_vm_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
     // Connections of an earlier attempt come late.
     connect(&agent, id);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let resumed = || (node.stays.load(Ordering::Relaxed), node.vms.calls(id, Op::Resume).unwrap());
+    let resumed = || (node.stays.load(Ordering::Relaxed), node.vms.call_count(id, Op::Resume).unwrap());
     assert_eq!(resumed(), (0, 0));
     let stage = node.cluster.view().instances.get(&id).unwrap().placement.moving().unwrap().stage();
     assert_eq!(stage, Some(LiveStage::Sent));
@@ -156,7 +156,7 @@ async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
     let id = node.vm_leaving(None).await;
     connect(&agent, id);
     let is_sent =
-        |view: &StateView| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last());
+        |view: &StateView| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.can_commit());
     assert_eq!(node.until(is_sent).await, LiveStage::Sent);
     let steps = node.steps.lock().clone();
     let parts: Vec<&[&str]> = steps.split(|step| ["memory", "paused"].contains(step)).collect();
@@ -185,14 +185,14 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.leave(id, None).await;
     connect(&agent, id);
-    let line = Line::named(&Line::Volume(0).name()).unwrap();
+    let line = Line::from_name(&Line::Volume(0).name()).unwrap();
     vm::accept_connection(
         agent.for_migration(),
         OutgoingId { id, target_epoch: THERE },
         line,
         Box::new(tokio::io::duplex(1).0),
     );
-    node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
+    node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.can_commit())).await;
     assert_eq!(node.steps.lock()[..2], ["volume", "disk"]);
 }
 

@@ -8,7 +8,9 @@ use basalt_model::command::PoolCommand;
 use basalt_model::instance::{Intent, Phase};
 use basalt_model::pool::{Pool, PoolKind, PoolStatus};
 use basalt_model::{Command, testing};
-use basalt_runtime::{Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
+use basalt_runtime::{
+    AttachedCommand, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, StreamingCommand,
+};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -42,11 +44,11 @@ impl CommandRunner for Runner {
         HostRunner.run(invocation).await
     }
 
-    async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError> {
+    async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         HostRunner.stream(invocation).await
     }
 
-    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<Attached, ExecError> {
+    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<AttachedCommand, ExecError> {
         HostRunner.attach(invocation, stdio).await
     }
 }

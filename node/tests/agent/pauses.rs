@@ -52,7 +52,10 @@ async fn a_group_is_not_captured_across_a_shutdown() {
                 let states = wanted.map(|(volume, state)| RoundState { volume, state, have: Vec::new() }).into();
                 standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await
             } else {
-                LockedVolumes::lock(agent.migration(), &node.cluster.view(), &wanted).await?.take(&agent).await
+                LockedVolumes::lock(agent.migration_context(), &node.cluster.view(), &wanted)
+                    .await?
+                    .take_snapshots(&agent)
+                    .await
             }
         };
         let shutdown = async {
@@ -85,7 +88,7 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
     let key = (disk, snapshot.id);
     node.manage(VolumeCommand::AddSnapshot(Box::new(snapshot)));
     node.until(|view| view.volume_snapshots.get(&key)?.is_ready().then_some(())).await;
-    assert_eq!((node.vms.calls(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (1, State::Running));
+    assert_eq!((node.vms.call_count(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (1, State::Running));
 
     // Likewise for the standby copy of the disk's next user.
     let mut next = testing::instance("v2");
@@ -99,7 +102,7 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
     volumes.sort();
     let states = volumes.map(|volume| RoundState { volume, state: RoundState::new_id(), have: Vec::new() }).into();
     standby::capture(&agent, &RoundRequest { keeper: OTHER, instance: id, epoch: Epoch(1), states }).await.unwrap();
-    assert_eq!((node.vms.calls(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (2, State::Running));
+    assert_eq!((node.vms.call_count(vm, Op::Pause).unwrap(), state(&node.vms, vm)), (2, State::Running));
 }
 
 /// A clean shutdown resumes its VM, and a `dir` pool would copy a changing disk.
@@ -107,7 +110,7 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
 async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
     let node = Node::without_agent();
     // Before the agent's own driver: the newest one receives the events.
-    let driver = FakeDriver::of_engine(node.vms.clone(), Engine::Qemu);
+    let driver = FakeDriver::for_engine(node.vms.clone(), Engine::Qemu);
     node.start_agent();
     let config = testing::map(&[("size", "1MiB"), ("security.shared", "true")]);
     let disk = CustomVolume { content: Content::Block, config, ..testing::volume("default", "disk") };
@@ -131,7 +134,7 @@ async fn a_disk_is_not_copied_while_a_shutdown_has_resumed_its_vm() {
     node.vms.set_delay(Op::Pause, Duration::ZERO);
     driver.resume(first).await.unwrap();
     node.until(|view| view.volume_snapshots.get(&key)?.is_ready().then_some(())).await;
-    assert_eq!(node.vms.calls(first, Op::Pause).unwrap(), 2, "the snapshot is from a second attempt");
+    assert_eq!(node.vms.call_count(first, Op::Pause).unwrap(), 2, "the snapshot is from a second attempt");
 }
 
 #[tokio::test]
@@ -152,7 +155,7 @@ async fn a_container_that_was_left_frozen_thaws_without_a_quorum() {
 
     let guard = |on| node.cluster.apply(&Command::Failover(FailoverCommand::Guard { id, epoch: Epoch(1), on }));
     guard(true).unwrap();
-    thaw_containers(killed.migration()).await;
+    thaw_containers(killed.migration_context()).await;
     assert_eq!(states(), [State::Frozen; 2], "another member may have taken over");
     guard(false).unwrap();
 
@@ -171,13 +174,13 @@ async fn exec_waits_for_the_end_of_a_snapshot_but_not_for_its_user() {
     let agent = node.start_agent().for_migration();
     let id = node.create("c1");
     start(&node, id).await;
-    let ctx = agent.migration();
+    let ctx = agent.migration_context();
     let guests = NodeGuests { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), paused: ctx.paused.clone() };
     let exec = || guests.exec(id, ExecRequest { command: vec!["/bin/true".into()], ..ExecRequest::default() });
     let view = node.cluster.view();
     let paused = [view.instances.get(&id).unwrap()];
     let snapshot = while_paused(&agent, &paused, async {
-        soon(|| node.host.calls(id, Op::Exec).unwrap() > 0).await;
+        soon(|| node.host.call_count(id, Op::Exec).unwrap() > 0).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
         Ok(())
     });

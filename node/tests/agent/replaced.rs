@@ -16,7 +16,7 @@ use basalt_node::peer::standbys::PeerStandbys;
 use basalt_runtime::Supervisor;
 use basalt_runtime::clock::Clock;
 use basalt_storage::Store;
-use basalt_transfer::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
+use basalt_transfer::{Freeze, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};
@@ -32,7 +32,7 @@ struct Exporter {
 }
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         if self.is_lost.load(Ordering::SeqCst) {
             return Err(Refusal { why: "the home is lost".into(), passes: false });
@@ -42,7 +42,7 @@ impl Library for Exporter {
             freeze: Freeze::Never,
             rate: None,
             compress: false,
-            held: Box::new(()),
+            lock: Box::new(()),
         })
     }
 }
@@ -86,7 +86,7 @@ impl Pair {
         let store = owner.sender().pools.get(&testing::pool("default").name).unwrap();
         owner.kill_agent().await;
         let exporter = Arc::new(Exporter { store, is_lost: AtomicBool::new(false) });
-        let notes = Scratch::new(owner.dir.path().join("notes"));
+        let notes = TemporarySnapshots::new(owner.dir.path().join("notes"));
         let supervisor = Supervisor::new(owner.shutdown.clone());
         keeper.exported = Some(Sessions::new(exporter.clone(), notes, supervisor));
         let pair = Pair { keeper, owner, exporter, id };

@@ -25,7 +25,7 @@ async fn guests_outlive_the_agent_and_are_adopted() {
     node.start_agent();
     node.run(id, Intent::Frozen);
     assert_eq!(node.settled(id).await.0, Phase::Frozen);
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1, "it was adopted, not started again");
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1, "it was adopted, not started again");
 }
 
 #[tokio::test]
@@ -114,7 +114,7 @@ async fn after_a_boot_guests_start_in_order_of_priority() {
         })
         .await;
     assert!(again[1] < again[2] && again[2] < again[0], "high, middle, low: {again:?}");
-    assert_eq!(node.host.running().unwrap(), 3);
+    assert_eq!(node.host.running_count().unwrap(), 3);
 }
 
 /// No guest exists to indicate that these were down when the host booted.
@@ -145,7 +145,7 @@ async fn a_boot_also_starts_what_has_never_run_or_has_failed() {
     node.start_agent();
     for (id, starts) in [(new, 1), (failed, 2)] {
         node.until(|view| (view.instances.get(&id)?.phase()? == Phase::Running).then_some(())).await;
-        assert_eq!(node.host.calls(id, Op::Start).unwrap(), starts);
+        assert_eq!(node.host.call_count(id, Op::Start).unwrap(), starts);
     }
 }
 
@@ -173,7 +173,7 @@ async fn a_boot_starts_nothing_that_no_longer_wants_it() {
     spec.config.remove("boot.autostart");
     node.propose(InstanceCommand::UpdateSpec { id: second, expect: None, spec: Box::new(spec) });
     node.until(|view| (view.instances.get(&third)?.phase()? == Phase::Running).then_some(())).await;
-    assert_eq!(node.host.calls(second, Op::Start).unwrap(), 0);
+    assert_eq!(node.host.call_count(second, Op::Start).unwrap(), 0);
 }
 
 /// No guest can start paused.
@@ -202,7 +202,7 @@ async fn a_boot_starts_what_was_paused() {
     for (id, phase) in [(paused, Phase::Running), (off, Phase::Stopped)] {
         node.until(|view| (view.instances.get(&id)?.phase()? == phase).then_some(())).await;
     }
-    assert_eq!(node.host.running().unwrap(), 1);
+    assert_eq!(node.host.running_count().unwrap(), 1);
 }
 
 /// The leader changes while the agent requests the start.

@@ -34,7 +34,7 @@ async fn check(node: &Node) {
     node.settled(id).await;
     std::fs::write(node.root_in("fast", id).join("large"), vec![1; 20 << 20]).unwrap();
     let store = node.sender().pools.get(&testing::pool("fast").name).unwrap();
-    let least = store.least_size(id.into(), Accounting::default()).await.unwrap().unwrap();
+    let least = store.min_size(id.into(), Accounting::default()).await.unwrap().unwrap();
     assert!((20 << 20..22 << 20).contains(&least), "{least}");
 
     // As if its member had been offline, so that the API could not ask it.

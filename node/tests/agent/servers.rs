@@ -13,7 +13,7 @@ use basalt_model::snapshot::{Snapshot, VolumeSpec};
 use basalt_model::volume::{Content, CustomVolume, Origin, Stage, Work};
 use basalt_model::{Cluster, Command, PoolName, VolumeId, snapshot, testing};
 use basalt_pools::image_cache::ImageCache;
-use basalt_port::migration::{Migrations, Payload, PayloadKind, Peer, Transport};
+use basalt_port::migration::{Migrations, Payload, PayloadKind, RemoteOperation, Transport};
 use basalt_port::remote::ServerPolicy;
 use basalt_remote::NodeRemotes;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Task};
@@ -116,10 +116,10 @@ async fn copy(
         payload_kind,
         volume: volume.id,
         pool: volume.pool.clone(),
-        point: None,
+        source_snapshot: None,
         snapshots: snapshots.iter().map(|one| one.id).collect(),
         config,
-        runs: false,
+        is_running: false,
     };
     let (source, target, _tasks) = joined(ours).await;
     let sender = near.migrations();
@@ -129,13 +129,13 @@ async fn copy(
         let mut incoming = receiver.open(target, payload_kind).await.unwrap();
         assert_eq!(incoming.snapshots().len(), snapshots.len());
         let names: Vec<String> = wanted.iter().map(|one| one.name.to_string()).collect();
-        let config = incoming.choose(&names, refresh).await.unwrap();
+        let config = incoming.request_snapshots(&names, refresh).await.unwrap();
         assert_eq!(config.volume.unwrap().name, volume.name.as_str());
         far.manage(begin);
         let ids = wanted.iter().map(|one| one.id).collect();
-        incoming.bring(to, ids, Box::new(|_| ())).deliver().await.unwrap();
+        incoming.receive_as(to, ids, Box::new(|_| ())).deliver().await.unwrap();
         far.until(|view| view.volumes.get(&to).filter(is_done).map(|_| ())).await;
-        incoming.end(None).await;
+        incoming.report_result(None).await;
     };
     let sending = async {
         sender.send(source, payload, &|_| (), &|_| Box::pin(async { Ok(()) })).await.unwrap();
@@ -273,12 +273,12 @@ async fn a_tenant_copies_from_no_private_server() {
     let set = [("images.remote_allowed_addresses".to_owned(), Some("127.0.0.1/32".to_owned()))].into_iter().collect();
     node.cluster.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect: None })).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer = Peer {
-        operation: format!("https://{}/1.0/operations/1", listener.local_addr().unwrap()),
+    let peer = RemoteOperation {
+        url: format!("https://{}/1.0/operations/1", listener.local_addr().unwrap()),
         certificate: rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap().cert.pem(),
-        control: "a".into(),
-        files: "b".into(),
-        policy: ServerPolicy { listed: None, public_only: true },
+        control_secret: "a".into(),
+        files_secret: "b".into(),
+        policy: ServerPolicy { allowed_servers: None, public_only: true },
     };
     let error = node.migrations().open(Transport::Dialled(peer), PayloadKind::Files).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("has a private address"), "{error}");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_agent::instance::shutdown::{REPORT_TASK, host_is_stopping, keep_on_owner, stop_guests};
+use basalt_agent::instance::shutdown::{REPORT_TASK, host_is_stopping, stop_guests, suspend_failover};
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
@@ -48,7 +48,7 @@ async fn nobody_takes_over_while_the_host_reboots() {
     node.cluster.apply(&Command::Failover(guard)).unwrap();
     let guarded = |id| node.cluster.view().instances.get(&id).unwrap().is_guarded();
     assert_eq!([web, other].map(guarded), [true, false]);
-    keep_on_owner(&*node.cluster, &node.shutdown, node.dir.path()).await;
+    suspend_failover(&*node.cluster, &node.shutdown, node.dir.path()).await;
     assert_eq!([web, other].map(guarded), [false, false]);
 }
 
@@ -63,7 +63,7 @@ async fn what_the_agent_says_last_is_taken_back_too() {
         node.cluster.apply(&Command::Failover(guard)).unwrap();
         drop(task);
     };
-    tokio::join!(keep_on_owner(&*node.cluster, &node.shutdown, node.dir.path()), last_word);
+    tokio::join!(suspend_failover(&*node.cluster, &node.shutdown, node.dir.path()), last_word);
     assert!(!node.cluster.view().instances.get(&web).unwrap().is_guarded());
 }
 
@@ -86,13 +86,13 @@ async fn guests_stop_in_order_and_run_again_after_the_boot() {
     let view = node.cluster.view();
     let ((), order) = tokio::join!(stop_guests(&drivers, &view), stops(&node));
     assert_eq!(order, [stubborn, late, early]);
-    assert_eq!(node.host.calls(stubborn, Op::Stop).unwrap(), 2, "it was asked, and then ended");
+    assert_eq!(node.host.call_count(stubborn, Op::Stop).unwrap(), 2, "it was asked, and then ended");
     assert_eq!(of(&node), before, "the cluster still wants them to run");
 
     node.host.reboot().unwrap();
     node.start_agent();
     let all_run = async {
-        while node.host.running().unwrap() < ids.len() {
+        while node.host.running_count().unwrap() < ids.len() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -111,6 +111,6 @@ async fn only_a_stopping_host_stops_its_guests() {
         let runner = ScriptedRunner::new();
         runner.on(ASK, answer.clone());
         assert_eq!(host_is_stopping(&runner).await, stops, "{answer:?}");
-        assert_eq!(runner.unused(), Vec::<Vec<String>>::new());
+        assert_eq!(runner.unused_rules(), Vec::<Vec<String>>::new());
     }
 }

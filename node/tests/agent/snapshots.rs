@@ -25,7 +25,7 @@ async fn a_snapshot_is_taken_gone_back_to_and_removed() {
     node.restore(id, snapshot);
     assert_eq!(node.settled(id).await, (Phase::Running, None));
     assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "then");
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 2, "it was stopped for it, and started again");
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 2, "it was stopped for it, and started again");
     node.ask(SnapshotCommand::Delete { instance: id, id: snapshot });
     assert_eq!(node.stage(id, snapshot).await, None);
     node.run(id, Intent::Deleted);
@@ -47,7 +47,7 @@ async fn no_guest_is_stopped_for_a_snapshot_that_is_lost() {
     assert_eq!(node.settled(id).await.0, Phase::Running);
     let why = node.cluster.view().instances.get(&id).unwrap().pending.restore_failed.clone();
     assert!(why.as_ref().is_some_and(|why| why.contains("missing")), "{why:?}");
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1, "it has run on");
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 1, "it has run on");
 }
 
 /// For example, it has no space to copy the snapshot.
@@ -75,7 +75,7 @@ async fn a_restore_that_fails_changes_nothing() {
     assert_eq!((phase, reason), (Phase::Running, None));
     assert_eq!(after.spec, before);
     assert!(after.pending.restore_failed.is_some());
-    assert_eq!(node.host.calls(id, Op::Start).unwrap(), 2, "it runs again");
+    assert_eq!(node.host.call_count(id, Op::Start).unwrap(), 2, "it runs again");
 }
 
 #[tokio::test]

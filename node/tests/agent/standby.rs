@@ -13,7 +13,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::{Connection, FetchOptions, Link, LocalLink, Scratch, StreamFormat, Target, fetch};
+use basalt_transfer::{Connection, FetchOptions, Link, LocalLink, StreamFormat, Target, TemporarySnapshots, fetch};
 
 use crate::agent::bed::Node;
 use crate::agent::custom::soon;
@@ -50,13 +50,19 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     let dir = tempfile::tempdir().unwrap();
     let pools = node.sender().pools.clone();
     let store = Store::new(Arc::new(FakeStore::new(PoolKind::Dir, dir.path().join("pool"))));
-    let scratch = Scratch::new(dir.path().join("notes"));
+    let scratch = TemporarySnapshots::new(dir.path().join("notes"));
     let to = NewVolume::custom(VolumeId::standby(id, OTHER), Epoch(1), Content::Files, None);
     let selection = Selection { point: Point::Now, snapshots: vec![(old, old)] };
     // It would take an hour.
     let options = FetchOptions { source: id.into(), epoch: Epoch(1), target_epoch: None, selection, rate: Some(1000) };
-    let target =
-        Target { store: &store, place: "pool", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
+    let target = Target {
+        store: &store,
+        error_context: "pool",
+        to: &to,
+        refresh: false,
+        scratch: &scratch,
+        format: StreamFormat::Any,
+    };
     let link = Counted { here: LocalLink(node.sender().sessions()), opened: AtomicUsize::new(0) };
     let progress = Progress::new();
     let changes = async {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_driver::fake::FakeDriver;
 use basalt_driver::{
-    ByteStream, Disk, Error, Event, GuestAccess, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Lines, Links,
-    Migratable, Probe, Quiesced, Sending, Stateful, Usage,
+    ByteStream, Disk, Error, Event, GuestAccess, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Links, Migratable,
+    MigrationStreams, Probe, Quiesced, Sending, Stateful, Usage,
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
@@ -53,7 +53,7 @@ impl Sending for Leaving {
         Ok(())
     }
 
-    async fn paused(&self, _: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
+    async fn wait_until_paused(&self, _: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
         // The disk is copied beside the memory.
         while self.steps.lock().last() != Some(&"disk") {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -122,8 +122,8 @@ impl InstanceDriver for Vms {
         self.driver.links(id).await
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
-        self.driver.events()
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
+        self.driver.take_events()
     }
 
     fn access(&self) -> Option<&dyn GuestAccess> {
@@ -163,7 +163,7 @@ struct Frozen;
 
 #[async_trait]
 impl Quiesced for Frozen {
-    async fn end(self: Box<Self>) -> bool {
+    async fn thaw(self: Box<Self>) -> bool {
         true
     }
 }
@@ -178,43 +178,48 @@ impl Migratable for Vms {
         Ok(String::new())
     }
 
-    async fn check(&self, _: &str) -> Result<(), Error> {
+    async fn check_description(&self, _: &str) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn track(&self, _: InstanceId, _: Option<&Disk>) -> Result<(), Error> {
+    async fn track_writes(&self, _: InstanceId, _: Option<&Disk>) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn expect(&self, _: &GuestSpec, _: &str) -> Result<(), Error> {
+    async fn prepare_incoming(&self, _: &GuestSpec, _: &str) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn receive(&self, _: InstanceId, _: Lines) -> Result<(), Error> {
+    async fn receive(&self, _: InstanceId, _: MigrationStreams) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn keep_packets(&self, _: InstanceId) -> Result<(), Error> {
+    async fn buffer_packets(&self, _: InstanceId) -> Result<(), Error> {
         Ok(())
     }
 
-    async fn settle(&self, _: InstanceId) -> Result<(), Error> {
+    async fn verify_and_flush(&self, _: InstanceId) -> Result<(), Error> {
         Ok(())
     }
 
     /// Where a pause has its limit, the disk changes too much for that.
-    async fn send(&self, _: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
+    async fn send(
+        &self,
+        _: InstanceId,
+        lines: MigrationStreams,
+        pause: Option<Duration>,
+    ) -> Result<Box<dyn Sending>, Error> {
         self.steps.lock().extend(lines.volumes.iter().map(|_| "volume"));
         let copy = pause.map_or(Duration::ZERO, |pause| pause + Duration::from_millis(300));
         Ok(Box::new(Leaving { steps: self.steps.clone(), copy }))
     }
 
-    async fn stay(&self, id: InstanceId) -> Result<(), Error> {
+    async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
         self.stays.fetch_add(1, Ordering::Relaxed);
         self.driver.resume(id).await
     }
 
-    async fn stay_paused(&self, _: InstanceId) -> Result<(), Error> {
+    async fn abort_migration_paused(&self, _: InstanceId) -> Result<(), Error> {
         self.stays.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -168,7 +168,7 @@ async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
 async fn an_instance_moves_into_a_pool_that_was_made_a_moment_ago() {
     let node = Node::begin().await;
     let id = node.create("c1");
-    let found = node.until(|view| view.instances.get(&id).filter(|i| i.settled()).cloned()).await;
+    let found = node.until(|view| view.instances.get(&id).filter(|i| i.is_settled()).cloned()).await;
     let spec = Spec { devices: testing::root_disk("new"), ..found.spec };
     let plan = MovePlan { target: Target::Any, project: found.project, name: found.name, spec };
     node.cluster.apply(&pool("new")).unwrap();
@@ -218,6 +218,6 @@ async fn an_estimate_delays_neither_snapshots_nor_writers() {
         () = async { drop(lock().write().await) } => {}
         _ = &mut estimate => panic!("the writer had to wait"),
     }
-    let _taking = lock().snapshot().await;
+    let _taking = lock().lock_for_snapshot().await;
     assert!(estimate.await.unwrap() > 5000);
 }

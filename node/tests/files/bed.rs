@@ -21,7 +21,7 @@ use basalt_model::{
     Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, StateView, Timestamp, testing as records,
 };
 use basalt_pools::Pools;
-use basalt_pools::image_cache::{Fetch, ImageCache};
+use basalt_pools::image_cache::{ImageCache, ImageFetcher};
 use basalt_port::files::Tree;
 use basalt_raft::testing::LocalCluster;
 use basalt_runtime::clock::Clock;
@@ -38,7 +38,7 @@ const ME: NodeId = NodeId(1);
 struct NoFetch;
 
 #[async_trait::async_trait]
-impl Fetch for NoFetch {
+impl ImageFetcher for NoFetch {
     async fn fetch(&self, _: &basalt_model::image::Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
         Err("this test has no other member".into())
     }
@@ -167,8 +167,8 @@ impl Bed {
         });
         let agent = Agent::new(Context {
             volume_sender,
-            transport: Arc::new(NoTransfers),
-            vms: Arc::new(NoTransfers),
+            volume_transport: Arc::new(NoTransfers),
+            vm_transport: Arc::new(NoTransfers),
             incoming_volumes: Arc::new(IncomingVolumes::new(cluster.clone())),
             me: ME,
             cluster: cluster.clone(),
@@ -179,7 +179,7 @@ impl Bed {
             images: Arc::new(ImageCache::new(ImageStore::new(dir.path().join("images")), Arc::new(NoFetch))),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            paused: Arc::default(),
+            paused_guests: Arc::default(),
             guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: dir.path().to_owned(),
@@ -192,12 +192,12 @@ impl Bed {
             clock: Clock::default(),
             boot: HostBoot { id: String::new(), file: dir.path().join("boot.json") },
             metrics: AgentMetrics::register(&prometheus::Registry::new()).unwrap(),
-            cpus: 2,
-            memory: 8 << 30,
-            host_network: false,
+            host_cpu_count: 2,
+            host_memory_bytes: 8 << 30,
+            manages_host_network: false,
         });
-        agent.follow_lease();
-        supervisor.spawn("agent", basalt_runtime::OnExit::Fatal, agent.run());
+        agent.spawn_lease_task();
+        supervisor.spawn("agent", basalt_runtime::OnPanic::Fatal, agent.run());
         let instance = instance(config);
         let id = instance.id;
         let guest = Guest(driver, id);
@@ -244,7 +244,7 @@ impl Bed {
     async fn settled(&self) -> (Phase, Option<String>) {
         self.until(|view| {
             let instance = view.instances.get(&self.id)?;
-            let report = instance.current_report().filter(|_| instance.settled())?;
+            let report = instance.current_report().filter(|_| instance.is_settled())?;
             Some((report.phase, report.reason_text()))
         })
         .await

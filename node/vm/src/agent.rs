@@ -42,11 +42,11 @@ pub use calls::{Access, HOST_PORT, accept};
 pub use client::Transport;
 pub use error::Error;
 pub use keys::{Identity, Keys};
-pub use port::{Port, probe_port};
+pub use port::{PortState, probe_port};
 pub use script::{SCRIPT_TIMEOUT, run_script, set_clock};
 pub use share::{
-    METADATA, Mount, NamedInterface, Share, ShareError, Templates, mark_templates_written, program, read_access,
-    write_access, write_mounts,
+    METADATA, Mount, NamedInterface, Share, ShareError, Templates, find_agent_program, mark_templates_written,
+    read_access, write_access, write_mounts,
 };
 pub use state::{Address, Counters, Cpu, CpuSeconds, Disk, FileSystem, Interface, Memory, Metrics, Server, State};
 
@@ -69,7 +69,7 @@ impl Agent {
     /// Name and version of the agent. The cheapest way to check that it is running.
     ///
     /// Returns [`Error::Absent`] until the agent runs.
-    pub async fn server(&self) -> Result<Server, Error> {
+    pub async fn server_info(&self) -> Result<Server, Error> {
         self.client.get("/1.0", CALL_TIMEOUT).await
     }
 
@@ -91,7 +91,7 @@ impl Agent {
     }
 
     /// Opens a stream on which the agent serves the guest's files over SFTP version 3, as the guest's root user.
-    pub async fn files(&self) -> Result<Box<dyn ByteStream>, Error> {
+    pub async fn open_sftp(&self) -> Result<Box<dyn ByteStream>, Error> {
         Ok(Box::new(self.client.upgrade("/1.0/sftp", "sftp", CALL_TIMEOUT).await?))
     }
 }

@@ -8,27 +8,27 @@ use std::path::Path;
 use async_trait::async_trait;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Directory;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
 use basalt_runtime::{block_in_place, ignore_missing};
 use tokio::net::UnixStream;
 
 /// How much of the log is returned, in bytes.
-const MAX_LOG: u64 = 1 << 20;
+const MAX_LOG_SIZE: u64 = 1 << 20;
 /// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
-const ROTATE_AT: u64 = 2 * MAX_LOG;
+const ROTATE_AT: u64 = 2 * MAX_LOG_SIZE;
 /// How many console lines are reported, and how much of each.
-const LINES: usize = 5;
-const LONGEST_LINE: usize = 200;
+const REPORTED_LINES: usize = 5;
+const MAX_LINE_LENGTH: usize = 200;
 
 /// Returns the reason to report after the operating system of a guest has crashed.
 pub fn panic_reason(directory: &Directory) -> String {
-    with_last_words(directory, "the guest's system has crashed (panic)".to_owned())
+    with_console_tail(directory, "the guest's system has crashed (panic)".to_owned())
 }
 
 /// Adds the last lines of the console to a reason.
-pub fn with_last_words(directory: &Directory, why: String) -> String {
+pub fn with_console_tail(directory: &Directory, why: String) -> String {
     match console_tail(&log(directory).unwrap_or_default()) {
         words if words.is_empty() => why,
         words => format!("{why}. Its console ended with: {words}"),
@@ -37,7 +37,7 @@ pub fn with_last_words(directory: &Directory, why: String) -> String {
 
 fn console_tail(log: &[u8]) -> String {
     let log = String::from_utf8_lossy(log);
-    let lines = log.lines().rev().map(str::trim_end).filter(|line| !line.is_empty()).take(LINES).map(escaped);
+    let lines = log.lines().rev().map(str::trim_end).filter(|line| !line.is_empty()).take(REPORTED_LINES).map(escaped);
     let mut lines: Vec<String> = lines.collect();
     lines.reverse();
     lines.join(" | ")
@@ -47,14 +47,14 @@ fn console_tail(log: &[u8]) -> String {
 fn escaped(line: &str) -> String {
     let escape =
         |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() };
-    line.chars().take(LONGEST_LINE).map(escape).collect()
+    line.chars().take(MAX_LINE_LENGTH).map(escape).collect()
 }
 
 /// Recent console output.
 pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
-    let mut log = tail(&directory.file("console.old"))?;
-    log.extend(tail(&directory.file("console.log"))?);
-    let excess = log.len().saturating_sub(usize::try_from(MAX_LOG).unwrap_or(usize::MAX));
+    let mut log = read_tail(&directory.file("console.old"))?;
+    log.extend(read_tail(&directory.file("console.log"))?);
+    let excess = log.len().saturating_sub(usize::try_from(MAX_LOG_SIZE).unwrap_or(usize::MAX));
     log.drain(..excess);
     Ok(log)
 }
@@ -77,20 +77,20 @@ pub fn rotate(directory: &Directory) -> io::Result<()> {
     }
     let mut old =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(directory.file("console.old"))?;
-    old.write_all(&tail(&path)?)?;
+    old.write_all(&read_tail(&path)?)?;
     File::options().write(true).open(path)?.set_len(0)
 }
 
-fn tail(path: &Path) -> io::Result<Vec<u8>> {
+fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
     block_in_place(|| {
         let mut file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
-        let from = file.metadata()?.len().saturating_sub(MAX_LOG);
+        let from = file.metadata()?.len().saturating_sub(MAX_LOG_SIZE);
         file.seek(SeekFrom::Start(from))?;
         let mut tail = Vec::new();
-        file.take(MAX_LOG).read_to_end(&mut tail)?;
+        file.take(MAX_LOG_SIZE).read_to_end(&mut tail)?;
         Ok(tail)
     })
 }
@@ -103,7 +103,7 @@ pub async fn attach(
     vm: Process,
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
     let stream = UnixStream::connect(directory.file("console.sock")).await;
-    let stream = stream.and_then(UnixStream::into_std).map_err(step(id, "attach to the console"))?;
+    let stream = stream.and_then(UnixStream::into_std).map_err(step_error(id, "attach to the console"))?;
     Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, vm })))
 }
 
@@ -126,7 +126,7 @@ impl GuestProcess for ConsoleClient {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        self.vm.ended().await.map(|()| 0).map_err(step(self.id, "wait for exit"))
+        self.vm.wait_for_exit().await.map(|()| 0).map_err(step_error(self.id, "wait for exit"))
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn the_log_is_bounded_and_keeps_its_end() {
         let root = tempfile::tempdir().unwrap();
-        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let directory = Directory::for_instance(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         assert_eq!(log(&directory).unwrap(), b"");
         rotate(&directory).unwrap();

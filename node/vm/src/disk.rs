@@ -9,13 +9,13 @@ pub fn serial(device: &str) -> String {
     name(device, 14)
 }
 
-/// The name of a device. It is replaced by its hash if it has more than the `longest` number of characters, or any that
+/// The name of a device. It is replaced by its hash if it has more than the `max_length` number of characters, or any that
 /// QEMU refuses in an identifier.
-pub fn name(device: &str, longest: usize) -> String {
-    if device.len() <= longest && !device.contains(['/', ':']) {
+pub fn name(device: &str, max_length: usize) -> String {
+    if device.len() <= max_length && !device.contains(['/', ':']) {
         return format!("incus_{device}");
     }
     let mut hash = URL_SAFE_NO_PAD.encode(Sha256::digest(device.as_bytes()));
-    hash.truncate(longest);
+    hash.truncate(max_length);
     format!("incus_{hash}")
 }

@@ -13,11 +13,11 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, chain
 
 /// Enters the control groups before the program runs, so that all its memory is counted there. Standard input becomes
 /// descriptor 3.
-const ENTER_GROUPS: &str = r#"umask 077; exec 3<&0 </dev/null; while [ "$1" != -- ]; do echo 0 >"$1" || exit 1; shift; done; shift; exec "$@""#;
+const ENTER_CGROUPS_SCRIPT: &str = r#"umask 077; exec 3<&0 </dev/null; while [ "$1" != -- ]; do echo 0 >"$1" || exit 1; shift; done; shift; exec "$@""#;
 
 /// Runs a program and writes its exit status to a file. Only the program keeps descriptor 3, so that its socket closes
 /// when it exits.
-const KEEP_STATUS: &str = r#"file=$1; shift; "$@" & exec 3<&-; wait $!; echo $? >"$file""#;
+const WRITE_STATUS_SCRIPT: &str = r#"file=$1; shift; "$@" & exec 3<&-; wait $!; echo $? >"$file""#;
 /// How long a program may take to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -26,12 +26,12 @@ const LOG_LINES: usize = 8;
 
 /// Wraps `command` in a shell that writes its exit status to `file`, and ends right after it.
 pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
-    let shell = ["/bin/sh", "-c", KEEP_STATUS, "sh"].map(str::to_owned);
+    let shell = ["/bin/sh", "-c", WRITE_STATUS_SCRIPT, "sh"].map(str::to_owned);
     shell.into_iter().chain([file.to_string_lossy().into_owned()]).chain(command).collect()
 }
 
 /// Why a program failed, from its exit status file; `None` if it did not, or if that is unknown.
-pub fn failure(program: &str, status: &Path, log: &Path) -> Option<String> {
+pub fn failure_reason(program: &str, status: &Path, log: &Path) -> Option<String> {
     let status: u8 = fs::read_to_string(status).ok()?.trim().parse().ok()?;
     let why = match status {
         0 => return None,
@@ -73,7 +73,7 @@ pub fn log_tail(log: &Path) -> String {
 #[derive(Debug)]
 pub struct Launch<'a> {
     /// Files through which it enters its control groups.
-    pub groups: &'a [PathBuf],
+    pub cgroup_files: &'a [PathBuf],
     /// Receives its output.
     pub log: &'a Path,
     /// Its descriptor 3.
@@ -88,9 +88,9 @@ impl Launch<'_> {
         let log =
             block_in_place(|| File::options().create(true).append(true).mode(0o600).open(self.log)).map_err(failed)?;
         let errors = log.try_clone().map_err(failed)?;
-        let groups = self.groups.iter().map(|path| path.to_string_lossy().into_owned());
+        let groups = self.cgroup_files.iter().map(|path| path.to_string_lossy().into_owned());
         let invocation = Invocation::new("setsid")
-            .args(["--fork", "/bin/sh", "-c", ENTER_GROUPS, "sh"])
+            .args(["--fork", "/bin/sh", "-c", ENTER_CGROUPS_SCRIPT, "sh"])
             .args(groups)
             .arg("--")
             .args(self.command)
@@ -114,7 +114,7 @@ mod tests {
         let command = with_status_file(&status, vec!["/bin/sh".into(), "-c".into(), script]);
         HostRunner.run(Invocation::new(&command[0]).args(&command[1..])).await.unwrap();
         assert!(status.exists());
-        failure("QEMU", &status, &log)
+        failure_reason("QEMU", &status, &log)
     }
 
     #[tokio::test]
@@ -128,7 +128,7 @@ mod tests {
             "QEMU failed with status 1. Its last output: no disk"
         );
         let nowhere = Path::new("/nonexistent");
-        assert_eq!(failure("QEMU", nowhere, nowhere), None);
+        assert_eq!(failure_reason("QEMU", nowhere, nowhere), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Directory, Started};
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_model::{InstanceId, Timestamp};
 use basalt_runtime::fs;
 
@@ -14,7 +14,7 @@ use basalt_runtime::fs;
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The user that runs the guest's engine: an id of its own, from a range that nothing else uses.
-pub fn user(id: InstanceId) -> u32 {
+pub fn engine_user(id: InstanceId) -> u32 {
     // Use the last bytes: IDs begin with a timestamp, which is similar for instances created together.
     let [.., a, b, c, d] = id.0.into_bytes();
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
@@ -35,7 +35,7 @@ fn has_argument(process: Process, path: &Path) -> bool {
 }
 
 /// The record of a start in this `boot` of the host, which has just succeeded.
-pub fn started(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
+pub fn start_record(directory: &Directory, start: u64, boot: &str, process: Process) -> Started {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
     let monitor = process.parent().filter(|parent| has_argument(*parent, &directory.file("pid")));
@@ -44,8 +44,8 @@ pub fn started(directory: &Directory, start: u64, boot: &str, process: Process) 
 
 /// Kills the engine of a guest, and waits for its end.
 pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
-    process.kill().map_err(step(id, "kill"))?;
-    if process.ended_within(KILL_TIMEOUT).await.map_err(step(id, "kill"))? {
+    process.kill().map_err(step_error(id, "kill"))?;
+    if process.wait_for_exit_within(KILL_TIMEOUT).await.map_err(step_error(id, "kill"))? {
         return Ok(());
     }
     let detail = format!("process {} did not exit: it is stuck in the kernel", process.pid);
@@ -54,7 +54,7 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
 
 /// Returns the time in nanoseconds that a VM's vCPUs have waited for a host CPU. `threads` is the engine's
 /// `/proc/PID/task`.
-pub fn steal(threads: &Path) -> u64 {
+pub fn steal_time_ns(threads: &Path) -> u64 {
     let waited = |thread: std::fs::DirEntry| {
         let read = |name| fs::read_to_string(thread.path().join(name)).ok();
         // As in `CPU 0/KVM`.
@@ -77,6 +77,6 @@ mod tests {
             std::fs::write(thread.join("comm"), format!("{name}\n")).unwrap();
             std::fs::write(thread.join("schedstat"), format!("900 {waited} 7\n")).unwrap();
         }
-        assert_eq!(steal(directory.path()), 42);
+        assert_eq!(steal_time_ns(directory.path()), 42);
     }
 }

@@ -8,15 +8,15 @@ use basalt_driver::{Error, GuestSpec, Nic};
 use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
 
-use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, program};
-use crate::process::user;
+use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, find_agent_program};
+use crate::process::engine_user;
 
 /// Fills the directory that the guest mounts. Its agent then `mounts` directories of the host.
 /// Without an agent on the host it stays empty, and `probe` reports that.
 pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<Mount>) -> Result<(), Error> {
     let copy = guest.clone();
     let written = spawn_blocking("write the share", move || write(&copy, &mounts)).await;
-    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| failed(guest.id, error))?;
+    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| prepare_error(guest.id, error))?;
     write_cd(runner, guest).await
 }
 
@@ -24,43 +24,43 @@ pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<
 pub async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
     let vm = guest.vm()?;
     match vm.agent_cd {
-        Some(_) => cd::write(runner, &vm.state).await.map_err(|error| failed(guest.id, error)),
+        Some(_) => cd::write(runner, &vm.state_directory).await.map_err(|error| prepare_error(guest.id, error)),
         None => Ok(()),
     }
 }
 
-fn failed(id: InstanceId, error: BoxError) -> Error {
+fn prepare_error(id: InstanceId, error: BoxError) -> Error {
     Error::Step { id, doing: "prepare the share for the agent", detail: chain(&*error), source: Some(error) }
 }
 
 fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
     let vm = guest.vm()?;
-    let user = user(guest.id);
-    let directory = vm.state.join("config");
-    let Ok(program) = program() else {
+    let user = engine_user(guest.id);
+    let directory = vm.state_directory.join("config");
+    let Ok(program) = find_agent_program() else {
         std::fs::create_dir_all(directory)?;
         return Ok(());
     };
-    let keys = Keys::load_or_make(&vm.state)?;
-    let mut rendered = rendered(&vm.files)?;
+    let keys = Keys::load_or_make(&vm.state_directory)?;
+    let mut rendered = read_rendered_templates(&vm.rendered_templates)?;
     let metadata = rendered.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
     let interfaces: Vec<NamedInterface> =
-        if vm.names_interfaces { guest.nics.iter().map(named).collect() } else { Vec::new() };
+        if vm.names_interfaces { guest.nics.iter().map(named_interface).collect() } else { Vec::new() };
     let interfaces = &interfaces;
     let has_api = guest.has_api;
     let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
     Ok(share.write(&directory)?)
 }
 
-fn named(nic: &Nic) -> NamedInterface {
+fn named_interface(nic: &Nic) -> NamedInterface {
     let device_name = nic.device.clone();
     let nic_name = nic.name.clone();
     NamedInterface { device_name, nic_name, mac_address: nic.mac.to_string(), mtu: nic.mtu.unwrap_or(0) }
 }
 
 /// Rendered templates by name.
-fn rendered(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+fn read_rendered_templates(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         other => other?,

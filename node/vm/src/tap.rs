@@ -25,7 +25,7 @@ pub struct Tap {
 
 impl Tap {
     /// Fails for interface types that only containers support.
-    pub fn of(nic: &Nic) -> Result<Self, Error> {
+    pub fn from_nic(nic: &Nic) -> Result<Self, Error> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
         let host_name = nic.host_name.clone();
         if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(plain) {
@@ -34,7 +34,7 @@ impl Tap {
         let mut vlans = Vlans::default();
         let (bridge, registration) = match &nic.attachment {
             Attachment::Bridge(bridge) => (Some(bridge.clone()), Vec::new()),
-            Attachment::Kernel | Attachment::Loose => (None, Vec::new()),
+            Attachment::Kernel | Attachment::Unattached => (None, Vec::new()),
             Attachment::Vlans(bridge, own) => {
                 vlans = own.clone();
                 (Some(bridge.clone()), Vec::new())
@@ -43,7 +43,7 @@ impl Tap {
                 let why = "only containers can have such an interface; use a port of a bridge";
                 return Err(Error::Unsupported(format!("device {}: {why}", nic.device)));
             }
-            Attachment::Userspace(port) => (None, registration(&host_name, port)),
+            Attachment::Userspace(port) => (None, registration_commands(&host_name, port)),
         };
         Ok(Tap { host_name, mtu: nic.mtu, bridge, registration, vlans })
     }
@@ -128,7 +128,7 @@ impl Tap {
     }
 
     /// The guest's interface of this name, as the host sees it: without addresses.
-    pub fn link(&self, name: &str, mac: Mac) -> Link {
+    pub fn guest_link(&self, name: &str, mac: Mac) -> Link {
         let directory = Path::new("/sys/class/net").join(&self.host_name);
         let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap_or_default();
         let number = |name: String| read(&name).trim().parse().unwrap_or(0);
@@ -170,7 +170,7 @@ fn default_vlan(bridge: &str) -> Result<Option<u16>, ExecError> {
 }
 
 /// Registers a new interface with a userspace switch, in two transactions: within one, the switch would see no change.
-fn registration(interface: &str, to: &SwitchPort) -> Vec<Vec<String>> {
+fn registration_commands(interface: &str, to: &SwitchPort) -> Vec<Vec<String>> {
     let switch = || {
         Invocation::new("ovs-vsctl").args(["--timeout=10".to_owned(), format!("--db=unix:{}", to.database.display())])
     };
@@ -208,7 +208,7 @@ mod tests {
             port: "p1".into(),
             keys: vec!["iface-id", "own"],
         };
-        let lines: Vec<String> = registration("t1", &port).iter().map(|command| command.join(" ")).collect();
+        let lines: Vec<String> = registration_commands("t1", &port).iter().map(|command| command.join(" ")).collect();
         let switch = "ovs-vsctl --timeout=10 --db=unix:/run/db.sock";
         let ids = r#"external_ids:iface-id="p1" external_ids:own="p1""#;
         assert_eq!(

@@ -18,74 +18,79 @@ use crate::layout::{RESET_PORT, RESET_VECTOR};
 use crate::memory::Memory;
 use crate::protocol::Config;
 use disk::FileSystem;
-use linux::Linux;
+use linux::LinuxBoot;
 
 /// The content of a file.
-trait Content: Read + Seek {}
+trait ReadSeek: Read + Seek {}
 
-impl<T: Read + Seek> Content for T {}
+impl<T: Read + Seek> ReadSeek for T {}
 
 /// Loads the guest's kernel, at its start and at each reboot.
 pub(crate) struct Loader {
     /// The kernel from the host, and its RAM disk.
-    own: Option<(File, Option<File>)>,
+    host_kernel: Option<(File, Option<File>)>,
     root_disk: Option<Arc<File>>,
     arguments: String,
-    processors: u8,
-    interfaces: u8,
+    processor_count: u8,
+    interface_count: u8,
 }
 
-fn open(what: &str, path: &Path) -> Result<File> {
+fn open_regular_file(description: &str, path: &Path) -> Result<File> {
     let open = || {
         // Without `O_NONBLOCK`, opening a FIFO would block.
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
         ensure!(file.metadata()?.is_file(), "it is not a regular file");
         Ok(file)
     };
-    open().with_context(|| format!("{what} {}", path.display()))
+    open().with_context(|| format!("{description} {}", path.display()))
 }
 
 impl Loader {
     pub(crate) fn new(config: &Config, root_disk: Option<Arc<File>>) -> Result<Self> {
-        let kernel = config.kernel.as_deref().map(|path| open("kernel", path)).transpose()?;
-        let initrd = config.initrd.as_deref().map(|path| open("RAM disk", path)).transpose()?;
+        let kernel = config.kernel.as_deref().map(|path| open_regular_file("kernel", path)).transpose()?;
+        let initrd = config.initrd.as_deref().map(|path| open_regular_file("RAM disk", path)).transpose()?;
         Ok(Loader {
-            own: kernel.map(|kernel| (kernel, initrd)),
+            host_kernel: kernel.map(|kernel| (kernel, initrd)),
             root_disk,
             arguments: config.arguments.clone(),
-            processors: config.processors.try_into()?,
-            interfaces: config.interfaces.len().try_into()?,
+            processor_count: config.processors.try_into()?,
+            interface_count: config.interfaces.len().try_into()?,
         })
     }
 
     /// Returns the address at which the kernel begins.
     pub(crate) fn load(&self, memory: &Memory) -> Result<u64> {
-        acpi::write(memory, self.processors, self.interfaces)?;
+        acpi::write(memory, self.processor_count, self.interface_count)?;
         // Without UEFI, Linux reboots such a VM by jumping into its BIOS. The code is: mov dx, port; mov al, 1; out dx,
         // al; hlt.
         let [low, high] = RESET_PORT.to_le_bytes();
         memory.write_slice(&[0xba, low, high, 0xb0, 1, 0xee, 0xf4], GuestAddress(RESET_VECTOR))?;
-        let systems = self.root_disk.as_ref().map(disk::file_systems).transpose()?.unwrap_or_default();
-        let linux = match &self.own {
+        let guest_file_systems = self.root_disk.as_ref().map(disk::open_file_systems).transpose()?.unwrap_or_default();
+        let linux = match &self.host_kernel {
             Some((kernel, initrd)) => {
-                let root = systems.iter().find(|system| system.has_init()).map(FileSystem::device);
+                let root =
+                    guest_file_systems.iter().find(|system| system.has_init()).map(FileSystem::guest_device_path);
                 let arguments = self.command_line(&format!("root={} rw", root.as_deref().unwrap_or("/dev/vda")));
-                let initrds = initrd.iter().map(|file| Box::new(file) as Box<dyn Content>).collect();
-                Linux { kernel: Box::new(kernel), initrds, arguments }
+                let initrds = initrd.iter().map(|file| Box::new(file) as Box<dyn ReadSeek>).collect();
+                LinuxBoot { kernel: Box::new(kernel), initrds, arguments }
             }
             None => {
                 let why = "no Linux kernel was found on the root disk; the GRUB or systemd-boot configuration must \
                      reference one on ext2, ext3, ext4 or FAT: set vm.kernel, or use vm.engine=qemu";
-                let linux = entry::find(&systems).context(why)?;
-                Linux { arguments: self.command_line(&linux.arguments), ..linux }
+                let linux = entry::find_default_kernel(&guest_file_systems).context(why)?;
+                LinuxBoot { arguments: self.command_line(&linux.arguments), ..linux }
             }
         };
         linux.load(memory)
     }
 
-    fn command_line(&self, first: &str) -> String {
-        let console = if first.contains("console=ttyS0") { "" } else { "console=ttyS0" };
-        [first, console, &self.arguments].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
+    fn command_line(&self, base_arguments: &str) -> String {
+        let console = if base_arguments.contains("console=ttyS0") { "" } else { "console=ttyS0" };
+        [base_arguments, console, &self.arguments]
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 

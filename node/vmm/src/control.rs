@@ -14,18 +14,18 @@ use serde_json::{Value, to_value};
 
 use crate::jail::{self, Role};
 use crate::machine::Machine;
-use crate::memory::file::TooLarge;
+use crate::memory::file::OverLimitError;
 use crate::protocol::{Cause, Failure, MAX_LINE, Request};
 
 /// Number of control threads. One may send memory, one stall the guest and one wait for a disk, while the fourth
 /// reports the status.
-const THREADS: usize = 4;
+const CONTROL_THREADS: usize = 4;
 /// How long a client may take to send its request, and to read the answer.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> Result<()> {
     let listener = Arc::new(listener);
-    for _ in 0..THREADS {
+    for _ in 0..CONTROL_THREADS {
         let machine = Arc::clone(machine);
         let listener = Arc::clone(&listener);
         // A client that has left needs no answer.
@@ -36,17 +36,17 @@ pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> R
 }
 
 fn serve(machine: &Machine, mut client: UnixStream) -> Result<()> {
-    client.set_read_timeout(Some(TIMEOUT))?;
-    client.set_write_timeout(Some(TIMEOUT))?;
+    client.set_read_timeout(Some(CLIENT_TIMEOUT))?;
+    client.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     let answer = match read(&client) {
         Ok((Request::Watch, _)) => {
-            machine.watch(client);
+            machine.add_watcher(client);
             return Ok(());
         }
-        Ok((request, file)) => answer(machine, request, file),
+        Ok((request, file)) => handle_request(machine, request, file),
         Err(error) => Err(error),
     };
-    let line = serde_json::to_string(&answer.map_err(|error| failure(&error)))? + "\n";
+    let line = serde_json::to_string(&answer.map_err(|error| to_failure(&error)))? + "\n";
     Ok(client.write_all(line.as_bytes())?)
 }
 
@@ -57,11 +57,11 @@ fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
     while !line.ends_with(b"\n") {
         let mut bytes = [0; 1024];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
-        let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut beside, RecvFlags::CMSG_CLOEXEC)?.bytes;
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+        let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
         ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a complete line");
         line.extend(&bytes[..count]);
-        if let Some(RecvAncillaryMessage::ScmRights(mut files)) = beside.drain().next() {
+        if let Some(RecvAncillaryMessage::ScmRights(mut files)) = ancillary.drain().next() {
             file = files.next();
         }
     }
@@ -69,11 +69,11 @@ fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
     Ok((request.context("the monitor, possibly from an earlier release, does not know the request")?, file))
 }
 
-fn answer(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<Value> {
+fn handle_request(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<Value> {
     let file = || file.context("the request needs a descriptor");
     match request {
         Request::Status => return Ok(to_value(machine.status())?),
-        Request::Processor => return Ok(to_value(machine.processor()?)?),
+        Request::Processor => return Ok(to_value(machine.describe_processor()?)?),
         Request::TakeChanges { name, from } => return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?),
         Request::SendMemory { all } => return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?),
         Request::Watch => {}
@@ -83,23 +83,23 @@ fn answer(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<
         Request::Resume => machine.resume()?,
         Request::Pause => machine.pause()?,
         Request::PressPowerButton => machine.press_power_button(),
-        Request::Announce => machine.announce(),
+        Request::Announce => machine.announce_on_networks(),
         Request::Balloon { memory } => machine.set_balloon(memory),
         Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
         Request::Save { limit } => machine.save(&File::from(file()?), limit)?,
-        Request::Track { name } => machine.disk(&name)?.track()?,
+        Request::Track { name } => machine.disk(&name)?.start_tracking()?,
         Request::Stall { milliseconds } => machine.stall(Duration::from_millis(milliseconds.into())),
         Request::PauseToSend => machine.pause_to_send()?,
         Request::SendRest => machine.send_rest(&file()?.into())?,
-        Request::Stay => machine.stay()?,
+        Request::Stay => machine.abort_migration()?,
     }
     Ok(Value::Null)
 }
 
-fn failure(error: &anyhow::Error) -> Failure {
+fn to_failure(error: &anyhow::Error) -> Failure {
     let cause = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Cause::Full,
-        _ if error.is::<TooLarge>() => Cause::Limit,
+        _ if error.is::<OverLimitError>() => Cause::Limit,
         _ => Cause::Other,
     };
     Failure { why: format!("{error:#}"), cause }

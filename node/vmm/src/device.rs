@@ -1,8 +1,8 @@
 //! The devices of a VM. All but the serial port are VIRTIO 1.2 devices on PCI.
 //!
 //! ```text
-//!   processor --ports, addresses--> Bus --> Function: PCI, MSI-X, the registers of virtio           bus, pci
-//!   its thread --> Device::work --> Queues: checked chains of buffers in the guest's memory          queue
+//!   processor --ports, addresses--> Bus --> PciFunction: PCI, MSI-X, the registers of virtio        bus, pci
+//!   its thread --> Device::process_queues --> Queues: checked chains of the guest's buffers          queue
 //! ```
 
 pub(crate) mod balloon;
@@ -21,5 +21,5 @@ mod virtio;
 pub(crate) mod vsock;
 
 pub(crate) use bus::{Bus, BusState};
-pub(crate) use pci::Function;
+pub(crate) use pci::PciFunction;
 pub(crate) use virtio::{Device, Event, Interrupts, lock};

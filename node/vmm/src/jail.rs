@@ -12,19 +12,20 @@ use nix::unistd::{Gid, Uid, chdir, pivot_root, setgroups, setresgid, setresuid};
 
 use crate::protocol::{Config, VSOCK_DIRECTORY};
 use crate::sys;
-pub(crate) use seccomp::{Role, restrict};
+pub(crate) use seccomp::{Role, restrict_thread};
 
 /// All directories in the jail.
-pub(crate) const SHARE: &str = "/share";
-pub(crate) const SOCKETS: &str = "/vsock";
+pub(crate) const SHARE_DIRECTORY: &str = "/share";
+pub(crate) const SOCKET_DIRECTORY: &str = "/vsock";
 /// Bytes of stack for each thread.
-const STACK: usize = 1 << 20;
+const THREAD_STACK_BYTES: usize = 1 << 20;
 const NOTHING: Option<&str> = None;
 
 /// Confines this process, which must have one thread.
 pub(crate) fn enter(config: &Config) -> Result<()> {
-    let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
-    unshare(own).context("make namespaces")?;
+    let namespaces =
+        CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
+    unshare(namespaces).context("make namespaces")?;
     change_root(config).context("change the root directory")?;
     sys::drop_bounding_set().context("drop capabilities")?;
     let user = Uid::from_raw(config.user);
@@ -34,7 +35,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
         setgroups(&[]).and_then(|()| setresgid(group, group, group)).and_then(|()| setresuid(user, user, user));
     changed.context("change the user")?;
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(ABI::V3))?.create()?;
-    let share = PathBeneath::new(PathFd::new(SHARE)?, AccessFs::ReadFile | AccessFs::ReadDir);
+    let share = PathBeneath::new(PathFd::new(SHARE_DIRECTORY)?, AccessFs::ReadFile | AccessFs::ReadDir);
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
         eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
@@ -44,20 +45,28 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
 fn change_root(config: &Config) -> Result<()> {
     let root = config.directory.join("jail");
     std::fs::create_dir_all(&root)?;
-    let plain = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    let seal = |path: &Path| {
-        mount(NOTHING, path, NOTHING, plain | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY, NOTHING)
+    let restrictions = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let remount_read_only = |path: &Path| {
+        mount(
+            NOTHING,
+            path,
+            NOTHING,
+            restrictions | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY,
+            NOTHING,
+        )
     };
     mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)?;
-    mount(Some("jail"), &root, Some("tmpfs"), plain, Some("mode=0755,size=4k"))?;
-    for (source, inside) in [(config.share.clone(), SHARE), (config.directory.join(VSOCK_DIRECTORY), SOCKETS)] {
-        let target = root.join(&inside[1..]);
+    mount(Some("jail"), &root, Some("tmpfs"), restrictions, Some("mode=0755,size=4k"))?;
+    for (source, path_in_jail) in
+        [(config.share.clone(), SHARE_DIRECTORY), (config.directory.join(VSOCK_DIRECTORY), SOCKET_DIRECTORY)]
+    {
+        let target = root.join(&path_in_jail[1..]);
         std::fs::create_dir(&target)?;
         mount(Some(&source), &target, NOTHING, MsFlags::MS_BIND, NOTHING)
             .with_context(|| source.display().to_string())?;
-        seal(&target)?;
+        remount_read_only(&target)?;
     }
-    seal(&root)?;
+    remount_read_only(&root)?;
     chdir(&root)?;
     // That puts the old root on top of the new one, from where it is taken off: see pivot_root(2).
     pivot_root(".", ".")?;
@@ -71,11 +80,11 @@ pub(crate) fn spawn(
     role: Role,
     work: impl FnOnce() + Send + 'static,
 ) -> Result<std::thread::JoinHandle<()>> {
-    let restricted = move || match restrict(role) {
+    let restricted = move || match restrict_thread(role) {
         Ok(()) => work(),
-        Err(error) => sys::fail(format_args!("{error:#}")),
+        Err(error) => sys::exit_with_error(format_args!("{error:#}")),
     };
-    std::thread::Builder::new().name(name).stack_size(STACK).spawn(restricted).context("start a thread")
+    std::thread::Builder::new().name(name).stack_size(THREAD_STACK_BYTES).spawn(restricted).context("start a thread")
 }
 
 #[cfg(test)]

@@ -15,14 +15,14 @@ use vmm_sys_util::eventfd::EventFd;
 
 use crate::device::Interrupts;
 use crate::layout::TASK_STATE;
-use crate::memory::{Memory, Pages};
+use crate::memory::{Memory, PageBitmap};
 use crate::protocol::Processor;
 use crate::sys;
 use registers::Registers;
 pub(crate) use vcpu::Vcpus;
 
 /// How much two rates of a TSC may differ, in parts per million. NTP in the guest corrects twice as much.
-const TSC_TOLERANCE: u64 = 250;
+const TSC_TOLERANCE_PPM: u64 = 250;
 
 pub(crate) fn open() -> Result<Kvm> {
     let kvm = Kvm::new().context("cannot open /dev/kvm")?;
@@ -33,11 +33,11 @@ pub(crate) fn open() -> Result<Kvm> {
 }
 
 impl Interrupts for VmFd {
-    fn pulse(&self, line: u32) {
+    fn pulse_line(&self, line: u32) {
         let _ = self.set_irq_line(line, true).and_then(|()| self.set_irq_line(line, false));
     }
 
-    fn message(&self, address: u64, data: u32) {
+    fn send_msi(&self, address: u64, data: u32) {
         let address_lo = address as u32;
         let address_hi = (address >> 32) as u32;
         // It fails if the guest has named no processor.
@@ -47,7 +47,7 @@ impl Interrupts for VmFd {
 
 /// The KVM state of a paused VM.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct KvmState {
     registers: Vec<Registers>,
     chips: Vec<kvm_irqchip>,
     /// Nanoseconds.
@@ -56,14 +56,14 @@ pub(crate) struct State {
 
 /// A guest's processor model. It stays the same wherever the guest resumes.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Model {
+pub(crate) struct ProcessorModel {
     cpuid: Vec<kvm_cpuid_entry2>,
     /// `IA32_ARCH_CAPABILITIES`.
     capabilities: u64,
     tsc_khz: u32,
 }
 
-impl Model {
+impl ProcessorModel {
     pub(crate) fn describe(&self) -> Processor {
         cpuid::describe(&self.cpuid, self.capabilities)
     }
@@ -75,7 +75,7 @@ pub(crate) struct Vm {
     memory: &'static Memory,
     pub(crate) vcpus: Arc<Vcpus>,
     /// The processor model of a guest that boots on this host.
-    pub(crate) model: Model,
+    pub(crate) host_model: ProcessorModel,
     /// The model-specific registers that belong to the state.
     msrs: Vec<u32>,
 }
@@ -85,14 +85,24 @@ impl Vm {
         let kvm = open()?;
         let fd = kvm.create_vm().context("KVM cannot create a VM")?;
         fd.set_tss_address(TASK_STATE)?;
-        sys::set_memory(&fd, memory, false).context("KVM refuses the memory")?;
+        sys::register_guest_memory(&fd, memory, false).context("KVM refuses the memory")?;
         fd.create_irq_chip()?;
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
         let vcpus = vcpus.context("KVM cannot create a vCPU")?;
         // The frequency is unknown if the host's TSC is unstable.
         let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
-        let model = Model { cpuid: cpuid::of_host(&kvm)?, capabilities: cpuid::capabilities(&kvm)?, tsc_khz };
-        Ok(Vm { fd: Arc::new(fd), memory, vcpus: Arc::new(Vcpus::new(vcpus)), model, msrs: registers::msrs(&kvm)? })
+        let model = ProcessorModel {
+            cpuid: cpuid::entries_for_host(&kvm)?,
+            capabilities: cpuid::read_arch_capabilities(&kvm)?,
+            tsc_khz,
+        };
+        Ok(Vm {
+            fd: Arc::new(fd),
+            memory,
+            vcpus: Arc::new(Vcpus::new(vcpus)),
+            host_model: model,
+            msrs: registers::msrs_to_save(&kvm)?,
+        })
     }
 
     pub(crate) fn interrupts(&self) -> Arc<dyn Interrupts> {
@@ -100,64 +110,70 @@ impl Vm {
     }
 
     /// Registers an ioeventfd: guest writes to this address signal `event`, without an exit to the vCPU's thread.
-    pub(crate) fn forward(&self, address: u64, event: &EventFd) -> Result<()> {
+    pub(crate) fn register_ioeventfd(&self, address: u64, event: &EventFd) -> Result<()> {
         Ok(self.fd.register_ioevent(event, &IoEventAddress::Mmio(address), NoDatamatch)?)
     }
 
     /// Gives the processors, which have not run yet, their model. Returns their state after a reset.
-    pub(crate) fn set_model(&self, model: &Model) -> Result<State> {
-        if let Some(why) = model.describe().missing(&self.model.describe()) {
+    pub(crate) fn apply_model(&self, model: &ProcessorModel) -> Result<KvmState> {
+        if let Some(why) = model.describe().describe_missing_features(&self.host_model.describe()) {
             anyhow::bail!("this host cannot run the guest: {why}");
         }
-        let wanted = u64::from(model.tsc_khz);
-        let here = u64::from(self.model.tsc_khz);
-        for (id, vcpu) in (0..).zip(self.vcpus.each()) {
-            vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::of_vcpu(&model.cpuid, id))?).context("set CPUID")?;
-            if wanted != 0 && wanted.abs_diff(here) * 1_000_000 > here * TSC_TOLERANCE {
+        let guest_khz = u64::from(model.tsc_khz);
+        let host_khz = u64::from(self.host_model.tsc_khz);
+        for (id, vcpu) in (0..).zip(self.vcpus.lock_each()) {
+            vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::entries_for_vcpu(&model.cpuid, id))?).context("set CPUID")?;
+            if guest_khz != 0 && guest_khz.abs_diff(host_khz) * 1_000_000 > host_khz * TSC_TOLERANCE_PPM {
                 let why = || {
-                    format!("the guest's TSC runs at {wanted} kHz, and this host cannot scale its {here} kHz to match")
+                    format!(
+                        "the guest's TSC runs at {guest_khz} kHz, and this host cannot scale its {host_khz} kHz to match"
+                    )
                 };
                 vcpu.set_tsc_khz(model.tsc_khz).with_context(why)?;
             }
-            registers::set_up(&vcpu, model.capabilities)?;
+            registers::apply_firmware_settings(&vcpu, model.capabilities)?;
         }
         self.save()
     }
 
     /// Lets the first processor begin at this address in long mode.
-    pub(crate) fn enter(&self, entry: u64) -> Result<()> {
-        self.vcpus.each().take(1).try_for_each(|vcpu| registers::enter(&vcpu, self.memory, entry))
+    pub(crate) fn set_entry_point(&self, entry: u64) -> Result<()> {
+        self.vcpus.lock_each().take(1).try_for_each(|vcpu| registers::set_up_long_mode_entry(&vcpu, self.memory, entry))
     }
 
-    pub(crate) fn save(&self) -> Result<State> {
-        let registers = self.vcpus.each().map(|vcpu| Registers::read(&vcpu, &self.msrs)).collect::<Result<_>>()?;
+    pub(crate) fn save(&self) -> Result<KvmState> {
+        let registers = self.vcpus.lock_each().map(|vcpu| Registers::read(&vcpu, &self.msrs)).collect::<Result<_>>()?;
         let chip = |chip_id| {
             let mut chip = kvm_irqchip { chip_id, ..kvm_irqchip::default() };
             self.fd.get_irqchip(&mut chip).map(|()| chip)
         };
         // Two PICs and the I/O APIC.
-        Ok(State { registers, chips: (0..3).map(chip).collect::<Result<_, _>>()?, clock: self.fd.get_clock()?.clock })
+        Ok(KvmState {
+            registers,
+            chips: (0..3).map(chip).collect::<Result<_, _>>()?,
+            clock: self.fd.get_clock()?.clock,
+        })
     }
 
-    pub(crate) fn restore(&self, state: &State) -> Result<()> {
-        ensure!(state.registers.len() == self.vcpus.each().count(), "it had a different number of processors");
-        self.vcpus.each().zip(&state.registers).try_for_each(|(vcpu, registers)| registers.write(&vcpu))?;
+    pub(crate) fn restore(&self, state: &KvmState) -> Result<()> {
+        ensure!(state.registers.len() == self.vcpus.lock_each().count(), "it had a different number of processors");
+        self.vcpus.lock_each().zip(&state.registers).try_for_each(|(vcpu, registers)| registers.write(&vcpu))?;
         state.chips.iter().try_for_each(|chip| self.fd.set_irqchip(chip)).context("set the interrupt chips")?;
         self.fd.set_clock(&kvm_clock_data { clock: state.clock, ..kvm_clock_data::default() }).context("set the clock")
     }
 
     /// Enables or disables the logging of dirty pages.
-    pub(crate) fn log_changes(&self, logs: bool) -> Result<()> {
-        sys::set_memory(&self.fd, self.memory, logs).context("set up the dirty log")
+    pub(crate) fn set_dirty_logging(&self, is_enabled: bool) -> Result<()> {
+        sys::register_guest_memory(&self.fd, self.memory, is_enabled).context("set up the dirty log")
     }
 
     /// The pages that have changed since the last call.
-    pub(crate) fn take_changes(&self) -> Result<Pages> {
-        let mut pages = Pages::default();
+    pub(crate) fn take_dirty_pages(&self) -> Result<PageBitmap> {
+        let mut pages = PageBitmap::default();
         for (slot, region) in (0..).zip(self.memory.iter()) {
             pages.0.extend(self.fd.get_dirty_log(slot, region.len() as usize).context("read the dirty log")?);
         }
-        pages.add(&Pages::written_by_devices(self.memory));
+        pages.merge(&PageBitmap::take_written_by_devices(self.memory));
         Ok(pages)
     }
 }

@@ -1,21 +1,21 @@
 //! The guest's hardware layout: physical addresses, I/O ports, interrupt lines and PCI slots.
 
-pub(crate) const PAGE: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = 4096;
 
 pub(crate) const GDT: u64 = 0x500;
 pub(crate) const BOOT_PARAMETERS: u64 = 0x7000;
-pub(crate) const STACK: u64 = 0x8ff0;
+pub(crate) const BOOT_STACK: u64 = 0x8ff0;
 /// Six pages.
 pub(crate) const PAGE_TABLES: u64 = 0x9000;
 pub(crate) const COMMAND_LINE: u64 = 0x2_0000;
-/// From here to [`KERNEL`], memory is not the guest's to use.
-pub(crate) const RESERVED: u64 = 0x9_fc00;
+/// From here to [`KERNEL_START`], memory is not the guest's to use.
+pub(crate) const RESERVED_START: u64 = 0x9_fc00;
 pub(crate) const GENERATION_ID: u64 = 0xd_f000;
 pub(crate) const ACPI_TABLES: u64 = 0xe_0000;
 pub(crate) const RESET_VECTOR: u64 = 0xf_fff0;
-pub(crate) const KERNEL: u64 = 0x10_0000;
+pub(crate) const KERNEL_START: u64 = 0x10_0000;
 /// Devices lie from here to [`HIGH_MEMORY`], where the rest of the memory follows.
-pub(crate) const DEVICES: u64 = 0xc000_0000;
+pub(crate) const MMIO_START: u64 = 0xc000_0000;
 pub(crate) const IO_APIC: u32 = 0xfec0_0000;
 pub(crate) const LOCAL_APIC: u32 = 0xfee0_0000;
 /// Three pages that KVM needs on Intel's processors.
@@ -31,7 +31,7 @@ pub(crate) const RESET_PORT: u16 = 0x602;
 pub(crate) const PCI_ADDRESS_PORT: u16 = 0xcf8;
 pub(crate) const PCI_DATA_PORT: u16 = 0xcfc;
 /// The sleep type that powers off the VM.
-pub(crate) const POWER_OFF: u8 = 5;
+pub(crate) const SLEEP_TYPE_POWER_OFF: u8 = 5;
 
 pub(crate) const SERIAL_LINE: u32 = 4;
 pub(crate) const POWER_BUTTON_LINE: u32 = 5;
@@ -52,7 +52,7 @@ pub(crate) struct Slot {
 
 impl Slot {
     /// The first address of its registers, which a guest cannot move.
-    pub(crate) fn address(self) -> u32 {
-        DEVICES as u32 + u32::from(self.bus) * BUS_WINDOW + u32::from(self.device) * DEVICE_WINDOW
+    pub(crate) fn bar_address(self) -> u32 {
+        MMIO_START as u32 + u32::from(self.bus) * BUS_WINDOW + u32::from(self.device) * DEVICE_WINDOW
     }
 }

@@ -16,13 +16,13 @@ use anyhow::{Context, Result, ensure};
 use crate::boot::Loader;
 use crate::device::balloon::{Balloon, BalloonSize};
 use crate::device::block::{Block, Disk};
-use crate::device::console::{AgentPorts, Console};
+use crate::device::console::{AgentStartedFlag, Console};
 use crate::device::net::{Net, Tap};
 use crate::device::rng::Rng;
 use crate::device::serial::Serial;
 use crate::device::share::Share;
 use crate::device::vsock::Vsock;
-use crate::device::{Bus, Device, Event, Function, lock};
+use crate::device::{Bus, Device, Event, PciFunction, lock};
 use crate::jail;
 use crate::kvm::Vm;
 use crate::layout::{FIRST_INTERFACE_BUS, POWER_BUTTON_LINE, Slot};
@@ -30,21 +30,21 @@ use crate::memory::{self, Memory};
 use crate::protocol::{
     Config, Limits, MAX_DISKS, MAX_INTERFACES, MAX_PROCESSORS, Stage, Status, VSOCK_DIRECTORY, VSOCK_SOCKET,
 };
-use life::Life;
+use life::Lifecycle;
 
 pub(crate) struct Machine {
     memory: &'static Memory,
     vm: Vm,
     bus: Arc<Bus>,
     loader: Loader,
-    generation: [u8; 16],
+    generation_id: [u8; 16],
     disks: Vec<Arc<Disk>>,
     taps: Vec<Arc<Tap>>,
     balloon: Arc<BalloonSize>,
-    agent: Arc<AgentPorts>,
+    agent_started: Arc<AgentStartedFlag>,
     events: Sender<Event>,
     /// Held for each change of the stage, however long that takes.
-    life: Mutex<Life>,
+    lifecycle: Mutex<Lifecycle>,
     /// The stage, and the reason if the VM has paused by itself. Held only briefly, so that `status` never waits.
     stage: Mutex<(Stage, Option<String>)>,
     watchers: Mutex<Vec<UnixStream>>,
@@ -73,45 +73,45 @@ impl Machine {
         std::fs::set_permissions(&sockets, Permissions::from_mode(0o700))?;
         chown(&sockets, Some(config.user), Some(config.user))?;
         let balloon = Arc::<BalloonSize>::default();
-        let agent = Arc::<AgentPorts>::default();
+        let agent_started = Arc::<AgentStartedFlag>::default();
 
         // Saved VMs depend on this order.
         let mut devices: Vec<Box<dyn Device>> = vec![
             Box::new(Rng),
             Box::new(Balloon::new(Arc::clone(&balloon))),
-            Box::new(Vsock::new(listen(&sockets.join(VSOCK_SOCKET))?, jail::SOCKETS.into())),
-            Box::new(Console::new(Arc::clone(&agent))),
-            Box::new(Share::new(jail::SHARE.into())),
+            Box::new(Vsock::new(listen(&sockets.join(VSOCK_SOCKET))?, jail::SOCKET_DIRECTORY.into())),
+            Box::new(Console::new(Arc::clone(&agent_started))),
+            Box::new(Share::new(jail::SHARE_DIRECTORY.into())),
         ];
         devices.extend(disks.iter().map(|disk| Box::new(Block::new(Arc::clone(disk))) as Box<dyn Device>));
         let on_first_bus = (1..).map(|device| Slot { bus: 0, device }).zip(devices);
         let cards = taps.iter().map(|tap| Box::new(Net::new(Arc::clone(tap))) as Box<dyn Device>);
         let on_own_buses = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(cards);
         let plug = |(slot, device)| {
-            let function = Function::new(slot, device, memory, vm.interrupts())?;
-            vm.forward(function.notify_address(), function.notified())?;
+            let function = PciFunction::new(slot, device, memory, vm.interrupts())?;
+            vm.register_ioeventfd(function.notify_address(), function.wake_event())?;
             Ok(Arc::new(function))
         };
         let functions = on_first_bus.chain(on_own_buses).map(plug).collect::<Result<_>>()?;
         let serial = Serial::new(&config.directory, listen(&config.directory.join("console.sock"))?, vm.interrupts())?;
 
-        let (events, received) = channel();
+        let (events, event_receiver) = channel();
         let machine = Machine {
             memory,
             vm,
             bus: Arc::new(Bus::new(serial, functions)),
             loader: Loader::new(config, disks.first().map(|disk| disk.file()))?,
-            generation: config.generation,
+            generation_id: config.generation,
             disks,
             taps,
             balloon,
-            agent,
+            agent_started,
             events,
-            life: Mutex::default(),
+            lifecycle: Mutex::default(),
             stage: Mutex::default(),
             watchers: Mutex::default(),
         };
-        Ok((Arc::new(machine), received))
+        Ok((Arc::new(machine), event_receiver))
     }
 
     pub(crate) fn spawn_threads(&self) -> Result<()> {
@@ -122,40 +122,40 @@ impl Machine {
     pub(crate) fn status(&self) -> Status {
         let (stage, problem) = lock(&self.stage).clone();
         let disks = self.disks.iter().map(|disk| (disk.name().to_owned(), disk.counters())).collect();
-        let memory = memory::size(self.memory).saturating_sub(self.balloon.actual());
+        let memory = memory::size(self.memory).saturating_sub(self.balloon.actual_bytes());
         Status { stage, problem, has_panicked: self.bus.has_panicked.load(SeqCst), memory, disks }
     }
 
     pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {
-        let found = self.disks.iter().find(|disk| disk.name() == name);
-        found.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
+        let matching = self.disks.iter().find(|disk| disk.name() == name);
+        matching.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
     }
 
     pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {
-        if self.disk(name)?.update(limits)? {
-            self.notify_change();
+        if self.disk(name)?.update_limits_and_size(limits)? {
+            self.notify_config_change();
         }
         Ok(())
     }
 
-    pub(crate) fn set_balloon(&self, memory: u64) {
-        if self.balloon.ask_for(memory::size(self.memory).saturating_sub(memory)) {
-            self.notify_change();
+    pub(crate) fn set_balloon(&self, target_bytes: u64) {
+        if self.balloon.set_requested(memory::size(self.memory).saturating_sub(target_bytes)) {
+            self.notify_config_change();
         }
     }
 
     /// Has the guest's drivers read the configuration of their devices again.
-    fn notify_change(&self) {
+    fn notify_config_change(&self) {
         // The lock keeps this from changing the state while it is being saved.
-        let _life = lock(&self.life);
-        self.bus.notify_change();
+        let _life = lock(&self.lifecycle);
+        self.bus.notify_config_change();
     }
 
     pub(crate) fn press_power_button(&self) {
-        self.vm.interrupts().pulse(POWER_BUTTON_LINE);
+        self.vm.interrupts().pulse_line(POWER_BUTTON_LINE);
     }
 
-    pub(crate) fn announce(&self) {
+    pub(crate) fn announce_on_networks(&self) {
         self.taps.iter().for_each(|tap| tap.announce());
     }
 }

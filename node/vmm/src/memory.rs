@@ -7,22 +7,22 @@ use anyhow::{Context, Result, ensure};
 use vm_memory::bitmap::AtomicBitmap;
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRegion};
 
-use crate::layout::{DEVICES, HIGH_MEMORY, PAGE};
+use crate::layout::{HIGH_MEMORY, MMIO_START, PAGE_BYTES};
 
 /// Guest memory, with a bitmap of the pages that devices write to, which KVM does not log.
 pub(crate) type Memory = GuestMemoryMmap<AtomicBitmap>;
 
 /// The pages of one word of a bitmap, in bytes.
-const CHUNK: usize = 64 * PAGE as usize;
+const CHUNK_BYTES: usize = 64 * PAGE_BYTES as usize;
 /// The largest saved state of processors and devices, in bytes.
-const MAX_STATE: u64 = 16 << 20;
+const MAX_STATE_BYTES: u64 = 16 << 20;
 
 /// Reserves addresses for the memory, for as long as the process lives. The host provides pages as they are used.
 pub(crate) fn reserve(size: u64) -> Result<&'static Memory> {
     ensure!(size >= 2 << 20 && size.is_multiple_of(1 << 20), "memory: must be a whole number of MiB, at least two");
-    let mut ranges = vec![(GuestAddress(0), size.min(DEVICES) as usize)];
-    if size > DEVICES {
-        ranges.push((GuestAddress(HIGH_MEMORY), (size - DEVICES) as usize));
+    let mut ranges = vec![(GuestAddress(0), size.min(MMIO_START) as usize)];
+    if size > MMIO_START {
+        ranges.push((GuestAddress(HIGH_MEMORY), (size - MMIO_START) as usize));
     }
     Ok(Box::leak(Box::new(Memory::from_ranges(&ranges).context("reserve the memory")?)))
 }
@@ -32,55 +32,59 @@ pub(crate) fn size(memory: &Memory) -> u64 {
     memory.iter().map(GuestMemoryRegion::len).sum()
 }
 
-fn address(offset: u64) -> GuestAddress {
-    GuestAddress(if offset < DEVICES { offset } else { offset.saturating_add(HIGH_MEMORY - DEVICES) })
+fn guest_address(offset: u64) -> GuestAddress {
+    GuestAddress(if offset < MMIO_START { offset } else { offset.saturating_add(HIGH_MEMORY - MMIO_START) })
 }
 
 /// Some pages, as a bitmap.
 #[derive(Debug, Default)]
-pub(crate) struct Pages(pub(crate) Vec<u64>);
+pub(crate) struct PageBitmap(pub(crate) Vec<u64>);
 
-impl Pages {
+impl PageBitmap {
     /// Returns the pages that devices have written to since the last call.
-    pub(crate) fn written_by_devices(memory: &Memory) -> Self {
-        Pages(memory.iter().flat_map(|region| region.get_mmap().bitmap().get_and_reset()).collect())
+    pub(crate) fn take_written_by_devices(memory: &Memory) -> Self {
+        PageBitmap(memory.iter().flat_map(|region| region.get_mmap().bitmap().get_and_reset()).collect())
     }
 
-    pub(crate) fn add(&mut self, more: &Pages) {
+    pub(crate) fn merge(&mut self, more: &PageBitmap) {
         self.0.resize(self.0.len().max(more.0.len()), 0);
         self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.iter().map(|word| u64::from(word.count_ones()) * PAGE).sum()
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.0.iter().map(|word| u64::from(word.count_ones()) * PAGE_BYTES).sum()
     }
 }
 
-/// Passes each contiguous run of `pages` to `take`, with its offset. `None` selects all pages that are not zero.
+/// Passes each contiguous run of `pages` to `consume`, with its offset. `None` selects all pages that are not zero.
 /// Returns the number of bytes passed.
-fn copy_out(memory: &Memory, pages: Option<&Pages>, mut take: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<u64> {
-    const SIZE: usize = PAGE as usize;
-    let mut chunk = vec![0; CHUNK];
+fn for_each_page_run(
+    memory: &Memory,
+    pages: Option<&PageBitmap>,
+    mut consume: impl FnMut(u64, &[u8]) -> Result<()>,
+) -> Result<u64> {
+    const SIZE: usize = PAGE_BYTES as usize;
+    let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;
-    for (index, offset) in (0..size(memory)).step_by(CHUNK).enumerate() {
-        let mut wanted = pages.map_or(u64::MAX, |pages| pages.0.get(index).copied().unwrap_or(0));
-        if wanted == 0 {
+    for (index, offset) in (0..size(memory)).step_by(CHUNK_BYTES).enumerate() {
+        let mut selected_bits = pages.map_or(u64::MAX, |pages| pages.0.get(index).copied().unwrap_or(0));
+        if selected_bits == 0 {
             continue;
         }
         for (number, page) in chunk.chunks_mut(SIZE).enumerate() {
-            if wanted & 1 << number != 0 {
-                memory.read_slice(page, address(offset + (number * SIZE) as u64))?;
+            if selected_bits & 1 << number != 0 {
+                memory.read_slice(page, guest_address(offset + (number * SIZE) as u64))?;
                 if pages.is_none() && *page == [0; SIZE] {
-                    wanted &= !(1 << number);
+                    selected_bits &= !(1 << number);
                 }
             }
         }
-        total += u64::from(wanted.count_ones()) * PAGE;
-        while wanted != 0 {
-            let first = wanted.trailing_zeros() as usize;
-            let end = first + (wanted >> first).trailing_ones() as usize;
-            take(offset + (first * SIZE) as u64, &chunk[first * SIZE..end * SIZE])?;
-            wanted &= u64::MAX.checked_shl(end as u32).unwrap_or(0);
+        total += u64::from(selected_bits.count_ones()) * PAGE_BYTES;
+        while selected_bits != 0 {
+            let first = selected_bits.trailing_zeros() as usize;
+            let end = first + (selected_bits >> first).trailing_ones() as usize;
+            consume(offset + (first * SIZE) as u64, &chunk[first * SIZE..end * SIZE])?;
+            selected_bits &= u64::MAX.checked_shl(end as u32).unwrap_or(0);
         }
     }
     Ok(total)

@@ -26,7 +26,7 @@ Options:
 /// Does what the arguments of the process say.
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    let printed = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    let output = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["probe"] => probe(),
         ["run", config, pid_file] => run(Path::new(config), Path::new(pid_file)).map(|()| String::new()),
         ["--help" | "-h"] => Ok(format!("{USAGE}\n")),
@@ -36,16 +36,17 @@ pub fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match printed {
+    match output {
         Ok(text) => print!("{text}"),
-        Err(error) => sys::fail(format_args!("{error:#}")),
+        Err(error) => sys::exit_with_error(format_args!("{error:#}")),
     }
     ExitCode::SUCCESS
 }
 
 fn probe() -> Result<String> {
     let kvm = kvm::open()?;
-    let processor = kvm::cpuid::describe(&kvm::cpuid::of_host(&kvm)?, kvm::cpuid::capabilities(&kvm)?);
+    let processor =
+        kvm::cpuid::describe(&kvm::cpuid::entries_for_host(&kvm)?, kvm::cpuid::read_arch_capabilities(&kvm)?);
     Ok(serde_json::to_string(&Host { version: env!("CARGO_PKG_VERSION").to_owned(), processor })? + "\n")
 }
 
@@ -58,7 +59,7 @@ fn run(config: &Path, pid_file: &Path) -> Result<()> {
     std::mem::forget(listener.try_clone()?);
     sys::tune_allocator();
     // A panic ends the process: otherwise, other threads would wait forever for the one that panicked.
-    std::panic::set_hook(Box::new(|panic| sys::fail(panic)));
+    std::panic::set_hook(Box::new(|panic| sys::exit_with_error(panic)));
     std::fs::write(pid_file, std::process::id().to_string())
         .with_context(|| format!("write {}", pid_file.display()))?;
     let read = std::fs::read(config).map_err(anyhow::Error::from).and_then(|text| Ok(serde_json::from_slice(&text)?));
@@ -67,6 +68,6 @@ fn run(config: &Path, pid_file: &Path) -> Result<()> {
     jail::enter(&config).context("enter the jail")?;
     machine.spawn_threads()?;
     control::spawn_threads(&machine, listener)?;
-    jail::restrict(jail::Role::Control)?;
+    jail::restrict_thread(jail::Role::Control)?;
     machine.supervise(&events)
 }

@@ -225,7 +225,7 @@ pub struct Processor {
 
 impl Processor {
     /// Returns why a guest with this processor cannot resume where guests get the `host` processor.
-    pub fn missing(&self, host: &Processor) -> Option<String> {
+    pub fn describe_missing_features(&self, host: &Processor) -> Option<String> {
         if self.vendor != host.vendor {
             return Some(format!(
                 "its processor vendor is {:?}, but that of the guest is {:?}",
@@ -248,8 +248,8 @@ mod tests {
     fn a_guest_goes_on_where_it_loses_no_feature() {
         let of =
             |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("CPUID 7.0:ebx".into(), bits)].into() };
-        assert_eq!(of("a", 0b01).missing(&of("a", 0b11)), None);
-        assert!(of("a", 0b11).missing(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
-        assert!(of("a", 0).missing(&of("b", 0)).unwrap().contains("vendor is \"b\""));
+        assert_eq!(of("a", 0b01).describe_missing_features(&of("a", 0b11)), None);
+        assert!(of("a", 0b11).describe_missing_features(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
+        assert!(of("a", 0).describe_missing_features(&of("b", 0)).unwrap().contains("vendor is \"b\""));
     }
 }

@@ -17,12 +17,12 @@ use vm_memory::{GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRe
 
 type Memory = GuestMemoryMmap<AtomicBitmap>;
 
-fn checked(result: c_int) -> io::Result<c_int> {
+fn check_errno(result: c_int) -> io::Result<c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 /// Ends the process, and with it the guest.
-pub(crate) fn fail(why: impl Display) -> ! {
+pub(crate) fn exit_with_error(why: impl Display) -> ! {
     let _ = io::stderr().write_all(format!("{why}\n").as_bytes());
     // SAFETY: it only ends the process. Handlers of `exit` would run under the seccomp filter of any thread.
     unsafe { libc::_exit(1) }
@@ -31,7 +31,7 @@ pub(crate) fn fail(why: impl Display) -> ! {
 /// Takes descriptor 3. Call this once, before anything is opened.
 pub(crate) fn inherited_listener() -> io::Result<UnixListener> {
     // SAFETY: it only asks whether the descriptor is open.
-    checked(unsafe { libc::fcntl(3, libc::F_GETFD) })?;
+    check_errno(unsafe { libc::fcntl(3, libc::F_GETFD) })?;
     // SAFETY: it is open, and as nothing was opened yet, it was inherited and has no other owner.
     let listener = unsafe { UnixListener::from_raw_fd(3) };
     listener.local_addr().map(|_| listener)
@@ -63,7 +63,7 @@ pub(crate) extern "C" fn refused(_signal: c_int, info: *mut libc::siginfo_t, _co
 pub(crate) fn drop_bounding_set() -> io::Result<()> {
     for capability in 0..64 {
         // SAFETY: this option takes only numbers.
-        match checked(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
+        match check_errno(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
             // The kernel has no further capabilities.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
             dropped => dropped?,
@@ -73,7 +73,7 @@ pub(crate) fn drop_bounding_set() -> io::Result<()> {
 }
 
 /// Makes a tap whose frames begin with a virtio header of this size. It ends with the file.
-pub(crate) fn open_tap(name: &str, header: c_int) -> io::Result<File> {
+pub(crate) fn open_tap(name: &str, header_bytes: c_int) -> io::Result<File> {
     if name.is_empty() || name.len() >= libc::IFNAMSIZ {
         return Err(io::Error::other("not a valid interface name"));
     }
@@ -83,16 +83,16 @@ pub(crate) fn open_tap(name: &str, header: c_int) -> io::Result<File> {
     let flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as u16;
     request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
     // SAFETY: the kernel reads and writes an ifreq, which has the size of the array.
-    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
+    check_errno(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
     // SAFETY: the kernel reads an int.
-    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const header) })?;
+    check_errno(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const header_bytes) })?;
     Ok(tap)
 }
 
 /// Sets the features that a tap's reader accepts (`TUN_F_*`).
 pub(crate) fn set_offloads(tap: &File, offloads: u32) -> io::Result<()> {
     // SAFETY: this request takes a number.
-    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads)) }).map(drop)
+    check_errno(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads)) }).map(drop)
 }
 
 /// Discards a range of a block device.
@@ -104,26 +104,26 @@ pub(crate) fn discard_blocks(device: BorrowedFd<'_>, offset: u64, length: u64) -
 }
 
 /// Waits for events (`POLL*`) of descriptors, and returns whether there are any. One that was closed counts, too.
-pub(crate) fn poll(wanted: &[(RawFd, i16)], timeout: Option<Duration>) -> bool {
-    let mut all: Vec<libc::pollfd> =
-        wanted.iter().map(|&(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect();
+pub(crate) fn poll(descriptors: &[(RawFd, i16)], timeout: Option<Duration>) -> bool {
+    let mut poll_fds: Vec<libc::pollfd> =
+        descriptors.iter().map(|&(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect();
     let millis = timeout.map_or(-1, |limit| c_int::try_from(limit.as_micros().div_ceil(1000)).unwrap_or(c_int::MAX));
     // SAFETY: the kernel reads and writes that many entries.
-    unsafe { libc::poll(all.as_mut_ptr(), all.len() as libc::nfds_t, millis) > 0 }
+    unsafe { libc::poll(poll_fds.as_mut_ptr(), poll_fds.len() as libc::nfds_t, millis) > 0 }
 }
 
 /// Fills the start of a buffer with random bytes. Returns how many.
-pub(crate) fn random(buffer: &mut [u8]) -> usize {
+pub(crate) fn fill_random(buffer: &mut [u8]) -> usize {
     // SAFETY: the kernel writes at most that many bytes.
     usize::try_from(unsafe { libc::getrandom(buffer.as_mut_ptr().cast(), buffer.len(), 0) }).unwrap_or(0)
 }
 
-/// Gives KVM the memory of a guest, one slot for each region, or changes whether it `logs` the pages that are written.
-pub(crate) fn set_memory(vm: &VmFd, memory: &'static Memory, logs: bool) -> io::Result<()> {
+/// Gives KVM the memory of a guest, one slot for each region, or changes whether it logs the pages that are written.
+pub(crate) fn register_guest_memory(vm: &VmFd, memory: &'static Memory, logs_dirty_pages: bool) -> io::Result<()> {
     for (slot, region) in (0..).zip(memory.iter()) {
         let region = kvm_userspace_memory_region {
             slot,
-            flags: if logs { KVM_MEM_LOG_DIRTY_PAGES } else { 0 },
+            flags: if logs_dirty_pages { KVM_MEM_LOG_DIRTY_PAGES } else { 0 },
             guest_phys_addr: region.start_addr().0,
             memory_size: region.len(),
             userspace_addr: region.as_ptr() as u64,
@@ -148,19 +148,19 @@ pub(crate) fn map_file(
     file: BorrowedFd<'_>,
     offset: u64,
 ) -> io::Result<()> {
-    let at = host_address(memory, address, length)?;
+    let host_pointer = host_address(memory, address, length)?;
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
     // SAFETY: the range belongs to the guest, so nothing refers to its content, and it stays readable and writable.
-    let mapped = unsafe { libc::mmap(at, length, access, flags, file.as_raw_fd(), offset.cast_signed()) };
+    let mapped = unsafe { libc::mmap(host_pointer, length, access, flags, file.as_raw_fd(), offset.cast_signed()) };
     if mapped == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// Gives whole pages of the guest's memory back to the host. They lose their content.
-pub(crate) fn discard(memory: &Memory, address: u64, length: usize) -> io::Result<()> {
-    let at = host_address(memory, address, length)?;
+pub(crate) fn discard_guest_pages(memory: &Memory, address: u64, length: usize) -> io::Result<()> {
+    let host_pointer = host_address(memory, address, length)?;
     // SAFETY: the range belongs to the guest, so nothing refers to its content. Regions end with whole pages.
-    checked(unsafe { libc::madvise(at, length, libc::MADV_DONTNEED) }).map(drop)
+    check_errno(unsafe { libc::madvise(host_pointer, length, libc::MADV_DONTNEED) }).map(drop)
 }
 
 pub(crate) fn set_xsave(vcpu: &VcpuFd, state: &kvm_xsave) -> io::Result<()> {

@@ -9,9 +9,9 @@ use super::{Step, Transaction};
 pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     let mut parents: BTreeMap<&str, &str> = BTreeMap::new();
     for step in &steps {
-        for other in &step.with {
-            let a = root(&parents, step.unit);
-            let b = root(&parents, other);
+        for other in &step.linked_units {
+            let a = find_representative(&parents, step.unit);
+            let b = find_representative(&parents, other);
             if a != b {
                 // The lesser name is the representative, so that the plan does not depend on the order of steps.
                 parents.insert(a.max(b), a.min(b));
@@ -20,7 +20,7 @@ pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
     }
     let mut groups: BTreeMap<String, Transaction> = BTreeMap::new();
     for step in steps {
-        let group = groups.entry(root(&parents, step.unit).to_owned()).or_insert_with(|| Transaction {
+        let group = groups.entry(find_representative(&parents, step.unit).to_owned()).or_insert_with(|| Transaction {
             units: Vec::new(),
             operations: Vec::new(),
             changes: Vec::new(),
@@ -31,12 +31,12 @@ pub(super) fn transactions(steps: Vec<Step<'_>>) -> Vec<Transaction> {
         group.operations.extend(step.operations);
         group.changes.extend(step.changes);
     }
-    let deletes = |t: &Transaction| t.operations.iter().all(|o| o.name() == "delete");
-    let (first, then): (Vec<_>, Vec<_>) = groups.into_values().partition(deletes);
+    let only_deletes = |t: &Transaction| t.operations.iter().all(|o| o.name() == "delete");
+    let (first, then): (Vec<_>, Vec<_>) = groups.into_values().partition(only_deletes);
     first.into_iter().chain(then).collect()
 }
 
-fn root<'a>(parents: &BTreeMap<&'a str, &'a str>, mut unit: &'a str) -> &'a str {
+fn find_representative<'a>(parents: &BTreeMap<&'a str, &'a str>, mut unit: &'a str) -> &'a str {
     while let Some(parent) = parents.get(unit) {
         unit = parent;
     }

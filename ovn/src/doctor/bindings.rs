@@ -9,104 +9,104 @@ const LAGGING_REMEDY: &str = "is it running, and can it reach the databases? See
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// The number of that configuration (`nb_cfg`).
-    pub asked: i64,
+    pub requested_nb_cfg: i64,
     /// How long the caller waited for it, in seconds.
-    pub waited: u64,
+    pub waited_secs: u64,
 }
 
 /// Compares one network. Without `progress` it is unknown whether the data is current.
-pub fn bindings(wanted: &ExpectedNetwork, found: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
+pub fn bindings(expected: &ExpectedNetwork, found: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
     let mut all = Vec::new();
-    let translated = progress.is_none_or(|progress| found.translated >= progress.asked);
+    let translated = progress.is_none_or(|progress| found.translated_nb_cfg >= progress.requested_nb_cfg);
     if let Some(progress) = progress {
-        all.extend(behind(wanted, found, progress));
+        all.extend(lag_findings(expected, found, progress));
     }
-    all.extend(gateways(wanted, found));
-    all.extend(ports(wanted, found, translated));
+    all.extend(gateway_findings(expected, found));
+    all.extend(port_findings(expected, found, translated));
     all
 }
 
-fn behind(wanted: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Vec<Finding> {
-    let waited = progress.waited;
-    if found.translated < progress.asked {
-        let what = format!("ovn-northd has not translated the northbound database within {waited} s");
-        return vec![Finding::error(Component::Southbound, what, format!("ovn-northd: {LAGGING_REMEDY}"))];
+fn lag_findings(expected: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Vec<Finding> {
+    let waited = progress.waited_secs;
+    if found.translated_nb_cfg < progress.requested_nb_cfg {
+        let problem = format!("ovn-northd has not translated the northbound database within {waited} s");
+        return vec![Finding::error(Component::Southbound, problem, format!("ovn-northd: {LAGGING_REMEDY}"))];
     }
-    let late = found
-        .chassis
-        .iter()
-        .filter(|(name, chassis)| wanted.members.contains_key(*name) && chassis.done < progress.asked);
+    let late = found.chassis.iter().filter(|(name, chassis)| {
+        expected.members.contains_key(*name) && chassis.applied_nb_cfg < progress.requested_nb_cfg
+    });
     late.map(|(name, _)| {
-        let what = format!("ovn-controller has not followed the southbound database within {waited} s");
-        let remedy = format!("ovn-controller on {}: {LAGGING_REMEDY}", wanted.member(name));
-        Finding::error(Component::Host, what, remedy).on(wanted.member(name))
+        let problem = format!("ovn-controller has not followed the southbound database within {waited} s");
+        let remedy = format!("ovn-controller on {}: {LAGGING_REMEDY}", expected.member_name(name));
+        Finding::error(Component::Host, problem, remedy).on_host(expected.member_name(name))
     })
     .collect()
 }
 
-fn gateways(wanted: &ExpectedNetwork, found: &Bindings) -> Vec<Finding> {
-    let Some(uplink) = &wanted.uplink else { return Vec::new() };
+fn gateway_findings(expected: &ExpectedNetwork, found: &Bindings) -> Vec<Finding> {
+    let Some(uplink) = &expected.uplink else { return Vec::new() };
     let mut all = Vec::new();
-    for name in &wanted.gateways {
-        let member = wanted.member(name);
+    for name in &expected.gateways {
+        let member = expected.member_name(name);
         match found.chassis.get(name) {
             None => {
-                let what = format!("{member} is not known to OVN as chassis {name}");
+                let problem = format!("{member} is not known to OVN as chassis {name}");
                 let remedy = "is ovn-controller running there, and is ovn-remote of its switch this database?";
-                all.push(Finding::error(Component::Gateway, what, remedy).on(member));
+                all.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
             }
             Some(chassis) if !chassis.mappings.contains_key(uplink) => {
-                let what = format!(
+                let problem = format!(
                     "{member} has no bridge for the uplink {uplink}: as the gateway it would have no connectivity"
                 );
                 let remedy =
                     format!("does {member} have the parent of {uplink}? See its log, and ovn-bridge-mappings there");
-                all.push(Finding::error(Component::Gateway, what, remedy).on(member));
+                all.push(Finding::error(Component::Gateway, problem, remedy).on_host(member));
             }
             Some(_) => {}
         }
     }
-    let active = found.gateway(&wanted.prefix);
-    match (active, wanted.gateways.first()) {
+    let active = found.gateway(&expected.prefix);
+    match (active, expected.gateways.first()) {
         (_, None) => all.push(Finding::error(
             Component::Gateway,
             "no member can be the gateway: no traffic can leave the network",
             "at least one member has to be a chassis: [ovn] in its basaltd.toml",
         )),
         (None, Some(_)) => {
-            let candidates: Vec<String> = wanted.gateways.iter().map(|name| wanted.member(name)).collect();
-            let what = format!(
+            let candidates: Vec<String> = expected.gateways.iter().map(|name| expected.member_name(name)).collect();
+            let problem = format!(
                 "there is no gateway now: no traffic can leave the network (candidates: {})",
                 abbreviated_list(&candidates)
             );
             all.push(Finding::error(
                 Component::Gateway,
-                what,
+                problem,
                 format!(
                     "are the switch and ovn-controller of at least one of them running? ({})",
-                    gateway_port(&wanted.prefix)
+                    gateway_port(&expected.prefix)
                 ),
             ));
         }
-        (Some(active), Some(first)) if active != first && wanted.gateways.iter().any(|name| name == active) => {
-            let what = format!("{} is the gateway in place of {}", wanted.member(active), wanted.member(first));
-            all.push(Finding::note(Component::Gateway, what, format!("check {}", wanted.member(first))));
+        (Some(active), Some(first)) if active != first && expected.gateways.iter().any(|name| name == active) => {
+            let problem =
+                format!("{} is the gateway in place of {}", expected.member_name(active), expected.member_name(first));
+            all.push(Finding::note(Component::Gateway, problem, format!("check {}", expected.member_name(first))));
         }
-        (Some(active), Some(_)) if !wanted.gateways.iter().any(|name| name == active) => {
-            let what = format!("{} is the gateway, and should not be", wanted.member(active));
-            all.push(Finding::error(Component::Gateway, what, "check the HA_Chassis rows"));
+        (Some(active), Some(_)) if !expected.gateways.iter().any(|name| name == active) => {
+            let problem = format!("{} is the gateway, and should not be", expected.member_name(active));
+            all.push(Finding::error(Component::Gateway, problem, "check the HA_Chassis rows"));
         }
         (Some(_), Some(_)) => {}
     }
     all
 }
 
-fn ports(wanted: &ExpectedNetwork, found: &Bindings, translated: bool) -> Vec<Finding> {
+fn port_findings(expected: &ExpectedNetwork, found: &Bindings, translated: bool) -> Vec<Finding> {
     let mut all = Vec::new();
-    for port in wanted.ports.iter().filter(|port| port.runs) {
-        let owner = port.chassis.first().map(|name| wanted.member(name)).unwrap_or_default();
+    for port in expected.ports.iter().filter(|port| port.is_running) {
+        let owner = port.chassis.first().map(|name| expected.member_name(name)).unwrap_or_default();
         let finding = match found.ports.get(&port.name) {
-            // Reported once already by `behind`.
+            // Reported once already by `lag_findings`.
             None if !translated => continue,
             None => Finding::error(
                 Component::Port,
@@ -123,18 +123,22 @@ fn ports(wanted: &ExpectedNetwork, found: &Bindings, translated: bool) -> Vec<Fi
                 ),
                 Some(at) if !port.chassis.is_empty() && !port.chassis.contains(at) => Finding::error(
                     Component::Port,
-                    format!("{} is plugged in on {}, but its instance is on {owner}", port.label, wanted.member(at)),
-                    format!("remove the interface from the switch of {}: ovs-vsctl del-port", wanted.member(at)),
+                    format!(
+                        "{} is plugged in on {}, but its instance is on {owner}",
+                        port.label,
+                        expected.member_name(at)
+                    ),
+                    format!("remove the interface from the switch of {}: ovs-vsctl del-port", expected.member_name(at)),
                 ),
                 Some(at) if !binding.up => Finding::error(
                     Component::Port,
                     format!("{} is plugged in and not up: its flows are not installed", port.label),
-                    format!("see the ovn-controller log on {}", wanted.member(at)),
+                    format!("see the ovn-controller log on {}", expected.member_name(at)),
                 ),
                 Some(_) => continue,
             },
         };
-        all.push(finding.on(owner));
+        all.push(finding.on_host(owner));
     }
     all
 }
@@ -150,7 +154,7 @@ mod tests {
             name: format!("p{n}"),
             label: format!("eth0 of c{n}"),
             chassis: vec![owner.into()],
-            runs,
+            is_running: runs,
         };
         ExpectedNetwork {
             prefix: "basalt-net7".into(),
@@ -163,13 +167,14 @@ mod tests {
     }
 
     fn healthy() -> Bindings {
-        let chassis = Chassis { mappings: [("up".into(), "br".into())].into(), done: 5, ..Chassis::default() };
+        let chassis =
+            Chassis { mappings: [("up".into(), "br".into())].into(), applied_nb_cfg: 5, ..Chassis::default() };
         let at = |name: &str| Binding { kind: String::new(), chassis: Some(name.into()), up: true };
         Bindings {
             chassis: [("ch1".into(), chassis.clone()), ("ch2".into(), chassis)].into(),
             ports: [("p1".into(), at("ch1")), ("p2".into(), at("ch2")), (gateway_port("basalt-net7"), at("ch1"))]
                 .into(),
-            translated: 5,
+            translated_nb_cfg: 5,
         }
     }
 
@@ -178,8 +183,8 @@ mod tests {
     fn findings(change: impl Fn(&mut Bindings)) -> Vec<(Severity, String)> {
         let mut found = healthy();
         change(&mut found);
-        let progress = Progress { asked: 5, waited: 3 };
-        bindings(&wanted(), &found, Some(&progress)).into_iter().map(|f| (f.severity, f.what)).collect()
+        let progress = Progress { requested_nb_cfg: 5, waited_secs: 3 };
+        bindings(&wanted(), &found, Some(&progress)).into_iter().map(|f| (f.severity, f.problem)).collect()
     }
 
     #[test]
@@ -193,8 +198,8 @@ mod tests {
             (|b| b.chassis.get_mut("ch2").unwrap().mappings.clear(), "node2 has no bridge for the uplink up"),
             (|b| drop(b.chassis.remove("ch2")), "node2 is not known to OVN"),
             (|b| b.ports.get_mut("cr-basalt-net7-lr-lrp-ext").unwrap().chassis = None, "there is no gateway now"),
-            (|b| b.chassis.get_mut("ch2").unwrap().done = 4, "ovn-controller has not followed"),
-            (|b| b.translated = 4, "ovn-northd has not translated"),
+            (|b| b.chassis.get_mut("ch2").unwrap().applied_nb_cfg = 4, "ovn-controller has not followed"),
+            (|b| b.translated_nb_cfg = 4, "ovn-northd has not translated"),
         ];
         for (change, part) in cases {
             let found = findings(change);

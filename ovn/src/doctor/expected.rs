@@ -27,7 +27,7 @@ pub struct ExpectedNetwork {
     /// Member names by chassis name.
     pub members: BTreeMap<String, String>,
     /// Problems in the replicated state itself.
-    pub unmet: Vec<Finding>,
+    pub state_findings: Vec<Finding>,
 }
 
 /// An interface of an instance.
@@ -40,29 +40,29 @@ pub struct Port {
     /// Chassis where the port may be bound, its owner first.
     pub chassis: Vec<String>,
     /// Whether the instance runs; if not, the port is not bound anywhere.
-    pub runs: bool,
+    pub is_running: bool,
 }
 
 impl ExpectedNetwork {
     /// The member's name for a chassis.
-    pub(super) fn member(&self, chassis: &str) -> String {
+    pub(super) fn member_name(&self, chassis: &str) -> String {
         self.members.get(chassis).cloned().unwrap_or_else(|| format!("chassis {chassis}"))
     }
 }
 
 /// Derives the expected configuration from the replicated state.
-pub fn wanted(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
+pub fn expected_network(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
     let facts = topology::read(state);
     let Some(net) = facts.networks.iter().find(|net| net.number == network.number) else {
         return ExpectedNetwork::default();
     };
     let chassis: BTreeMap<&str, &[String]> =
         net.ports.iter().map(|port| (port.name.as_str(), port.chassis.as_slice())).collect();
-    let mut unmet = router(state, network);
+    let mut unmet = router_findings(state, network);
     let mut ports = Vec::new();
-    for port in port::all(state).into_iter().filter(|port| port.network.is(network)) {
+    for port in port::all_logical_ports(state).into_iter().filter(|port| port.network.is_same_network(network)) {
         let label = label(&port);
-        if let Some(why) = address::missing(state, port.instance.id, &port.device) {
+        if let Some(why) = address::describe_missing_address(state, port.instance.id, &port.device) {
             unmet.push(Finding::error(
                 Component::State,
                 format!("{label} cannot be used: {why}"),
@@ -71,18 +71,18 @@ pub fn wanted(state: &ClusterState, network: &model::Network) -> ExpectedNetwork
         }
         let name = port.name();
         let chassis = chassis.get(name.as_str()).map(|all| all.to_vec()).unwrap_or_default();
-        ports.push(Port { name, label, chassis, runs: port.instance.runs() });
+        ports.push(Port { name, label, chassis, is_running: port.instance.runs() });
     }
     let members = state.members.values();
     ExpectedNetwork {
         prefix: net.prefix(),
         unit: format!("net{}", net.number),
         mtu: net.mtu,
-        uplink: net.outside.as_ref().filter(|o| !o.addresses.is_empty()).map(|o| o.uplink.clone()),
+        uplink: net.uplink.as_ref().filter(|o| !o.addresses.is_empty()).map(|o| o.uplink.clone()),
         gateways: topology::gateways(state, network),
         ports,
         members: members.filter_map(|m| Some((m.announced.chassis.clone()?, m.name.to_string()))).collect(),
-        unmet,
+        state_findings: unmet,
     }
 }
 
@@ -97,12 +97,12 @@ fn label(port: &port::Port<'_>) -> String {
 }
 
 /// Reports missing addresses of the router on its uplink, except those that the leader is about to allocate.
-fn router(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
+fn router_findings(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
     let Some(uplink) = network.uplink().and_then(|name| state.networks.get(&name)) else { return Vec::new() };
     let router = &network.router;
     let name = &uplink.name;
     let mut pending = (false, false);
-    for command in address::wanted(state) {
+    for command in address::allocation_commands(state) {
         if let NetworkCommand::AllocateUplink { network: of, ipv4, ipv6 } = command
             && network.has_id(&of)
         {

@@ -30,33 +30,34 @@ pub struct HostPort {
 }
 
 /// Compares one network with the switches of `hosts`, which are keyed by member name.
-pub fn hosts(wanted: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
+pub fn hosts(expected: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
     let mut all = Vec::new();
     for (member, host) in hosts {
         if !host.lacking.is_empty() {
             let what = format!("cannot inspect its switch: {}", host.lacking);
             all.push(
                 Finding::error(Component::Host, what, format!("are basaltd and ovsdb-server running on {member}?"))
-                    .on(member),
+                    .on_host(member),
             );
             continue;
         }
-        if let Some(max_mtu) = host.max_mtu.filter(|max_mtu| *max_mtu < wanted.mtu) {
-            let mtu = wanted.mtu;
+        if let Some(max_mtu) = host.max_mtu.filter(|max_mtu| *max_mtu < expected.mtu) {
+            let mtu = expected.mtu;
             let what = format!("packets of {mtu} bytes do not fit between members: the maximum is {max_mtu}");
             let remedy = format!("set the network's bridge.mtu to {max_mtu}, or increase the link MTU");
-            all.push(Finding::error(Component::Host, what, remedy).on(member));
+            all.push(Finding::error(Component::Host, what, remedy).on_host(member));
         }
-        all.extend(ports(wanted, member, host));
+        all.extend(port_findings(expected, member, host));
     }
     all
 }
 
-fn ports(wanted: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
-    let owner =
-        |port: &&super::Port| port.runs && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref();
+fn port_findings(expected: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
+    let belongs_here = |port: &&super::Port| {
+        port.is_running && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref()
+    };
     let mut all = Vec::new();
-    for port in wanted.ports.iter().filter(owner) {
+    for port in expected.ports.iter().filter(belongs_here) {
         let what = match host.ports.get(&port.name) {
             None => format!("{} is not on any bridge of the switch", port.label),
             Some(found) if !found.error.is_empty() => {
@@ -69,13 +70,13 @@ fn ports(wanted: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
                 let what = format!("{} ({}) is down", found.interface, port.label);
                 let remedy =
                     format!("is basaltd running on {member}? If not, run there: ip link set {} up", found.interface);
-                all.push(Finding::error(Component::Port, what, remedy).on(member));
+                all.push(Finding::error(Component::Port, what, remedy).on_host(member));
                 continue;
             }
             Some(_) => continue,
         };
         let remedy = format!("is ovs-vswitchd running on {member}? If it is, restart the instance to plug it in again");
-        all.push(Finding::error(Component::Port, what, remedy).on(member));
+        all.push(Finding::error(Component::Port, what, remedy).on_host(member));
     }
     all
 }
@@ -91,7 +92,7 @@ mod tests {
             name: format!("p{n}"),
             label: format!("eth0 of c{n}"),
             chassis: vec![format!("ch{n}")],
-            runs,
+            is_running: runs,
         };
         let wanted = ExpectedNetwork {
             mtu: 1442,
@@ -107,7 +108,7 @@ mod tests {
         };
         let ask = |all: Vec<Host>| {
             let named = all.into_iter().enumerate().map(|(n, host)| (format!("node{}", n + 1), host)).collect();
-            hosts(&wanted, &named).into_iter().map(|f| (f.host, f.what)).collect::<Vec<_>>()
+            hosts(&wanted, &named).into_iter().map(|f| (f.host, f.problem)).collect::<Vec<_>>()
         };
         let first = host(1, &[("p1", plugged.clone())]);
         let second = host(2, &[("p2", plugged.clone())]);

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use super::{Component, Finding, abbreviated_list};
 use crate::diff::{Change, Fault, diff};
 use crate::nb::rows::unit;
-use crate::nb::{Actual, Kind, Rows, Table};
+use crate::nb::{ActualRows, Kind, Rows, Table};
 use crate::ovsdb::value::Datum;
 
 const REPAIR_REMEDY: &str =
     "the leader repairs this within seconds; if it persists, see `basalt warning list` and the leader's log";
 
 /// Compares the rows of one unit (`net7`).
-pub fn rows(of: &str, desired: &Rows, actual: &Actual<'_>) -> Vec<Finding> {
+pub fn rows(unit_name: &str, desired: &Rows, actual: &ActualRows<'_>) -> Vec<Finding> {
     let mut found: BTreeMap<(Fault, Table), Vec<String>> = BTreeMap::new();
     let changes = diff(desired, actual).into_iter().flat_map(|transaction| transaction.changes);
-    for Change { row, fault } in changes.filter(|change| change.row.unit() == of) {
+    for Change { row, fault } in changes.filter(|change| change.row.unit() == unit_name) {
         let names = found.entry((fault, row.table)).or_default();
         let name = row.key.split_once('/').map_or(row.key.as_str(), |(_, rest)| rest).to_owned();
         if !names.contains(&name) {
@@ -32,19 +32,19 @@ pub fn rows(of: &str, desired: &Rows, actual: &Actual<'_>) -> Vec<Finding> {
         let what = format!("rows of {} are {word}: {}", table.name(), abbreviated_list(&names));
         Finding::error(Component::Northbound, what, REPAIR_REMEDY)
     };
-    found.into_iter().map(finding).chain(foreign(of, actual)).collect()
+    found.into_iter().map(finding).chain(foreign_row_findings(unit_name, actual)).collect()
 }
 
 /// Reports rows that other clients have attached to ours. They are left alone, but may affect packets.
-fn foreign(of: &str, actual: &Actual<'_>) -> Vec<Finding> {
+fn foreign_row_findings(unit_name: &str, actual: &ActualRows<'_>) -> Vec<Finding> {
     let mut found: BTreeMap<(Table, String, &'static str), usize> = BTreeMap::new();
-    for (table, key, held) in actual.iter().filter(|(_, key, _)| unit(key) == of) {
+    for (table, key, actual_row) in actual.iter().filter(|(_, key, _)| unit(key) == unit_name) {
         for column in table.columns() {
             let Kind::Refs(to, _) = column.kind else { continue };
-            let refs = held.column(column.name).into_iter().flat_map(Datum::uuids);
+            let refs = actual_row.column(column.name).into_iter().flat_map(Datum::uuids);
             let count = refs.filter(|uuid| actual.key(to, *uuid).is_none()).count();
             if count > 0 {
-                let name = held.column("name").and_then(Datum::as_str).unwrap_or(key).to_owned();
+                let name = actual_row.column("name").and_then(Datum::as_str).unwrap_or(key).to_owned();
                 *found.entry((to, name, column.name)).or_default() += count;
             }
         }
@@ -66,14 +66,14 @@ mod tests {
 
     use super::super::Severity;
     use super::*;
-    use crate::nb::rows::{KEY, OWNER};
+    use crate::nb::rows::{KEY_TAG, OWNER_TAG};
     use crate::ovsdb::value::{Name, Row};
 
     const OURS: Uuid = Uuid::from_u128(7);
 
     /// A row as a database has it: with all columns, at their default if not given.
     fn tagged(table: Table, key: &str, columns: &[(&'static str, Datum)]) -> Row {
-        let ids = Datum::map([(OWNER, OURS.to_string()), (KEY, key.to_owned())]);
+        let ids = Datum::map([(OWNER_TAG, OURS.to_string()), (KEY_TAG, key.to_owned())]);
         let mut row: Row = table.columns().iter().map(|c| (Name::from(c.name), c.kind.default_datum())).collect();
         row.extend(columns.iter().map(|(name, datum)| (Name::from(*name), datum.clone())));
         row.insert(Name::from("external_ids"), ids);
@@ -82,9 +82,9 @@ mod tests {
 
     fn desired() -> Rows {
         let mut rows = Rows::new(OURS);
-        rows.add(Table::LogicalSwitch, "net7/ls-int").text("name", "sw").refer("ports", "net7/port/1/eth0");
-        rows.add(Table::LogicalSwitchPort, "net7/port/1/eth0").text("name", "p1");
-        rows.add(Table::LogicalSwitch, "net8/ls-int").text("name", "other");
+        rows.add(Table::LogicalSwitch, "net7/ls-int").set_text("name", "sw").add_reference("ports", "net7/port/1/eth0");
+        rows.add(Table::LogicalSwitchPort, "net7/port/1/eth0").set_text("name", "p1");
+        rows.add(Table::LogicalSwitch, "net8/ls-int").set_text("name", "other");
         rows
     }
 
@@ -97,7 +97,7 @@ mod tests {
             |ports: Datum| tagged(Table::LogicalSwitch, "net7/ls-int", &[("name", "sw".into()), ("ports", ports)]);
         let row = tagged(Table::LogicalSwitchPort, "net7/port/1/eth0", &[("name", "p1".into())]);
         let find = |switch: &Row, port_there: bool| {
-            let mut actual = Actual::new(OURS);
+            let mut actual = ActualRows::new(OURS);
             actual.add(Table::LogicalSwitch, Uuid::from_u128(1), switch);
             if port_there {
                 actual.add(Table::LogicalSwitchPort, port, &row);
@@ -107,12 +107,12 @@ mod tests {
         assert_eq!(find(&switch(Datum::set([port])), true), [], "another network's row is not this one's");
         let missing = find(&switch(Datum::empty()), false);
         assert!(
-            missing.iter().any(|f| f.what == "rows of Logical_Switch_Port are missing: port/1/eth0"),
+            missing.iter().any(|f| f.problem == "rows of Logical_Switch_Port are missing: port/1/eth0"),
             "{missing:?}"
         );
         let foreign = find(&switch(Datum::set([port, foreign_port])), true);
         assert_eq!(foreign.len(), 1, "{foreign:?}");
-        assert!(foreign[0].what.starts_with("1 rows of Logical_Switch_Port in ports of sw"), "{foreign:?}");
+        assert!(foreign[0].problem.starts_with("1 rows of Logical_Switch_Port in ports of sw"), "{foreign:?}");
         assert_eq!(foreign[0].severity, Severity::Note);
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
         }
     }
     drop_dangling_weak(tables);
-    unique(tables)
+    check_unique_names(tables)
 }
 
 /// All references in a row.
@@ -55,21 +55,21 @@ fn exists(tables: &Tables, table: Table, uuid: Uuid) -> bool {
 }
 
 fn drop_dangling_weak(tables: &mut Tables) {
-    let there: BTreeSet<(Table, Uuid)> =
+    let existing: BTreeSet<(Table, Uuid)> =
         tables.iter().flat_map(|(table, rows)| rows.keys().map(move |uuid| (*table, *uuid))).collect();
     for (table, rows) in tables.iter_mut() {
         for column in table.columns() {
             let Kind::Refs(to, RefType::Weak) = column.kind else { continue };
             for row in rows.values_mut() {
                 if let Some(Datum::Set(set)) = row.get_mut(column.name) {
-                    set.retain(|atom| atom.as_uuid().is_some_and(|uuid| there.contains(&(to, uuid))));
+                    set.retain(|atom| atom.as_uuid().is_some_and(|uuid| existing.contains(&(to, uuid))));
                 }
             }
         }
     }
 }
 
-fn unique(tables: &Tables) -> Result<(), String> {
+fn check_unique_names(tables: &Tables) -> Result<(), String> {
     for (table, rows) in tables.iter().filter(|(table, _)| table.has_unique_name()) {
         let mut names = BTreeSet::new();
         for name in rows.values().filter_map(|row| row.get("name")).filter_map(Datum::one).filter_map(Atom::as_str) {

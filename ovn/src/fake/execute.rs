@@ -9,31 +9,40 @@ use crate::nb::{Kind, Table};
 use crate::ovsdb::op::{Condition, Function, Mutation, Mutator, OpResult, Operation, Until};
 use crate::ovsdb::value::{Atom, Datum, Row};
 
-pub(super) fn run(tables: &mut Tables, next: &mut u128, operations: &[Operation]) -> Result<Vec<OpResult>, String> {
+pub(super) fn run(
+    tables: &mut Tables,
+    last_uuid: &mut u128,
+    operations: &[Operation],
+) -> Result<Vec<OpResult>, String> {
     // A name may be used before the operation that inserts it.
     let mut named = BTreeMap::new();
     for operation in operations {
         if let Operation::Insert { uuid_name: Some(name), .. } = operation {
-            *next += 1;
-            if named.insert(name.as_str(), Uuid::from_u128(*next)).is_some() {
+            *last_uuid += 1;
+            if named.insert(name.as_str(), Uuid::from_u128(*last_uuid)).is_some() {
                 return Err(format!("duplicate uuid-name: {name}"));
             }
         }
     }
-    operations.iter().map(|operation| one(tables, next, &named, operation)).collect()
+    operations.iter().map(|operation| one(tables, last_uuid, &named, operation)).collect()
 }
 
-type Named<'a> = BTreeMap<&'a str, Uuid>;
+type UuidsByName<'a> = BTreeMap<&'a str, Uuid>;
 
-fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Operation) -> Result<OpResult, String> {
+fn one(
+    tables: &mut Tables,
+    last_uuid: &mut u128,
+    named: &UuidsByName<'_>,
+    operation: &Operation,
+) -> Result<OpResult, String> {
     match operation {
         Operation::Insert { table, row, uuid_name } => {
             let table = table_named(table)?;
             let uuid = match uuid_name {
                 Some(name) => named[name.as_str()],
                 None => {
-                    *next += 1;
-                    Uuid::from_u128(*next)
+                    *last_uuid += 1;
+                    Uuid::from_u128(*last_uuid)
                 }
             };
             let mut new_row: Row = table.columns().iter().map(|c| (c.name.into(), c.kind.default_datum())).collect();
@@ -42,10 +51,10 @@ fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Oper
             Ok(OpResult::Inserted(uuid))
         }
         Operation::Update { table, where_, row } => {
-            each(tables, table, where_, |table, held| overwrite(table, held, row, named))
+            for_each_matching(tables, table, where_, |table, stored| overwrite(table, stored, row, named))
         }
-        Operation::Mutate { table, where_, mutations } => each(tables, table, where_, |table, held| {
-            mutations.iter().try_for_each(|mutation| mutate(table, held, mutation, named))
+        Operation::Mutate { table, where_, mutations } => for_each_matching(tables, table, where_, |table, stored| {
+            mutations.iter().try_for_each(|mutation| mutate(table, stored, mutation, named))
         }),
         Operation::Delete { table, where_ } => {
             let rows = tables.entry(table_named(table)?).or_default();
@@ -54,10 +63,10 @@ fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Oper
             Ok(OpResult::Count((before - rows.len()) as u64))
         }
         Operation::Wait { table, where_, columns, until, rows, .. } => {
-            let held = tables.entry(table_named(table)?).or_default();
+            let stored = tables.entry(table_named(table)?).or_default();
             let part = |row: &Row| columns.iter().filter_map(|c| Some((c.clone(), row.get(c)?.clone()))).collect();
             let found: Vec<Row> =
-                held.iter().filter(|(u, row)| matches(**u, row, where_)).map(|(_, r)| part(r)).collect();
+                stored.iter().filter(|(u, row)| matches(**u, row, where_)).map(|(_, r)| part(r)).collect();
             if (found == *rows) == (*until == Until::Equal) {
                 Ok(OpResult::Done)
             } else {
@@ -65,8 +74,8 @@ fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Oper
             }
         }
         Operation::Select { table, where_, .. } => {
-            let held = tables.entry(table_named(table)?).or_default();
-            Ok(OpResult::Rows(held.iter().filter(|(u, r)| matches(**u, r, where_)).map(|(_, r)| r.clone()).collect()))
+            let stored = tables.entry(table_named(table)?).or_default();
+            Ok(OpResult::Rows(stored.iter().filter(|(u, r)| matches(**u, r, where_)).map(|(_, r)| r.clone()).collect()))
         }
         Operation::Comment(_) | Operation::Assert(_) => Ok(OpResult::Done),
         Operation::Abort => Err("aborted".into()),
@@ -77,7 +86,7 @@ fn table_named(name: &str) -> Result<Table, String> {
     Table::ALL.iter().find(|table| table.name() == name).copied().ok_or_else(|| format!("no table named {name}"))
 }
 
-fn each(
+fn for_each_matching(
     tables: &mut Tables,
     name: &str,
     where_: &[Condition],
@@ -97,54 +106,54 @@ fn each(
 fn matches(uuid: Uuid, row: &Row, where_: &[Condition]) -> bool {
     where_.iter().all(|condition| {
         let id = Datum::from(uuid);
-        let held = if &*condition.column == "_uuid" { Some(&id) } else { row.get(&condition.column) };
+        let stored = if &*condition.column == "_uuid" { Some(&id) } else { row.get(&condition.column) };
         match condition.function {
-            Function::Equal => held == Some(&condition.value),
-            Function::NotEqual => held != Some(&condition.value),
-            Function::Includes => held.is_some_and(|held| includes(held, &condition.value)),
-            Function::Excludes => held.is_some_and(|held| !includes(held, &condition.value)),
+            Function::Equal => stored == Some(&condition.value),
+            Function::NotEqual => stored != Some(&condition.value),
+            Function::Includes => stored.is_some_and(|stored| includes(stored, &condition.value)),
+            Function::Excludes => stored.is_some_and(|stored| !includes(stored, &condition.value)),
             Function::Less | Function::LessOrEqual | Function::GreaterOrEqual | Function::Greater => false,
         }
     })
 }
 
-fn includes(held: &Datum, part: &Datum) -> bool {
-    match (held, part) {
-        (Datum::Set(held), Datum::Set(part)) => part.is_subset(held),
-        (Datum::Map(held), Datum::Map(part)) => part.iter().all(|(k, v)| held.get(k) == Some(v)),
+fn includes(stored: &Datum, part: &Datum) -> bool {
+    match (stored, part) {
+        (Datum::Set(stored), Datum::Set(part)) => part.is_subset(stored),
+        (Datum::Map(stored), Datum::Map(part)) => part.iter().all(|(k, v)| stored.get(k) == Some(v)),
         (Datum::Set(_), Datum::Map(_)) | (Datum::Map(_), Datum::Set(_)) => false,
     }
 }
 
-fn overwrite(table: Table, held: &mut Row, row: &Row, named: &Named<'_>) -> Result<(), String> {
+fn overwrite(table: Table, stored: &mut Row, row: &Row, named: &UuidsByName<'_>) -> Result<(), String> {
     for (name, datum) in row {
         let datum = resolve_names(datum, named)?;
         check_type(table, name, &datum)?;
-        held.insert(name.clone(), datum);
+        stored.insert(name.clone(), datum);
     }
     Ok(())
 }
 
-fn mutate(table: Table, held: &mut Row, mutation: &Mutation, named: &Named<'_>) -> Result<(), String> {
+fn mutate(table: Table, stored: &mut Row, mutation: &Mutation, named: &UuidsByName<'_>) -> Result<(), String> {
     let value = resolve_names(&mutation.value, named)?;
     let name = &mutation.column;
-    let datum = held.get_mut(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
+    let datum = stored.get_mut(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
     match (mutation.mutator, &mut *datum, value) {
-        (Mutator::Insert, Datum::Set(held), Datum::Set(more)) => held.extend(more),
-        (Mutator::Insert, Datum::Map(held), Datum::Map(more)) => {
+        (Mutator::Insert, Datum::Set(stored), Datum::Set(more)) => stored.extend(more),
+        (Mutator::Insert, Datum::Map(stored), Datum::Map(more)) => {
             for (key, value) in more {
-                held.entry(key).or_insert(value);
+                stored.entry(key).or_insert(value);
             }
         }
-        (Mutator::Delete, Datum::Set(held), Datum::Set(less)) => held.retain(|atom| !less.contains(atom)),
-        (Mutator::Delete, Datum::Map(held), Datum::Set(keys)) => held.retain(|key, _| !keys.contains(key)),
-        (Mutator::Delete, Datum::Map(held), Datum::Map(pairs)) => held.retain(|k, v| pairs.get(k) != Some(v)),
-        (mutator, held, value) => return Err(format!("{mutator:?} of {value:?} on {held:?}")),
+        (Mutator::Delete, Datum::Set(stored), Datum::Set(less)) => stored.retain(|atom| !less.contains(atom)),
+        (Mutator::Delete, Datum::Map(stored), Datum::Set(keys)) => stored.retain(|key, _| !keys.contains(key)),
+        (Mutator::Delete, Datum::Map(stored), Datum::Map(pairs)) => stored.retain(|k, v| pairs.get(k) != Some(v)),
+        (mutator, stored, value) => return Err(format!("{mutator:?} of {value:?} on {stored:?}")),
     }
     check_type(table, name, datum)
 }
 
-fn resolve_names(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
+fn resolve_names(datum: &Datum, named: &UuidsByName<'_>) -> Result<Datum, String> {
     let Datum::Set(atoms) = datum else { return Ok(datum.clone()) };
     let one = |atom: &Atom| match atom {
         Atom::Named(name) => {
@@ -159,16 +168,16 @@ fn resolve_names(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
 fn check_type(table: Table, name: &str, datum: &Datum) -> Result<(), String> {
     let column = table.column(name).ok_or_else(|| format!("no column {name} in {}", table.name()))?;
     let one = |is: fn(&Atom) -> bool| datum.one().is_some_and(is);
-    let good = match column.kind {
+    let is_valid = match column.kind {
         Kind::Text => one(|atom| matches!(atom, Atom::String(_))),
         Kind::Integer => one(|atom| matches!(atom, Atom::Integer(_))),
         Kind::Boolean => one(|atom| matches!(atom, Atom::Boolean(_))),
         Kind::Set => matches!(datum, Datum::Set(_)),
         Kind::Map => matches!(datum, Datum::Map(_)),
         Kind::Refs(..) => match datum {
-            Datum::Set(set) => set.iter().all(|a| a.as_uuid().is_some()) && (!column.single || set.len() < 2),
+            Datum::Set(set) => set.iter().all(|a| a.as_uuid().is_some()) && (!column.is_single || set.len() < 2),
             Datum::Map(_) => false,
         },
     };
-    if good { Ok(()) } else { Err(format!("{}.{name} cannot hold {datum:?}", table.name())) }
+    if is_valid { Ok(()) } else { Err(format!("{}.{name} cannot hold {datum:?}", table.name())) }
 }

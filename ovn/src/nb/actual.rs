@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use uuid::Uuid;
 
-use super::rows::{KEY, MARKER, OWNER, Row as DesiredKeys, RowId, Rows, Value};
+use super::rows::{KEY_TAG, MARKER_KEY, OWNER_TAG, Row as DesiredKeys, RowId, Rows, Value};
 use super::table::{Kind, Table};
 use crate::ovsdb::value::{Datum, Row};
 
@@ -17,7 +17,7 @@ pub struct ActualRow<'a> {
 
 /// Our rows in one snapshot of the database. This is an index that borrows from the snapshot, not a copy.
 #[derive(Debug)]
-pub struct Actual<'a> {
+pub struct ActualRows<'a> {
     owner: String,
     /// A hash map, because there are many rows whose keys share long prefixes, and each is looked up several times in a
     /// pass.
@@ -29,19 +29,25 @@ pub struct Actual<'a> {
     untagged: Vec<(Table, ActualRow<'a>)>,
 }
 
-impl<'a> Actual<'a> {
+impl<'a> ActualRows<'a> {
     /// An empty index for the rows of the cluster `owner`.
     pub fn new(owner: Uuid) -> Self {
         let owner = owner.to_string();
-        Actual { owner, rows: HashMap::new(), duplicates: BTreeMap::new(), keys: HashMap::new(), untagged: Vec::new() }
+        ActualRows {
+            owner,
+            rows: HashMap::new(),
+            duplicates: BTreeMap::new(),
+            keys: HashMap::new(),
+            untagged: Vec::new(),
+        }
     }
 
     /// Adds a row if it is ours. The leader marker is skipped, because it is not part of any network.
     pub fn add(&mut self, table: Table, uuid: Uuid, columns: &'a Row) {
         let actual_row = ActualRow { uuid, columns };
         let Some(ids) = columns.get("external_ids") else { return };
-        let key = match (ids.get(OWNER), ids.get(KEY)) {
-            (Some(owner), Some(key)) if owner == self.owner && key != MARKER => key,
+        let key = match (ids.get(OWNER_TAG), ids.get(KEY_TAG)) {
+            (Some(owner), Some(key)) if owner == self.owner && key != MARKER_KEY => key,
             (None, _) => return self.untagged.push((table, actual_row)),
             (Some(_), _) => return,
         };
@@ -59,17 +65,17 @@ impl<'a> Actual<'a> {
     /// Finds replacements for missing rows: our rows that have another key but a name that must be unique, and rows
     /// that match in everything but the tag, which somebody has removed.
     pub fn adopt(&mut self, desired: &'a Rows) {
-        self.rename(desired);
-        self.claim(desired);
+        self.adopt_by_unique_name(desired);
+        self.adopt_untagged(desired);
     }
 
     /// In tables with unique names, treats the row that has the name of a missing row as that row, whatever its key: a
     /// second one cannot be created, and foreign rows may refer to the existing one.
-    fn rename(&mut self, desired: &'a Rows) {
+    fn adopt_by_unique_name(&mut self, desired: &'a Rows) {
         let named = desired.iter().filter(|(id, _)| id.table.has_unique_name());
         let missing = named.filter(|(id, _)| self.uuid(id.table, &id.key).is_none());
         let missing: BTreeMap<(Table, &Datum), &'a str> =
-            missing.filter_map(|(id, row)| Some(((id.table, plain(row, "name")?), id.key.as_str()))).collect();
+            missing.filter_map(|(id, row)| Some(((id.table, plain_value(row, "name")?), id.key.as_str()))).collect();
         if missing.is_empty() {
             return;
         }
@@ -89,7 +95,7 @@ impl<'a> Actual<'a> {
     }
 
     /// Matches untagged rows by their name, or, without one, by all their values.
-    fn claim(&mut self, desired: &'a Rows) {
+    fn adopt_untagged(&mut self, desired: &'a Rows) {
         if self.untagged.is_empty() {
             return;
         }
@@ -100,7 +106,7 @@ impl<'a> Actual<'a> {
         }
         let missing: Vec<_> = desired.iter().filter(|(id, _)| self.uuid(id.table, &id.key).is_none()).collect();
         for (id, row) in missing {
-            let Some(actual_row) = found.remove(&(id.table, signature(id.table, |name| plain(row, name)))) else {
+            let Some(actual_row) = found.remove(&(id.table, signature(id.table, |name| plain_value(row, name)))) else {
                 continue;
             };
             self.keys.insert((id.table, actual_row.uuid), &id.key);
@@ -165,7 +171,7 @@ fn signature<'a>(table: Table, column: impl Fn(&str) -> Option<&'a Datum>) -> Ve
     values.collect()
 }
 
-fn plain<'a>(row: &'a DesiredKeys, column: &str) -> Option<&'a Datum> {
+fn plain_value<'a>(row: &'a DesiredKeys, column: &str) -> Option<&'a Datum> {
     match row.value(column) {
         Some(Value::Plain(datum)) => Some(datum),
         Some(Value::Refs(_)) | None => None,

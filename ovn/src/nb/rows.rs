@@ -11,11 +11,11 @@ use super::table::{Kind, Table};
 use crate::ovsdb::value::{Atom, Datum};
 
 /// The key of `external_ids` for a row's owner: the cluster's id.
-pub const OWNER: &str = "basalt_owner";
+pub const OWNER_TAG: &str = "basalt_owner";
 /// The key of `external_ids` for a row's own key.
-pub const KEY: &str = "basalt_key";
+pub const KEY_TAG: &str = "basalt_key";
 /// The own key of the leader marker ([`crate::marker`]), which belongs to no unit.
-pub const MARKER: &str = "leader";
+pub const MARKER_KEY: &str = "leader";
 
 /// Identifies one of our rows, independently of its UUID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,8 +75,8 @@ impl Rows {
         let owner = self.owner;
         self.rows.entry(id).or_insert_with_key(|id| {
             let mut row = Row { table, columns: BTreeMap::new() };
-            row.put("external_ids", OWNER, owner.to_string());
-            row.put("external_ids", KEY, id.key.clone());
+            row.put("external_ids", OWNER_TAG, owner.to_string());
+            row.put("external_ids", KEY_TAG, id.key.clone());
             row
         })
     }
@@ -104,23 +104,27 @@ impl Rows {
 
 impl Row {
     /// Sets a column to a string.
-    pub fn text(&mut self, column: &'static str, value: impl Into<String>) -> &mut Self {
-        self.plain(column, Datum::Set(BTreeSet::from([Atom::String(value.into())])))
+    pub fn set_text(&mut self, column: &'static str, value: impl Into<String>) -> &mut Self {
+        self.set_plain(column, Datum::Set(BTreeSet::from([Atom::String(value.into())])))
     }
 
     /// Sets a column to an integer.
-    pub fn integer(&mut self, column: &'static str, value: i64) -> &mut Self {
-        self.plain(column, Datum::Set(BTreeSet::from([Atom::Integer(value)])))
+    pub fn set_integer(&mut self, column: &'static str, value: i64) -> &mut Self {
+        self.set_plain(column, Datum::Set(BTreeSet::from([Atom::Integer(value)])))
     }
 
     /// Sets a column to a boolean.
-    pub fn boolean(&mut self, column: &'static str, value: bool) -> &mut Self {
-        self.plain(column, Datum::Set(BTreeSet::from([Atom::Boolean(value)])))
+    pub fn set_boolean(&mut self, column: &'static str, value: bool) -> &mut Self {
+        self.set_plain(column, Datum::Set(BTreeSet::from([Atom::Boolean(value)])))
     }
 
     /// Sets a column to a set of strings.
-    pub fn texts<T: Into<String>>(&mut self, column: &'static str, values: impl IntoIterator<Item = T>) -> &mut Self {
-        self.plain(column, Datum::Set(values.into_iter().map(|value| Atom::String(value.into())).collect()))
+    pub fn set_texts<T: Into<String>>(
+        &mut self,
+        column: &'static str,
+        values: impl IntoIterator<Item = T>,
+    ) -> &mut Self {
+        self.set_plain(column, Datum::Set(values.into_iter().map(|value| Atom::String(value.into())).collect()))
     }
 
     /// Adds an entry to a map column.
@@ -135,15 +139,15 @@ impl Row {
 
     fn entry(&mut self, column: &'static str, key: String, value: Atom) -> &mut Self {
         self.check_kind(column, |kind| kind == Kind::Map);
-        let held = self.columns.entry(column).or_insert_with(|| Value::Plain(Datum::Map(BTreeMap::new())));
-        if let Value::Plain(Datum::Map(entries)) = held {
+        let stored = self.columns.entry(column).or_insert_with(|| Value::Plain(Datum::Map(BTreeMap::new())));
+        if let Value::Plain(Datum::Map(entries)) = stored {
             entries.insert(Atom::String(key), value);
         }
         self
     }
 
     /// Adds a reference to the row with `key` in the table that the column refers to.
-    pub fn refer(&mut self, column: &'static str, key: impl Into<String>) -> &mut Self {
+    pub fn add_reference(&mut self, column: &'static str, key: impl Into<String>) -> &mut Self {
         self.check_kind(column, |kind| matches!(kind, Kind::Refs(..)));
         if let Value::Refs(keys) = self.columns.entry(column).or_insert_with(|| Value::Refs(BTreeSet::new())) {
             keys.insert(key.into());
@@ -151,7 +155,7 @@ impl Row {
         self
     }
 
-    fn plain(&mut self, column: &'static str, datum: Datum) -> &mut Self {
+    fn set_plain(&mut self, column: &'static str, datum: Datum) -> &mut Self {
         self.check_kind(column, |kind| !matches!(kind, Kind::Refs(..) | Kind::Map));
         self.columns.insert(column, Value::Plain(datum));
         self

@@ -56,7 +56,7 @@ pub struct Column {
     pub name: &'static str,
     pub kind: Kind,
     /// Whether it holds one reference at most.
-    pub single: bool,
+    pub is_single: bool,
 }
 
 impl Kind {
@@ -85,31 +85,31 @@ impl Kind {
 }
 
 const fn text(name: &'static str) -> Column {
-    Column { name, kind: Kind::Text, single: false }
+    Column { name, kind: Kind::Text, is_single: false }
 }
 
 const fn integer(name: &'static str) -> Column {
-    Column { name, kind: Kind::Integer, single: false }
+    Column { name, kind: Kind::Integer, is_single: false }
 }
 
 const fn set(name: &'static str) -> Column {
-    Column { name, kind: Kind::Set, single: false }
+    Column { name, kind: Kind::Set, is_single: false }
 }
 
 const fn map(name: &'static str) -> Column {
-    Column { name, kind: Kind::Map, single: false }
+    Column { name, kind: Kind::Map, is_single: false }
 }
 
 const fn strong(name: &'static str, table: Table) -> Column {
-    Column { name, kind: Kind::Refs(table, RefType::Strong), single: false }
+    Column { name, kind: Kind::Refs(table, RefType::Strong), is_single: false }
 }
 
 const fn single(column: Column) -> Column {
-    Column { single: true, ..column }
+    Column { is_single: true, ..column }
 }
 
 const fn weak(name: &'static str, table: Table) -> Column {
-    Column { name, kind: Kind::Refs(table, RefType::Weak), single: false }
+    Column { name, kind: Kind::Refs(table, RefType::Weak), is_single: false }
 }
 
 const EXTERNAL_IDS: Column = map("external_ids");
@@ -320,7 +320,7 @@ const ACL: &[Column] = &[
     text("direction"),
     text("match"),
     text("action"),
-    Column { name: "log", kind: Kind::Boolean, single: false },
+    Column { name: "log", kind: Kind::Boolean, is_single: false },
     set("name"),
     set("severity"),
     set("meter"),

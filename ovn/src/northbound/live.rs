@@ -17,7 +17,7 @@ use crate::tables::{MonitorTable, Tables};
 /// The database's name.
 const DATABASE: &str = "OVN_Northbound";
 /// The table with one row, where northd writes its version.
-const GLOBAL: &str = "NB_Global";
+const GLOBAL_TABLE: &str = "NB_Global";
 
 /// The northbound database of an OVN.
 #[derive(Debug)]
@@ -34,12 +34,13 @@ impl LiveNorthbound {
     pub fn connect(remotes: Vec<Remote>, tls: Option<Tls>) -> Result<Self, Error> {
         let names = |table: &Table| table.columns().iter().map(|column| Name::from(column.name)).collect::<Vec<_>>();
         let needs = Table::ALL.iter().map(|table| (table.name().into(), names(table))).collect();
-        let options = SessionOptions { leader_only: true, tls, needs, ..SessionOptions::new(DATABASE) };
+        let options =
+            SessionOptions { leader_only: true, tls, required_columns: needs, ..SessionOptions::new(DATABASE) };
         let session = Session::connect(remotes, options)?;
         // All rows, not only those with our tag: a row whose tag was removed must still be found.
         let table =
             |table: &Table| MonitorTable { table: table.name().into(), columns: names(table), where_: Vec::new() };
-        let global = MonitorTable::new(GLOBAL, &["options"]);
+        let global = MonitorTable::new(GLOBAL_TABLE, &["options"]);
         let monitor = session.monitor(Table::ALL.iter().map(table).chain([global]).collect());
         Ok(LiveNorthbound { session, monitor })
     }
@@ -50,17 +51,17 @@ impl LiveNorthbound {
     }
 
     fn version(&self) -> Option<u64> {
-        self.monitor.current().map(|tables| tables.generation())
+        self.monitor.current_tables().map(|tables| tables.generation())
     }
 }
 
-fn northd(tables: &Tables) -> Option<Release> {
-    let global = tables.table(GLOBAL).values().next()?;
+fn northd_release(tables: &Tables) -> Option<Release> {
+    let global = tables.table(GLOBAL_TABLE).values().next()?;
     Release::parse(global.get("options")?.get("northd_internal_version")?)
 }
 
 impl RowSource for Tables {
-    fn each<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row)) {
+    fn for_each_row<'a>(&'a self, table: Table, visit: &mut dyn FnMut(Uuid, &'a Row)) {
         for (uuid, row) in self.table(table.name()) {
             visit(*uuid, row);
         }
@@ -70,11 +71,11 @@ impl RowSource for Tables {
 #[async_trait]
 impl Northbound for LiveNorthbound {
     fn snapshot(&self) -> Result<Snapshot, Error> {
-        match self.monitor.current() {
+        match self.monitor.current_tables() {
             Some(tables) => Ok(Snapshot {
                 version: tables.generation(),
                 epoch: tables.epoch(),
-                northd: northd(&tables),
+                northd_release: northd_release(&tables),
                 tables: tables as Arc<dyn RowSource>,
             }),
             None => {
@@ -89,7 +90,7 @@ impl Northbound for LiveNorthbound {
     }
 
     async fn transact(&self, from: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
-        self.session.transact_on(from.epoch, operations).await
+        self.session.transact_on_link(from.epoch, operations).await
     }
 
     async fn changed(&self, version: Option<u64>) {

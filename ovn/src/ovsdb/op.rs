@@ -147,17 +147,17 @@ impl Operation {
 
     /// Sets columns of one row.
     pub fn update(table: impl Into<Name>, row: Uuid, columns: Row) -> Self {
-        Operation::Update { table: table.into(), where_: vec![Condition::is(row)], row: columns }
+        Operation::Update { table: table.into(), where_: vec![Condition::has_uuid(row)], row: columns }
     }
 
     /// Changes columns of one row.
     pub fn mutate(table: impl Into<Name>, row: Uuid, mutations: Vec<Mutation>) -> Self {
-        Operation::Mutate { table: table.into(), where_: vec![Condition::is(row)], mutations }
+        Operation::Mutate { table: table.into(), where_: vec![Condition::has_uuid(row)], mutations }
     }
 
     /// Deletes one row.
     pub fn delete(table: impl Into<Name>, row: Uuid) -> Self {
-        Operation::Delete { table: table.into(), where_: vec![Condition::is(row)] }
+        Operation::Delete { table: table.into(), where_: vec![Condition::has_uuid(row)] }
     }
 
     /// Reads rows.
@@ -169,7 +169,7 @@ impl Operation {
     pub fn guard(table: impl Into<Name>, row: Uuid, columns: Row) -> Self {
         Operation::Wait {
             table: table.into(),
-            where_: vec![Condition::is(row)],
+            where_: vec![Condition::has_uuid(row)],
             columns: columns.keys().cloned().collect(),
             until: Until::Equal,
             rows: vec![columns],
@@ -218,7 +218,7 @@ impl Condition {
     }
 
     /// The row has this UUID.
-    pub fn is(row: Uuid) -> Self {
+    pub fn has_uuid(row: Uuid) -> Self {
         Self::equal("_uuid", row)
     }
 }

@@ -100,7 +100,7 @@ impl Schema {
     }
 
     /// The missing tables and columns, as `Table` or `Table.column`.
-    pub fn missing<'a>(&self, needs: impl IntoIterator<Item = &'a (Name, Vec<Name>)>) -> Vec<String> {
+    pub fn missing_columns<'a>(&self, needs: impl IntoIterator<Item = &'a (Name, Vec<Name>)>) -> Vec<String> {
         let mut missing = Vec::new();
         for (table, columns) in needs {
             match self.tables.get(table) {
@@ -183,6 +183,6 @@ mod tests {
         assert!(single("name") && single("number") && single("kind") && single("up"));
         assert!(!single("ports") && !single("ids"));
         let needs = [("T".into(), vec!["name".into(), "other".into()]), ("U".into(), Vec::new())];
-        assert_eq!(schema.missing(&needs), ["T.other", "U"]);
+        assert_eq!(schema.missing_columns(&needs), ["T.other", "U"]);
     }
 }

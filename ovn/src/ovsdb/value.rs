@@ -296,24 +296,24 @@ impl Datum {
     /// Applies the difference from a `modify` update. Columns of at most one value (`single`) are sent with their new
     /// value. For sets, the difference contains the values that are in only one of old and new; for maps, the pairs
     /// that are in only one of them or have changed, with their new values.
-    pub(crate) fn apply(&mut self, difference: Datum, single: bool) {
+    pub(crate) fn apply_difference(&mut self, difference: Datum, single: bool) {
         match (self, difference) {
-            (Datum::Set(now), Datum::Set(changed)) if !single => {
+            (Datum::Set(current), Datum::Set(changed)) if !single => {
                 for atom in changed {
-                    if !now.remove(&atom) {
-                        now.insert(atom);
+                    if !current.remove(&atom) {
+                        current.insert(atom);
                     }
                 }
             }
-            (Datum::Map(now), Datum::Map(changed)) if !single => {
+            (Datum::Map(current), Datum::Map(changed)) if !single => {
                 for (key, value) in changed {
-                    match now.get(&key) {
-                        Some(old) if *old == value => drop(now.remove(&key)),
-                        Some(_) | None => drop(now.insert(key, value)),
+                    match current.get(&key) {
+                        Some(old) if *old == value => drop(current.remove(&key)),
+                        Some(_) | None => drop(current.insert(key, value)),
                     }
                 }
             }
-            (now, new) => *now = new,
+            (current, new) => *current = new,
         }
     }
 }

@@ -46,12 +46,12 @@ impl RequestState {
     }
 
     /// Called by the link: true if the request should be sent.
-    pub(super) fn take(&self) -> bool {
+    pub(super) fn try_take(&self) -> bool {
         self.move_to(TAKEN)
     }
 
     /// Called by the caller: true if the request will never be sent.
-    fn cancel(&self) -> bool {
+    fn try_cancel(&self) -> bool {
         self.move_to(CANCELLED)
     }
 
@@ -65,66 +65,67 @@ struct CancelOnDrop(RequestState);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        self.0.cancel();
+        self.0.try_cancel();
     }
 }
 
 impl Session {
     pub(super) async fn call(&self, epoch: Option<u64>, operations: &[Operation]) -> Result<Vec<OpResult>, Error> {
-        let body =
-            transaction(self.database(), operations).map_err(|e| Error::invalid("transaction", e.to_string()))?;
+        let body = encode_transaction(self.database(), operations)
+            .map_err(|e| Error::invalid("transaction", e.to_string()))?;
         let (sender, reply) = oneshot::channel();
         let state = RequestState::new();
         let waiting = CancelOnDrop(state.clone());
         let request = Request { body, epoch, state, reply: sender };
-        let deadline = self.inner.shared.options.deadline;
+        let deadline = self.inner.shared.options.request_timeout;
         let outcome = match timeout(deadline, send_and_wait(&self.inner.queue, request, reply)).await {
             Ok(outcome) => outcome,
-            Err(_) if waiting.0.cancel() => Outcome::NotSent(self.no_link(deadline)),
+            Err(_) if waiting.0.try_cancel() => Outcome::NotSent(self.no_link_message(deadline)),
             Err(_) => Outcome::Lost(format!("no reply within {deadline:?}")),
         };
         match outcome {
             Outcome::Answered(Ok(result)) => self.parse_results(&result, operations),
             Outcome::Answered(Err(error)) => Err(self.request_error(&error)),
-            Outcome::NotSent(why) => Err(self.not_sent(&why)),
-            Outcome::Lost(why) => Err(self.unknown(why)),
+            Outcome::NotSent(why) => Err(self.not_sent_error(&why)),
+            Outcome::Lost(why) => Err(self.unknown_outcome_error(why)),
         }
     }
 
     fn parse_results(&self, result: &[u8], operations: &[Operation]) -> Result<Vec<OpResult>, Error> {
-        let replies: Vec<Option<Reply>> =
-            serde_json::from_slice(result).map_err(|e| self.unknown(format!("cannot parse its reply: {e}")))?;
+        let replies: Vec<Option<Reply>> = serde_json::from_slice(result)
+            .map_err(|e| self.unknown_outcome_error(format!("cannot parse its reply: {e}")))?;
         let mut results = Vec::with_capacity(operations.len());
         for (number, reply) in replies.into_iter().enumerate() {
             match reply {
                 Some(Reply { error: Some(error), details, .. }) => {
                     // An error after the last operation is about the whole transaction.
                     let operation = operations.get(number);
-                    return Err(self.refused(Refusal {
+                    return Err(self.refusal_error(Refusal {
                         operation: operation.map(|_| number),
-                        about: operation.map_or_else(|| "the transaction".to_owned(), describe_operation),
+                        operation_description: operation
+                            .map_or_else(|| "the transaction".to_owned(), describe_operation),
                         error,
                         details: details.unwrap_or_default(),
                     }));
                 }
                 Some(reply) => results.push(reply.into_result()),
-                None => return Err(self.unknown("an operation has no result")),
+                None => return Err(self.unknown_outcome_error("an operation has no result")),
             }
         }
         if results.len() == operations.len() {
             Ok(results)
         } else {
-            Err(self.unknown(format!("{} results of {} operations", results.len(), operations.len())))
+            Err(self.unknown_outcome_error(format!("{} results of {} operations", results.len(), operations.len())))
         }
     }
 
     /// An error for the request as a whole. Nothing was executed, unless the server canceled it midway.
     fn request_error(&self, error: &[u8]) -> Error {
-        let refusal = refusal(error);
+        let refusal = parse_refusal(error);
         if refusal.error == "canceled" {
-            self.unknown("the server canceled the request")
+            self.unknown_outcome_error("the server canceled the request")
         } else {
-            self.refused(refusal)
+            self.refusal_error(refusal)
         }
     }
 }
@@ -137,7 +138,7 @@ async fn send_and_wait(queue: &mpsc::Sender<Request>, request: Request, reply: o
 }
 
 /// `"method":"transact","params":[DATABASE,OPERATION,..]}`
-fn transaction(database: &str, operations: &[Operation]) -> serde_json::Result<Vec<u8>> {
+fn encode_transaction(database: &str, operations: &[Operation]) -> serde_json::Result<Vec<u8>> {
     let mut body = Vec::with_capacity(128 + operations.len() * 128);
     body.extend_from_slice(b"\"method\":\"transact\",\"params\":[");
     serde_json::to_writer(&mut body, database)?;
@@ -157,7 +158,7 @@ fn describe_operation(operation: &Operation) -> String {
 }
 
 /// Parses an error, which is either an object or a string.
-pub(super) fn refusal(error: &[u8]) -> Refusal {
+pub(super) fn parse_refusal(error: &[u8]) -> Refusal {
     #[derive(Deserialize)]
     struct ErrorObject {
         error: String,
@@ -177,17 +178,17 @@ mod tests {
     #[test]
     fn a_request_is_either_sent_or_cancelled() {
         let state = RequestState::new();
-        assert!(state.take() && !state.cancel());
+        assert!(state.try_take() && !state.try_cancel());
         let state = RequestState::new();
         drop(CancelOnDrop(state.clone()));
-        assert!(!state.take());
+        assert!(!state.try_take());
     }
 
     #[test]
     fn errors_have_two_forms() {
-        let object = refusal(br#"{"error":"unknown database","details":"no X"}"#);
+        let object = parse_refusal(br#"{"error":"unknown database","details":"no X"}"#);
         assert_eq!((object.error.as_str(), object.details.as_str()), ("unknown database", "no X"));
-        assert_eq!(refusal(b"\"unknown method\"").error, "unknown method");
-        assert_eq!(refusal(b"[1]").error, "[1]");
+        assert_eq!(parse_refusal(b"\"unknown method\"").error, "unknown method");
+        assert_eq!(parse_refusal(b"[1]").error, "[1]");
     }
 }

@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 use uuid::Uuid;
 
 use super::Shared;
-use super::call::{Outcome, Request, refusal};
+use super::call::{Outcome, Request, parse_refusal};
 use crate::ovsdb::schema::Schema;
 use crate::ovsdb::value::Row;
 use crate::tables::{Feed, MonitorMethod, OldUpdates, Updates};
@@ -37,16 +37,16 @@ const SERVER_FEED: u64 = 0;
 pub(super) struct Link {
     shared: Arc<Shared>,
     epoch: u64,
-    pub(super) out: BytesMut,
+    pub(super) output: BytesMut,
     /// Total bytes put into `out`, and written from it.
-    queued: u64,
-    written: u64,
-    next: u64,
+    queued_bytes: u64,
+    written_bytes: u64,
+    next_request_id: u64,
     pending: HashMap<u64, Pending>,
     feeds: BTreeMap<u64, ActiveFeed>,
     schema: Option<Arc<Schema>>,
     /// Rows of `_Server.Database`; `None` until the reply.
-    server: Option<BTreeMap<Uuid, Row>>,
+    server_rows: Option<BTreeMap<Uuid, Row>>,
     serving: bool,
 }
 
@@ -70,14 +70,14 @@ impl Link {
         let mut link = Link {
             shared,
             epoch,
-            out: BytesMut::new(),
-            queued: 0,
-            written: 0,
-            next: 1,
+            output: BytesMut::new(),
+            queued_bytes: 0,
+            written_bytes: 0,
+            next_request_id: 1,
             pending: HashMap::new(),
             feeds: BTreeMap::new(),
             schema: None,
-            server: None,
+            server_rows: None,
             serving: false,
         };
         let database = link.shared.options.database.clone();
@@ -89,13 +89,13 @@ impl Link {
     }
 
     /// Whether the handshake is complete, so that requests and monitors are served.
-    pub(super) fn serving(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         self.serving
     }
 
     /// Whether another request can be taken.
     pub(super) fn has_capacity(&self) -> bool {
-        self.serving && self.pending.len() < MAX_IN_FLIGHT && self.out.len() < MAX_BACKLOG
+        self.serving && self.pending.len() < MAX_IN_FLIGHT && self.output.len() < MAX_BACKLOG
     }
 
     pub(super) fn schema(&self) -> Option<&Arc<Schema>> {
@@ -103,8 +103,8 @@ impl Link {
     }
 
     /// Records that this many bytes of `out` were written.
-    pub(super) fn wrote(&mut self, bytes: usize) {
-        self.written += bytes as u64;
+    pub(super) fn record_written(&mut self, bytes: usize) {
+        self.written_bytes += bytes as u64;
         self.shared.counters.sent.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -115,10 +115,10 @@ impl Link {
             let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
-        if state.take() {
-            let id = self.begin();
-            self.put(&body);
-            self.pending.insert(id, Pending::Call { reply, end: self.queued });
+        if state.try_take() {
+            let id = self.begin_request();
+            self.append_output(&body);
+            self.pending.insert(id, Pending::Call { reply, end: self.queued_bytes });
         }
     }
 
@@ -146,7 +146,7 @@ impl Link {
 
     fn start_feed(&mut self, feed: &Feed, method: MonitorMethod) {
         let Some(schema) = self.schema.clone() else { return };
-        let (tables, last) = feed.request(&schema, method);
+        let (tables, last) = feed.prepare_request(&schema, method);
         let database = self.shared.options.database.clone();
         let pending = Pending::Feed { id: feed.id(), method };
         match method {
@@ -181,25 +181,25 @@ impl Link {
                 self.schema = Some(Arc::new(schema));
                 self.complete_handshake()
             }
-            (Pending::Schema, Err(error)) => Err(format!("it refused to send its schema: {}", refusal(&error))),
+            (Pending::Schema, Err(error)) => Err(format!("it refused to send its schema: {}", parse_refusal(&error))),
             (Pending::Server, outcome) => {
-                self.server = Some(BTreeMap::new());
+                self.server_rows = Some(BTreeMap::new());
                 match outcome {
-                    Ok(text) => self.server_changed(parse(&text)?)?,
+                    Ok(text) => self.apply_server_update(parse(&text)?)?,
                     // Servers before 2.9 have neither this database nor clusters.
-                    Err(error) => debug!(error = %refusal(&error), "no database _Server"),
+                    Err(error) => debug!(error = %parse_refusal(&error), "no database _Server"),
                 }
                 self.complete_handshake()
             }
-            (Pending::Feed { id, method }, outcome) => self.feed_started(id, method, outcome),
+            (Pending::Feed { id, method }, outcome) => self.handle_monitor_reply(id, method, outcome),
             (Pending::Echo | Pending::Cancel, _) => Ok(()),
         }
     }
 
     /// Completes the handshake once schema and server status are known, if the server is suitable.
     fn complete_handshake(&mut self) -> Result<(), String> {
-        let (Some(schema), Some(_), false) = (&self.schema, &self.server, self.serving) else { return Ok(()) };
-        let missing = schema.missing(&self.shared.options.needs);
+        let (Some(schema), Some(_), false) = (&self.schema, &self.server_rows, self.serving) else { return Ok(()) };
+        let missing = schema.missing_columns(&self.shared.options.required_columns);
         if !missing.is_empty() {
             return Err(format!("its schema, version {}, is missing {}", schema.version, missing.join(", ")));
         }
@@ -210,19 +210,24 @@ impl Link {
         Ok(())
     }
 
-    fn feed_started(&mut self, id: u64, method: MonitorMethod, outcome: Result<Bytes, Bytes>) -> Result<(), String> {
+    fn handle_monitor_reply(
+        &mut self,
+        id: u64,
+        method: MonitorMethod,
+        outcome: Result<Bytes, Bytes>,
+    ) -> Result<(), String> {
         let Some(active) = self.feeds.get_mut(&id) else { return Ok(()) };
         let Some(feed) = active.feed.upgrade() else { return Ok(()) };
         let error = match outcome {
             Ok(text) => {
                 active.method = method;
-                let resumed = feed.begin(method, &text, self.epoch)?;
+                let resumed = feed.apply_initial_reply(method, &text, self.epoch)?;
                 let counters = &self.shared.counters;
-                if resumed { &counters.resumed } else { &counters.full }.fetch_add(1, Ordering::Relaxed);
-                feed.announce();
+                if resumed { &counters.resumed_loads } else { &counters.full_loads }.fetch_add(1, Ordering::Relaxed);
+                feed.notify_waiters();
                 return Ok(());
             }
-            Err(error) => refusal(&error),
+            Err(error) => parse_refusal(&error),
         };
         let fallback = if error.error.contains("unknown method") { method.older() } else { None };
         match fallback {
@@ -232,7 +237,7 @@ impl Link {
             }
             None => {
                 warn!(database = self.shared.options.database, %error, "the server refused a monitor");
-                feed.refuse(error);
+                feed.record_refusal(error);
             }
         }
         Ok(())
@@ -251,7 +256,7 @@ impl Link {
             "update" => {
                 let (id, updates): (u64, OldUpdates) = parse(params)?;
                 if id == SERVER_FEED {
-                    return self.server_changed(updates);
+                    return self.apply_server_update(updates);
                 }
                 (id, None, updates.into())
             }
@@ -271,49 +276,49 @@ impl Link {
     }
 
     fn handle_request(&mut self, id: &[u8], method: &str, params: &[u8]) -> Result<(), String> {
-        if self.out.len() > self.shared.options.limit {
+        if self.output.len() > self.shared.options.max_message_bytes {
             return Err("it sends requests but does not read the replies".into());
         }
-        self.put(b"{\"id\":");
-        self.put(id);
+        self.append_output(b"{\"id\":");
+        self.append_output(id);
         match method {
             "echo" => {
-                self.put(b",\"error\":null,\"result\":");
-                self.put(params);
+                self.append_output(b",\"error\":null,\"result\":");
+                self.append_output(params);
             }
-            _ => self.put(b",\"result\":null,\"error\":\"unknown method\""),
+            _ => self.append_output(b",\"result\":null,\"error\":\"unknown method\""),
         }
-        self.put(b"}");
+        self.append_output(b"}");
         Ok(())
     }
 
     fn request(&mut self, method: &str, params: &impl Serialize, pending: Pending) {
-        let id = self.begin();
-        self.put(format!("\"method\":\"{method}\",\"params\":").as_bytes());
+        let id = self.begin_request();
+        self.append_output(format!("\"method\":\"{method}\",\"params\":").as_bytes());
         // Cannot fail: the parameters consist of strings and numbers, and all keys are strings.
-        self.put(&serde_json::to_vec(params).unwrap_or_default());
-        self.put(b"}");
+        self.append_output(&serde_json::to_vec(params).unwrap_or_default());
+        self.append_output(b"}");
         self.pending.insert(id, pending);
     }
 
-    fn begin(&mut self) -> u64 {
-        let id = self.next;
-        self.next += 1;
-        self.put(format!("{{\"id\":{id},").as_bytes());
+    fn begin_request(&mut self) -> u64 {
+        let id = self.next_request_id;
+        self.next_request_id += 1;
+        self.append_output(format!("{{\"id\":{id},").as_bytes());
         id
     }
 
-    fn put(&mut self, bytes: &[u8]) {
-        self.out.extend_from_slice(bytes);
-        self.queued += bytes.len() as u64;
+    fn append_output(&mut self, bytes: &[u8]) {
+        self.output.extend_from_slice(bytes);
+        self.queued_bytes += bytes.len() as u64;
     }
 
     /// Closes the link, and notifies all waiting callers of the known status of their requests.
-    pub(super) fn end(self, why: &str) {
+    pub(super) fn close(self, why: &str) {
         for pending in self.pending.into_values() {
             if let Pending::Call { reply, end } = pending {
                 // The server cannot execute a request that it only received in part.
-                let _ = reply.send(if end > self.written {
+                let _ = reply.send(if end > self.written_bytes {
                     Outcome::NotSent(why.to_owned())
                 } else {
                     Outcome::Lost(why.to_owned())

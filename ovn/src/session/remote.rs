@@ -37,7 +37,7 @@ impl Remote {
     ///
     /// # Errors
     /// The list is empty, or a remote is invalid.
-    pub fn list(text: &str) -> Result<Vec<Self>, Error> {
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, Error> {
         let all: Vec<Self> =
             text.split(',').map(str::trim).filter(|r| !r.is_empty()).map(str::parse).collect::<Result<_, _>>()?;
         if all.is_empty() { Err(Error::invalid("remotes", "the list is empty")) } else { Ok(all) }
@@ -82,14 +82,15 @@ impl FromStr for Remote {
         match text.split_once(':') {
             Some(("unix", "")) => Err(wrong("the path is missing")),
             Some(("unix", path)) => Ok(Remote::Unix(path.into())),
-            Some(("tcp", to)) => Endpoint::parse(to).map(Remote::Tcp).ok_or_else(|| wrong(ENDPOINT)),
-            Some(("ssl", to)) => Endpoint::parse(to).map(Remote::Ssl).ok_or_else(|| wrong(ENDPOINT)),
+            Some(("tcp", to)) => Endpoint::parse(to).map(Remote::Tcp).ok_or_else(|| wrong(ENDPOINT_SYNTAX_HINT)),
+            Some(("ssl", to)) => Endpoint::parse(to).map(Remote::Ssl).ok_or_else(|| wrong(ENDPOINT_SYNTAX_HINT)),
             Some(_) | None => Err(wrong("expected unix:PATH, tcp:HOST:PORT or ssl:HOST:PORT")),
         }
     }
 }
 
-const ENDPOINT: &str = "expected HOST:PORT, with brackets around an IPv6 address and a port from 1 to 65535";
+const ENDPOINT_SYNTAX_HINT: &str =
+    "expected HOST:PORT, with brackets around an IPv6 address and a port from 1 to 65535";
 
 impl Endpoint {
     fn parse(text: &str) -> Option<Self> {
@@ -133,7 +134,7 @@ mod tests {
         {
             assert_eq!(text.parse::<Remote>().unwrap().to_string(), text);
         }
-        assert_eq!(Remote::list("tcp:a:1, tcp:b:2,").unwrap().len(), 2);
+        assert_eq!(Remote::parse_list("tcp:a:1, tcp:b:2,").unwrap().len(), 2);
     }
 
     #[test]
@@ -154,6 +155,6 @@ mod tests {
             let error = text.parse::<Remote>().unwrap_err().to_string();
             assert!(error.contains(&format!("{text:?}")), "{error}");
         }
-        assert!(Remote::list(" ,").is_err());
+        assert!(Remote::parse_list(" ,").is_err());
     }
 }

@@ -48,7 +48,7 @@ impl MonitorMethod {
 #[derive(Debug)]
 pub(crate) struct Feed {
     id: u64,
-    wanted: Vec<MonitorTable>,
+    monitored_tables: Vec<MonitorTable>,
     state: Mutex<State>,
     generation: watch::Sender<u64>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Feed {
 struct State {
     tables: Option<Arc<Tables>>,
     /// The ID of the last transaction in `tables`; nil if the server does not report it.
-    last: Uuid,
+    last_transaction: Uuid,
     layout: Layout,
     refusal: Option<Refusal>,
 }
@@ -82,7 +82,7 @@ pub(crate) struct TableRequest {
 
 impl Feed {
     pub(crate) fn new(id: u64, wanted: Vec<MonitorTable>) -> Self {
-        Feed { id, wanted, state: Mutex::default(), generation: watch::channel(0).0 }
+        Feed { id, monitored_tables: wanted, state: Mutex::default(), generation: watch::channel(0).0 }
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -103,15 +103,19 @@ impl Feed {
 
     /// The parameters for a server with this schema: the tables, and the last known transaction. If the schema has
     /// changed, everything is loaded again.
-    pub(crate) fn request(&self, schema: &Schema, method: MonitorMethod) -> (BTreeMap<Name, Vec<TableRequest>>, Uuid) {
-        let layout = layout(&self.wanted, schema);
+    pub(crate) fn prepare_request(
+        &self,
+        schema: &Schema,
+        method: MonitorMethod,
+    ) -> (BTreeMap<Name, Vec<TableRequest>>, Uuid) {
+        let layout = layout(&self.monitored_tables, schema);
         let mut state = self.state.lock();
         state.refusal = None;
         if state.layout != layout || state.tables.is_none() {
-            state.last = Uuid::nil();
+            state.last_transaction = Uuid::nil();
             state.layout = layout;
         }
-        let asked = self.wanted.iter().filter_map(|wanted| {
+        let asked = self.monitored_tables.iter().filter_map(|wanted| {
             let columns = state.layout.get(&wanted.table)?.iter().map(|c| c.name.clone()).collect();
             let where_ = match method {
                 MonitorMethod::Since | MonitorMethod::Cond => wanted.where_.clone(),
@@ -119,30 +123,30 @@ impl Feed {
             };
             Some((wanted.table.clone(), vec![TableRequest { columns, where_ }]))
         });
-        (asked.collect(), state.last)
+        (asked.collect(), state.last_transaction)
     }
 
     /// Applies the reply; true if it had only the changes since the last known transaction. Does not wake waiters yet:
-    /// see [`Feed::announce`].
-    pub(crate) fn begin(&self, method: MonitorMethod, answer: &[u8], epoch: u64) -> Result<bool, String> {
-        let (found, last, updates) = match method {
+    /// see [`Feed::notify_waiters`].
+    pub(crate) fn apply_initial_reply(&self, method: MonitorMethod, answer: &[u8], epoch: u64) -> Result<bool, String> {
+        let (is_resumed, last, updates) = match method {
             MonitorMethod::Since => parse::<(bool, Uuid, Updates)>(answer)?,
             MonitorMethod::Cond => (false, Uuid::nil(), parse(answer)?),
             MonitorMethod::Plain => (false, Uuid::nil(), parse::<OldUpdates>(answer)?.into()),
         };
         let mut state = self.state.lock();
-        let mut tables = if found { state.tables.clone().unwrap_or_default() } else { Arc::default() };
-        let now = Arc::make_mut(&mut tables);
-        now.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
-        now.epoch = epoch;
-        apply(now, &state.layout, updates)?;
+        let mut tables = if is_resumed { state.tables.clone().unwrap_or_default() } else { Arc::default() };
+        let updated = Arc::make_mut(&mut tables);
+        updated.generation = state.tables.as_ref().map_or(0, |t| t.generation) + 1;
+        updated.epoch = epoch;
+        apply(updated, &state.layout, updates)?;
         state.tables = Some(tables);
-        state.last = last;
-        Ok(found)
+        state.last_transaction = last;
+        Ok(is_resumed)
     }
 
     /// Wakes everyone who waits for a change.
-    pub(crate) fn announce(&self) {
+    pub(crate) fn notify_waiters(&self) {
         let generation = self.tables().map_or(0, |tables| tables.generation);
         self.generation.send_replace(generation);
     }
@@ -154,19 +158,19 @@ impl Feed {
         let Some(tables) = tables else { return Err("an update for tables that are not loaded yet".into()) };
         check(tables, layout, &updates)?;
         // Copies only if somebody still reads the old tables, and then only the tables that change.
-        let now = Arc::make_mut(tables);
-        now.generation += 1;
-        apply(now, layout, updates)?;
-        state.last = last.unwrap_or_default();
+        let updated = Arc::make_mut(tables);
+        updated.generation += 1;
+        apply(updated, layout, updates)?;
+        state.last_transaction = last.unwrap_or_default();
         drop(state);
-        self.announce();
+        self.notify_waiters();
         Ok(())
     }
 
     /// Records that the server refused the monitor.
-    pub(crate) fn refuse(&self, refusal: Refusal) {
+    pub(crate) fn record_refusal(&self, refusal: Refusal) {
         self.state.lock().refusal = Some(refusal);
-        self.announce();
+        self.notify_waiters();
     }
 }
 
@@ -216,7 +220,9 @@ fn apply(tables: &mut Tables, layout: &Layout, updates: Updates) -> Result<(), S
         let table: &mut Table = Arc::make_mut(tables.tables.entry(name.clone()).or_default());
         for (id, change) in rows {
             match change {
-                Change::Initial(row) | Change::Insert(row) => drop(table.insert(id, Arc::new(complete(columns, row)))),
+                Change::Initial(row) | Change::Insert(row) => {
+                    drop(table.insert(id, Arc::new(with_default_columns(columns, row))))
+                }
                 Change::Delete(()) => drop(table.remove(&id)),
                 Change::Modify(changed) => {
                     if let Some(row) = table.get_mut(&id) {
@@ -230,7 +236,7 @@ fn apply(tables: &mut Tables, layout: &Layout, updates: Updates) -> Result<(), S
 }
 
 /// A row with all its columns. All rows share the column names of the layout.
-fn complete(columns: &[Column], mut row: Row) -> Row {
+fn with_default_columns(columns: &[Column], mut row: Row) -> Row {
     columns.iter().map(|c| (c.name.clone(), row.remove(&c.name).unwrap_or_else(|| c.default.clone()))).collect()
 }
 
@@ -238,7 +244,7 @@ fn modify(row: &mut Row, columns: &[Column], changed: Row) {
     for (name, difference) in changed {
         let Ok(at) = columns.binary_search_by(|c| c.name.cmp(&name)) else { continue };
         if let (Some(column), Some(value)) = (columns.get(at), row.get_mut(&name)) {
-            value.apply(difference, column.single);
+            value.apply_difference(difference, column.single);
         }
     }
 }

@@ -43,15 +43,15 @@ pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
     if used.is_empty() && !net.ports.iter().any(|port| port.acls.is_some()) {
         return;
     }
-    baseline(rows, net);
+    add_baseline_rules(rows, net);
     let lists: Vec<&AccessList> = used.into_iter().filter_map(|name| facts.lists.get(name)).collect();
     sets::add(rows, facts, net, lists.iter().copied());
     for list in lists {
-        group(rows, facts, net, list);
+        add_port_group(rows, facts, net, list);
     }
     for port in &net.ports {
         let Some(acls) = &port.acls else { continue };
-        defaults(rows, net, port, acls);
+        add_default_rules(rows, net, port, acls);
     }
 }
 
@@ -64,29 +64,35 @@ fn router_port(net: &Network) -> String {
     format!("{}-ls-int-lsp-router", net.prefix())
 }
 
-fn group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
+fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
     let key = net.key(&format!("acl/{}", list.number));
     let name = group_name(list.number, net.number);
-    rows.add(Table::PortGroup, key.as_str()).text("name", name.as_str());
+    rows.add(Table::PortGroup, key.as_str()).set_text("name", name.as_str());
     let members = net.ports.iter().filter(|p| p.acls.as_ref().is_some_and(|g| g.lists.contains(&list.name)));
     let mut has_migrating_port = false;
     for port in members {
-        rows.add(Table::PortGroup, key.as_str()).refer("ports", net.key(&format!("port/{}", port.key)));
+        rows.add(Table::PortGroup, key.as_str()).add_reference("ports", net.key(&format!("port/{}", port.key)));
         has_migrating_port |= is_migrating(port);
     }
     for rule in &list.rules {
-        let Some(condition) = terms::matching(facts, net, rule.direction, &rule.terms) else { continue };
+        let Some(condition) = terms::match_expression(facts, net, rule.direction, &rule.terms) else { continue };
         let side = port_field(rule.direction);
-        let word = direction_name(rule.direction);
-        let id = format!("acl/{}/{word}/{}", list.number, rule.index);
+        let direction_label = direction_name(rule.direction);
+        let id = format!("acl/{}/{direction_label}/{}", list.number, rule.index);
         let text = if condition.is_empty() {
             format!("{side} == @{name}")
         } else {
             format!("{side} == @{name} && {condition}")
         };
-        let log = rule.logged.then(|| format!("basalt_acl{}-{word}-{}", list.number, rule.index));
+        let log = rule.logged.then(|| format!("basalt_acl{}-{direction_label}-{}", list.number, rule.index));
         let action = action_during_migration(has_migrating_port, rule.direction, rule.action);
-        let row = AclRow { direction: rule.direction, priority: priority(rule.action), text, action, log };
+        let row = AclRow {
+            direction: rule.direction,
+            priority: priority(rule.action),
+            condition: text,
+            action,
+            log_name: log,
+        };
         row.add(rows, Table::PortGroup, &key, net.key(&id));
     }
 }
@@ -129,10 +135,10 @@ fn priority(action: Action) -> i64 {
 struct AclRow {
     direction: Direction,
     priority: i64,
-    text: String,
+    condition: String,
     action: Action,
     /// The name in the log; `None` to log nothing.
-    log: Option<String>,
+    log_name: Option<String>,
 }
 
 impl AclRow {
@@ -144,35 +150,35 @@ impl AclRow {
             Action::Reject => "reject",
         };
         let row = rows.add(Table::Acl, key.as_str());
-        row.integer("priority", self.priority).text("match", self.text).text("action", action);
+        row.set_integer("priority", self.priority).set_text("match", self.condition).set_text("action", action);
         let direction = match self.direction {
             Direction::Ingress => "to-lport",
             Direction::Egress => "from-lport",
         };
-        row.text("direction", direction);
-        row.boolean("log", self.log.is_some());
-        if let Some(name) = self.log {
-            row.texts("name", [name]).texts("severity", ["info"]);
+        row.set_text("direction", direction);
+        row.set_boolean("log", self.log_name.is_some());
+        if let Some(name) = self.log_name {
+            row.set_texts("name", [name]).set_texts("severity", ["info"]);
         }
-        rows.add(table, holder).refer("acls", key);
+        rows.add(table, holder).add_reference("acls", key);
     }
 }
 
-fn defaults(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
+fn add_default_rules(rows: &mut Rows, net: &Network, port: &Port, acls: &PortAcls) {
     let group = net.key("group");
     for (direction, (action, log)) in [(Direction::Ingress, acls.ingress), (Direction::Egress, acls.egress)] {
-        let word = direction_name(direction);
+        let direction_label = direction_name(direction);
         // The name of a log entry is limited to 63 characters. The port is in the entry itself.
-        let log = log.then(|| format!("basalt_net{}-default-{word}", net.number));
+        let log = log.then(|| format!("basalt_net{}-default-{direction_label}", net.number));
         let text = format!("{} == \"{}\"", port_field(direction), port.name);
         let action = action_during_migration(is_migrating(port), direction, action);
-        let row = AclRow { direction, priority: 100, text, action, log };
-        row.add(rows, Table::PortGroup, &group, net.key(&format!("acl-default/{}/{word}", port.key)));
+        let row = AclRow { direction, priority: 100, condition: text, action, log_name: log };
+        row.add(rows, Table::PortGroup, &group, net.key(&format!("acl-default/{}/{direction_label}", port.key)));
     }
 }
 
 /// Traffic that is allowed whatever the lists say.
-fn baseline(rows: &mut Rows, net: &Network) {
+fn add_baseline_rules(rows: &mut Rows, net: &Network) {
     use Direction::{Egress, Ingress};
     let router = router_port(net);
     let mut lines = Vec::new();
@@ -206,7 +212,7 @@ fn baseline(rows: &mut Rows, net: &Network) {
     }
     lines.extend(out.into_iter().map(|(word, text)| (Egress, word, text)));
     for (direction, what, text) in lines {
-        let row = AclRow { direction, priority: 200, text, action: Action::Allow, log: None };
+        let row = AclRow { direction, priority: 200, condition: text, action: Action::Allow, log_name: None };
         let key = net.key(&format!("acl-baseline/{what}/{}", direction_name(direction)));
         row.add(rows, Table::LogicalSwitch, &net.key("ls-int"), key);
     }

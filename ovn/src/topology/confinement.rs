@@ -28,24 +28,24 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     }
     let all_ports = confinement.tenants.iter().flat_map(|tenant| &tenant.ports);
     let all = Group::add(rows, net, "confined".to_owned(), all_ports);
-    let protected = all.destinations(rows, "protected", &confinement.protected);
+    let protected = all.add_destination_sets(rows, "protected", &confinement.protected);
     all.add_rule(rows, "protected", Verdict::Drop, &protected);
-    let routers = all.destinations(rows, "routers", &confinement.router_listeners);
+    let routers = all.add_destination_sets(rows, "routers", &confinement.router_listeners);
     all.add_rule(rows, "routers", Verdict::Allow, &routers);
-    for (name, condition) in exceptions(net) {
+    for (name, condition) in always_allowed(net) {
         all.add_rule(rows, &name, Verdict::Allow, &condition);
     }
     for tenant in &confinement.tenants {
         // Project names may contain characters that OVN's match language does not allow in names.
         let digits: String = tenant.project.as_str().bytes().map(|byte| format!("{byte:02x}")).collect();
         let group = Group::add(rows, net, format!("tenant{digits}"), tenant.ports.iter());
-        let reachable = group.destinations(rows, "reachable", &tenant.reachable);
+        let reachable = group.add_destination_sets(rows, "reachable", &tenant.reachable);
         group.add_rule(rows, "reachable", Verdict::Allow, &reachable);
     }
 }
 
 /// Returns the traffic that all confined interfaces may send, by the name of its rule.
-fn exceptions(net: &Network) -> BTreeMap<String, String> {
+fn always_allowed(net: &Network) -> BTreeMap<String, String> {
     let mut exceptions = BTreeMap::new();
     for (name, condition) in [
         ("neighbours", "nd || nd_rs || (icmp6 && icmp6.type == {131, 132, 143} && ip6.dst == ff02::/16)"),
@@ -99,15 +99,15 @@ impl Group {
     fn add<'a>(rows: &mut Rows, net: &Network, label: String, ports: impl Iterator<Item = &'a String>) -> Self {
         let group = Group { key: net.key(&label), name: format!("basalt_net{}_{label}", net.number) };
         let row = rows.add(Table::PortGroup, group.key.as_str());
-        row.text("name", group.name.as_str());
+        row.set_text("name", group.name.as_str());
         for port in ports {
-            row.refer("ports", net.key(&format!("port/{port}")));
+            row.add_reference("ports", net.key(&format!("port/{port}")));
         }
         group
     }
 
     /// Adds the address sets for these subnets, and returns the match for packets to them.
-    fn destinations(&self, rows: &mut Rows, label: &str, subnets: &[IpNet]) -> String {
+    fn add_destination_sets(&self, rows: &mut Rows, label: &str, subnets: &[IpNet]) -> String {
         let mut matches = Vec::new();
         for wanted in ["ip4", "ip6"] {
             let of_family = subnets.iter().filter(|subnet| family(subnet.addr()) == wanted);
@@ -118,7 +118,7 @@ impl Group {
             let name = format!("{}_{label}_{wanted}", self.name);
             matches.push(format!("{wanted}.dst == ${name}"));
             let row = rows.add(Table::AddressSet, format!("{}/{label}-{wanted}", self.key));
-            row.text("name", name).texts("addresses", addresses);
+            row.set_text("name", name).set_texts("addresses", addresses);
         }
         matches.join(" || ")
     }
@@ -134,9 +134,9 @@ impl Group {
         };
         let key = format!("{}/rule/{label}", self.key);
         let row = rows.add(Table::Acl, key.as_str());
-        row.integer("priority", priority).text("direction", "from-lport").text("action", action);
-        row.text("match", format!("inport == @{} && ({condition})", self.name));
+        row.set_integer("priority", priority).set_text("direction", "from-lport").set_text("action", action);
+        row.set_text("match", format!("inport == @{} && ({condition})", self.name));
         row.put("options", "apply-after-lb", "true");
-        rows.add(Table::PortGroup, self.key.as_str()).refer("acls", key);
+        rows.add(Table::PortGroup, self.key.as_str()).add_reference("acls", key);
     }
 }

@@ -11,10 +11,10 @@ use crate::northbound::Release;
 
 /// The desired rows; recomputed only if a change affects networks.
 #[derive(Debug)]
-pub struct Desired {
+pub struct DesiredRowsCache {
     owner: Uuid,
     /// Whether a port may be bound to several chassis.
-    several_chassis: bool,
+    allows_several_chassis: bool,
     cached: Option<Cached>,
 }
 
@@ -25,33 +25,33 @@ struct Cached {
     rows: Arc<Rows>,
 }
 
-impl Desired {
+impl DesiredRowsCache {
     /// Creates an empty cache for the rows of the cluster `owner`.
     pub fn new(owner: Uuid) -> Self {
-        Desired { owner, several_chassis: true, cached: None }
+        DesiredRowsCache { owner, allows_several_chassis: true, cached: None }
     }
 
     /// Makes the rows fit the release of northd that reads them; an unknown one counts as new.
-    pub fn adapt(&mut self, northd: Option<Release>) {
-        let several = northd.is_none_or(|release| release >= Release::SEVERAL_CHASSIS);
-        if several != self.several_chassis {
-            self.several_chassis = several;
+    pub fn set_northd_release(&mut self, northd: Option<Release>) {
+        let several = northd.is_none_or(|release| release >= Release::FIRST_WITH_MULTI_CHASSIS);
+        if several != self.allows_several_chassis {
+            self.allows_several_chassis = several;
             self.cached = None;
         }
     }
 
     /// The rows, if the state has not changed since they were computed.
-    pub fn known(&self, version: Version) -> Option<Arc<Rows>> {
+    pub fn cached_rows(&self, version: Version) -> Option<Arc<Rows>> {
         self.cached.as_ref().filter(|cached| cached.version == version).map(|cached| Arc::clone(&cached.rows))
     }
 
     /// The rows for `view`. With many ports, computing them takes some milliseconds.
-    pub fn look(&mut self, view: &StateView) -> Arc<Rows> {
-        if let Some(rows) = self.known(view.version) {
+    pub fn compute_rows(&mut self, view: &StateView) -> Arc<Rows> {
+        if let Some(rows) = self.cached_rows(view.version) {
             return rows;
         }
         let mut facts = read(view);
-        if !self.several_chassis {
+        if !self.allows_several_chassis {
             facts.keep_first_chassis();
         }
         let same = self.cached.take().filter(|cached| cached.facts == facts);

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use basalt_model::acl::{Action, Direction, Terms};
+use basalt_model::acl::{Action, Direction, ParsedRule};
 use basalt_model::device::Rates;
-use basalt_model::network::balance::{HealthCheck, Mapped};
+use basalt_model::network::balance::{HealthCheck, PortMapping};
 use basalt_model::restriction::confinement::Service;
 use basalt_model::{AclKey, Mac, NetworkKey, PeerName, ProjectName, SetKey};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -15,12 +15,12 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 pub struct Facts {
     pub networks: Vec<Network>,
     pub lists: BTreeMap<AclKey, AccessList>,
-    pub sets: BTreeMap<SetKey, Set>,
+    pub sets: BTreeMap<SetKey, AddressSet>,
 }
 
 /// How guests get their IPv6 addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Mode6 {
+pub enum Ipv6Mode {
     /// Guests configure their addresses by SLAAC.
     #[default]
     Slaac,
@@ -42,15 +42,15 @@ pub struct Network {
     pub gateway4: Option<Ipv4Net>,
     pub gateway6: Option<Ipv6Net>,
     /// Duration of a DHCP lease in seconds; `None` if DHCP is off.
-    pub lease4: Option<u32>,
-    pub mode6: Mode6,
+    pub dhcp4_lease_secs: Option<u32>,
+    pub mode6: Ipv6Mode,
     pub mtu: u32,
     pub domain: String,
-    pub search: Vec<String>,
+    pub search_domains: Vec<String>,
     /// Name servers announced to guests.
     pub resolvers: Vec<IpAddr>,
     /// `None` for an isolated network.
-    pub outside: Option<Outside>,
+    pub uplink: Option<UplinkConnection>,
     pub ports: Vec<Port>,
     pub listeners: Vec<Listener>,
     pub peers: Vec<Peering>,
@@ -68,7 +68,7 @@ pub struct Confinement {
     /// The ports that members publish on protected addresses.
     pub services: Vec<Service>,
     /// The keys of the ports whose names a tenant must not resolve.
-    pub unnamed: BTreeSet<String>,
+    pub ports_without_dns: BTreeSet<String>,
 }
 
 /// A restricted project on a network.
@@ -83,7 +83,7 @@ pub struct Tenant {
 
 /// The connection of a network to its uplink.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outside {
+pub struct UplinkConnection {
     /// The uplink's name in the chassis' bridge mappings (`ovn-bridge-mappings`).
     pub uplink: String,
     /// The router's addresses on the uplink.
@@ -104,18 +104,18 @@ pub struct Port {
     /// The last part of the key of its row.
     pub key: String,
     /// The instance's name in DNS, without the domain.
-    pub host: String,
+    pub hostname: String,
     pub mac: Mac,
     pub ipv4: Option<Ipv4Addr>,
     pub ipv6: Option<Ipv6Addr>,
     /// Subnets behind the guest that are routed to it.
     pub routes: Vec<IpNet>,
     /// The guest's addresses on the uplink for which the router answers ARP and neighbour solicitations.
-    pub proxied: BTreeSet<IpAddr>,
+    pub proxied_addresses: BTreeSet<IpAddr>,
     /// Chassis where it may be bound; several while its instance moves. OVN before 22.06 gets only the first one.
     pub chassis: Vec<String>,
     /// Whether frames with other source addresses are dropped.
-    pub secured: bool,
+    pub has_port_security: bool,
     /// Whether it is cut off from other isolated interfaces of the network.
     pub isolated: bool,
     /// Rate limits; priorities are not supported on these networks.
@@ -134,7 +134,7 @@ pub struct AccessList {
 
 /// An address set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Set {
+pub struct AddressSet {
     pub number: u32,
     pub nets: BTreeSet<IpNet>,
 }
@@ -147,7 +147,7 @@ pub struct AccessRule {
     pub direction: Direction,
     pub action: Action,
     pub logged: bool,
-    pub terms: Terms,
+    pub terms: ParsedRule,
 }
 
 /// The access control lists of an interface, its network's included.
@@ -164,11 +164,11 @@ pub struct PortAcls {
 pub struct Listener {
     pub address: IpAddr,
     /// The target of all traffic to ports that are not listed.
-    pub rest: Option<IpAddr>,
-    pub ports: Vec<Mapped>,
-    pub check: Option<HealthCheck>,
+    pub default_target: Option<IpAddr>,
+    pub ports: Vec<PortMapping>,
+    pub health_check: Option<HealthCheck>,
     /// Whether the router answers ARP and neighbour solicitations for the address on the uplink.
-    pub answered: bool,
+    pub answers_neighbour_requests: bool,
 }
 
 /// A peering that is configured on both sides, seen from one of them.
@@ -193,7 +193,7 @@ impl Facts {
 impl Network {
     /// The prefix of the names of its rows.
     pub fn prefix(&self) -> String {
-        basalt_model::network::prefix(self.number)
+        basalt_model::network::northbound_prefix(self.number)
     }
 
     /// The key of one of its rows.
@@ -202,7 +202,7 @@ impl Network {
     }
 
     /// Everything inside the network: its subnets, and the subnets routed to its interfaces.
-    pub fn inside(&self) -> impl Iterator<Item = IpNet> {
+    pub fn internal_subnets(&self) -> impl Iterator<Item = IpNet> {
         self.subnets().chain(self.ports.iter().flat_map(|port| port.routes.iter().copied()))
     }
 
@@ -215,19 +215,19 @@ impl Network {
 
 /// Gateway priorities of chassis for one network. They differ between networks, to spread the load, and that of a
 /// chassis hardly depends on which others there are.
-pub fn priorities(group: &str, chassis: impl IntoIterator<Item = String>) -> Vec<(String, u16)> {
+pub fn gateway_priorities(group: &str, chassis: impl IntoIterator<Item = String>) -> Vec<(String, u16)> {
     let mut names: Vec<String> = chassis.into_iter().collect();
     names.sort();
     names.dedup();
     let mut taken = BTreeSet::new();
-    let mut given = |name: &str| {
+    let mut assign_priority = |name: &str| {
         let mut number = (hash(&format!("{group}/{name}")) % 32_767) as u16;
         while !taken.insert(number) {
             number = (number + 1) % 32_767;
         }
         number + 1
     };
-    names.into_iter().map(|name| (name.clone(), given(&name))).collect()
+    names.into_iter().map(|name| (name.clone(), assign_priority(&name))).collect()
 }
 
 /// FNV-1a with a final mixing step. Unlike the standard library's hash, it is the same on every member and in every
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn gateways_are_spread_and_stable() {
-        let of = |group: &str, names: &[&str]| priorities(group, names.iter().map(|n| (*n).to_owned()));
+        let of = |group: &str, names: &[&str]| gateway_priorities(group, names.iter().map(|n| (*n).to_owned()));
         let first = |group: &str| of(group, &["a", "b", "c"]).into_iter().max_by_key(|(_, p)| *p).map(|(name, _)| name);
         let mut counts = BTreeMap::new();
         for number in 0..300 {

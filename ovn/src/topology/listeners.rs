@@ -13,8 +13,8 @@ use crate::nb::{Rows, Table};
 /// Adds the rows of one network.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
     for listener in &net.listeners {
-        if let Some(target) = listener.rest {
-            let row = Balancer { net, listener, word: "rest", protocol: None };
+        if let Some(target) = listener.default_target {
+            let row = Balancer { net, listener, name_suffix: "rest", protocol: None };
             row.add(rows, &BTreeMap::from([(address(listener.address), vec![address(target)])]));
         }
         for protocol in [Transport::Tcp, Transport::Udp] {
@@ -27,7 +27,7 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
                 })
                 .collect();
             if !vips.is_empty() {
-                Balancer { net, listener, word, protocol: Some(word) }.add(rows, &vips);
+                Balancer { net, listener, name_suffix: word, protocol: Some(word) }.add(rows, &vips);
             }
         }
     }
@@ -45,7 +45,7 @@ fn socket_address(ip: IpAddr, port: u16) -> String {
 struct Balancer<'a> {
     net: &'a Network,
     listener: &'a Listener,
-    word: &'static str,
+    name_suffix: &'static str,
     protocol: Option<&'static str>,
 }
 
@@ -53,42 +53,43 @@ impl Balancer<'_> {
     fn add(&self, rows: &mut Rows, vips: &BTreeMap<String, Vec<String>>) {
         let net = self.net;
         let address = self.listener.address;
-        let key = net.key(&format!("lb/{address}/{}", self.word));
+        let key = net.key(&format!("lb/{address}/{}", self.name_suffix));
         let row = rows.add(Table::LoadBalancer, key.as_str());
-        row.text("name", format!("{}-lb-{address}-{}", net.prefix(), self.word)).texts("protocol", self.protocol);
+        row.set_text("name", format!("{}-lb-{address}-{}", net.prefix(), self.name_suffix))
+            .set_texts("protocol", self.protocol);
         for (vip, targets) in vips {
             row.put("vips", vip.as_str(), targets.join(","));
         }
         // The address is not one of the router's, but it must answer ARP and neighbour solicitations for it.
-        if self.listener.answered {
+        if self.listener.answers_neighbour_requests {
             row.put("options", "neighbor_responder", "all");
         }
-        if let Some(check) = self.listener.check
+        if let Some(check) = self.listener.health_check
             && self.protocol.is_some()
             && address.is_ipv4()
         {
             self.add_health_checks(rows, &key, vips, check);
         }
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("load_balancer", key.as_str());
-        rows.add(Table::LogicalSwitch, net.key("ls-int")).refer("load_balancer", key);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("load_balancer", key.as_str());
+        rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("load_balancer", key);
     }
 
     /// Only backends that are interfaces of ours are checked; OVN cannot check others.
     fn add_health_checks(&self, rows: &mut Rows, key: &str, vips: &BTreeMap<String, Vec<String>>, check: HealthCheck) {
         let Some(from) = self.net.gateway4.map(subnet::health_check_address) else { return };
         for port in &self.net.ports {
-            let Some(ip) = port.ipv4.filter(|ip| self.listener.leads_to((*ip).into())) else { continue };
+            let Some(ip) = port.ipv4.filter(|ip| self.listener.forwards_to((*ip).into())) else { continue };
             rows.add(Table::LoadBalancer, key).put("ip_port_mappings", ip.to_string(), format!("{}:{from}", port.name));
         }
         for vip in vips.keys() {
             let own = format!("{key}/check/{vip}");
             let row = rows.add(Table::HealthCheck, own.as_str());
-            row.text("vip", vip.as_str());
+            row.set_text("vip", vip.as_str());
             row.put("options", "interval", check.interval.to_string());
             row.put("options", "timeout", check.timeout.to_string());
             row.put("options", "success_count", check.success_count.to_string());
             row.put("options", "failure_count", check.failure_count.to_string());
-            rows.add(Table::LoadBalancer, key).refer("health_check", own);
+            rows.add(Table::LoadBalancer, key).add_reference("health_check", own);
         }
     }
 }

@@ -3,48 +3,50 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::facts::{Mode6, Network};
+use super::facts::{Ipv6Mode, Network};
 use crate::nb::{Rows, Table};
 
 /// Adds the rows.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
-    router(rows, net);
-    switch(rows, net);
-    dhcp4(rows, net);
-    dhcp6(rows, net);
-    names(rows, net);
-    sources(rows, net);
+    add_router(rows, net);
+    add_switch(rows, net);
+    add_dhcp4_options(rows, net);
+    add_dhcp6_options(rows, net);
+    add_dns_records(rows, net);
+    add_source_policies(rows, net);
 }
 
-fn router(rows: &mut Rows, net: &Network) {
+fn add_router(rows: &mut Rows, net: &Network) {
     let prefix = net.prefix();
     let router = rows.add(Table::LogicalRouter, net.key("lr"));
-    router.text("name", format!("{prefix}-lr")).put("external_ids", "basalt_network", net.name.to_string());
+    router.set_text("name", format!("{prefix}-lr")).put("external_ids", "basalt_network", net.name.to_string());
     // The router resolves neighbours when it needs them, instead of trusting unsolicited ARP requests.
     router.put("options", "always_learn_from_arp_request", "false").put("options", "dynamic_neigh_routers", "true");
     if net.gateway4.is_none() && net.gateway6.is_none() {
         return;
     }
-    router.refer("ports", net.key("lrp-int"));
+    router.add_reference("ports", net.key("lrp-int"));
     let gateways = net.gateway4.iter().map(ToString::to_string).chain(net.gateway6.iter().map(ToString::to_string));
     let port = rows.add(Table::LogicalRouterPort, net.key("lrp-int"));
-    port.text("name", format!("{prefix}-lr-lrp-int")).text("mac", net.mac.to_string()).texts("networks", gateways);
+    port.set_text("name", format!("{prefix}-lr-lrp-int"))
+        .set_text("mac", net.mac.to_string())
+        .set_texts("networks", gateways);
     port.put("options", "gateway_mtu", net.mtu.to_string());
     if net.gateway6.is_some() {
-        advertise(port, net);
+        configure_router_advertisements(port, net);
     }
 }
 
-fn advertise(port: &mut crate::nb::Row, net: &Network) {
+fn configure_router_advertisements(port: &mut crate::nb::Row, net: &Network) {
     let mode = match net.mode6 {
-        Mode6::Slaac => "slaac",
-        Mode6::Stateless => "dhcpv6_stateless",
-        Mode6::Stateful => "dhcpv6_stateful",
+        Ipv6Mode::Slaac => "slaac",
+        Ipv6Mode::Stateless => "dhcpv6_stateless",
+        Ipv6Mode::Stateful => "dhcpv6_stateful",
     };
     let column = "ipv6_ra_configs";
     port.put(column, "send_periodic", "true").put(column, "address_mode", mode).put(column, "mtu", net.mtu.to_string());
     port.put(column, "min_interval", "30").put(column, "max_interval", "60");
-    let search = search(net);
+    let search = search_domains(net);
     if !search.is_empty() {
         port.put(column, "dnssl", search.join(","));
     }
@@ -54,15 +56,17 @@ fn advertise(port: &mut crate::nb::Row, net: &Network) {
     }
 }
 
-fn switch(rows: &mut Rows, net: &Network) {
+fn add_switch(rows: &mut Rows, net: &Network) {
     let prefix = net.prefix();
     let routed = net.gateway4.is_some() || net.gateway6.is_some();
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
-    switch.text("name", format!("{prefix}-ls-int")).put("external_ids", "basalt_network", net.name.to_string());
+    switch.set_text("name", format!("{prefix}-ls-int")).put("external_ids", "basalt_network", net.name.to_string());
     if routed {
-        switch.refer("ports", net.key("ls-int-lsp-router"));
+        switch.add_reference("ports", net.key("ls-int-lsp-router"));
         let port = rows.add(Table::LogicalSwitchPort, net.key("ls-int-lsp-router"));
-        port.text("name", format!("{prefix}-ls-int-lsp-router")).text("type", "router").texts("addresses", ["router"]);
+        port.set_text("name", format!("{prefix}-ls-int-lsp-router"))
+            .set_text("type", "router")
+            .set_texts("addresses", ["router"]);
         port.put("options", "router-port", format!("{prefix}-lr-lrp-int"));
     }
 }
@@ -79,18 +83,18 @@ fn resolvers(net: &Network, v4: bool) -> Vec<String> {
     if configured.is_empty() { own.into_iter().collect() } else { configured }
 }
 
-fn search(net: &Network) -> Vec<&str> {
-    if net.search.is_empty() {
+fn search_domains(net: &Network) -> Vec<&str> {
+    if net.search_domains.is_empty() {
         Some(net.domain.as_str()).filter(|domain| !domain.is_empty()).into_iter().collect()
     } else {
-        net.search.iter().map(String::as_str).collect()
+        net.search_domains.iter().map(String::as_str).collect()
     }
 }
 
-fn dhcp4(rows: &mut Rows, net: &Network) {
-    let (Some(gateway), Some(lease)) = (net.gateway4, net.lease4) else { return };
+fn add_dhcp4_options(rows: &mut Rows, net: &Network) {
+    let (Some(gateway), Some(lease)) = (net.gateway4, net.dhcp4_lease_secs) else { return };
     let options = rows.add(Table::DhcpOptions, net.key("dhcp4"));
-    options.text("cidr", gateway.trunc().to_string());
+    options.set_text("cidr", gateway.trunc().to_string());
     let own = gateway.addr().to_string();
     options.put("options", "server_id", own.as_str()).put("options", "server_mac", net.mac.to_string());
     options.put("options", "lease_time", lease.to_string()).put("options", "router", own);
@@ -99,31 +103,31 @@ fn dhcp4(rows: &mut Rows, net: &Network) {
     if !net.domain.is_empty() {
         options.put("options", "domain_name", format!("\"{}\"", net.domain));
     }
-    if !net.search.is_empty() {
-        options.put("options", "domain_search_list", format!("\"{}\"", net.search.join(",")));
+    if !net.search_domains.is_empty() {
+        options.put("options", "domain_search_list", format!("\"{}\"", net.search_domains.join(",")));
     }
 }
 
-fn dhcp6(rows: &mut Rows, net: &Network) {
+fn add_dhcp6_options(rows: &mut Rows, net: &Network) {
     let Some(gateway) = net.gateway6 else { return };
     match net.mode6 {
-        Mode6::Slaac => return,
-        Mode6::Stateless | Mode6::Stateful => {}
+        Ipv6Mode::Slaac => return,
+        Ipv6Mode::Stateless | Ipv6Mode::Stateful => {}
     }
     let options = rows.add(Table::DhcpOptions, net.key("dhcp6"));
-    options.text("cidr", gateway.trunc().to_string()).put("options", "server_id", net.mac.to_string());
+    options.set_text("cidr", gateway.trunc().to_string()).put("options", "server_id", net.mac.to_string());
     options.put("options", "dns_server", format!("{{{}}}", resolvers(net, false).join(", ")));
-    let search = search(net);
+    let search = search_domains(net);
     if !search.is_empty() {
         options.put("options", "domain_search", format!("\"{}\"", search.join(",")));
     }
-    if net.mode6 == Mode6::Stateless {
+    if net.mode6 == Ipv6Mode::Stateless {
         options.put("options", "dhcpv6_stateless", "true");
     }
 }
 
 /// DNS records of instances. If two instances of different projects have the same name, the older one gets the record.
-fn names(rows: &mut Rows, net: &Network) {
+fn add_dns_records(rows: &mut Rows, net: &Network) {
     if net.domain.is_empty() {
         return;
     }
@@ -131,11 +135,11 @@ fn names(rows: &mut Rows, net: &Network) {
     for port in &net.ports {
         let addresses = port.ipv4.iter().map(ToString::to_string).chain(port.ipv6.iter().map(ToString::to_string));
         let addresses: Vec<String> = addresses.collect();
-        if addresses.is_empty() || net.confinement.unnamed.contains(&port.key) {
+        if addresses.is_empty() || net.confinement.ports_without_dns.contains(&port.key) {
             continue;
         }
         let instance = port.key.split('/').next().unwrap_or_default();
-        let name = format!("{}.{}", port.host, net.domain).to_lowercase();
+        let name = format!("{}.{}", port.hostname, net.domain).to_lowercase();
         let held = records.entry(name).or_insert_with(|| (instance, Vec::new()));
         if held.0 == instance {
             held.1.extend(addresses);
@@ -144,7 +148,7 @@ fn names(rows: &mut Rows, net: &Network) {
     if records.is_empty() {
         return;
     }
-    rows.add(Table::LogicalSwitch, net.key("ls-int")).refer("dns_records", net.key("dns"));
+    rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("dns_records", net.key("dns"));
     let row = rows.add(Table::Dns, net.key("dns"));
     for (name, (_, addresses)) in records {
         row.put("records", name, addresses.join(" "));
@@ -153,10 +157,10 @@ fn names(rows: &mut Rows, net: &Network) {
 
 /// The router only accepts packets from inside with an internal source address. Peers and access lists use the same
 /// sets.
-fn sources(rows: &mut Rows, net: &Network) {
+fn add_source_policies(rows: &mut Rows, net: &Network) {
     let name = |family: &str| format!("basalt_net{}_routes_{family}", net.number);
     let inport = format!("inport == \"{}-lr-lrp-int\"", net.prefix());
-    let inside: Vec<_> = net.inside().collect();
+    let inside: Vec<_> = net.internal_subnets().collect();
     let mut any = false;
     for (family, word, v4) in [("ip4", "ip4", true), ("ip6", "ip6", false)] {
         let nets: Vec<String> = inside.iter().filter(|n| n.addr().is_ipv4() == v4).map(ToString::to_string).collect();
@@ -165,18 +169,18 @@ fn sources(rows: &mut Rows, net: &Network) {
         }
         any = true;
         rows.add(Table::AddressSet, net.key(&format!("routes-{family}")))
-            .text("name", name(family))
-            .texts("addresses", nets);
+            .set_text("name", name(family))
+            .set_texts("addresses", nets);
         let key = net.key(&format!("policy-inside-{family}"));
         let policy = rows.add(Table::Policy, key.as_str());
-        policy.integer("priority", 600).text("action", "allow");
-        policy.text("match", format!("{inport} && {word}.src == ${}", name(family)));
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("policies", key);
+        policy.set_integer("priority", 600).set_text("action", "allow");
+        policy.set_text("match", format!("{inport} && {word}.src == ${}", name(family)));
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
     }
     if any {
         let key = net.key("policy-inside-rest");
         let policy = rows.add(Table::Policy, key.as_str());
-        policy.integer("priority", 500).text("action", "drop").text("match", inport);
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("policies", key);
+        policy.set_integer("priority", 500).set_text("action", "drop").set_text("match", inport);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
     }
 }

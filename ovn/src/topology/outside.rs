@@ -2,87 +2,95 @@
 
 use std::net::IpAddr;
 
-use super::facts::{Network, Outside};
+use super::facts::{Network, UplinkConnection};
 use crate::nb::{Rows, Table};
 
 /// Adds the rows. There are none for an isolated network, or while the router has no address on its uplink.
 pub(super) fn add(rows: &mut Rows, net: &Network) {
-    let Some(outside) = net.outside.as_ref().filter(|outside| !outside.addresses.is_empty()) else { return };
-    gateways(rows, net, outside);
-    switch(rows, net, outside);
-    port(rows, net, outside);
-    translations(rows, net, outside);
-    proxied(rows, net);
-    routes(rows, net, outside);
+    let Some(connection) = net.uplink.as_ref().filter(|connection| !connection.addresses.is_empty()) else { return };
+    add_gateway_chassis(rows, net, connection);
+    add_external_switch(rows, net, connection);
+    add_external_router_port(rows, net, connection);
+    add_source_nat(rows, net, connection);
+    add_proxy_translations(rows, net);
+    add_default_routes(rows, net, connection);
 }
 
-fn gateways(rows: &mut Rows, net: &Network, outside: &Outside) {
-    rows.add(Table::HaChassisGroup, net.key("chassis")).text("name", net.prefix());
-    for (chassis, priority) in &outside.chassis {
+fn add_gateway_chassis(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
+    rows.add(Table::HaChassisGroup, net.key("chassis")).set_text("name", net.prefix());
+    for (chassis, priority) in &connection.chassis {
         let key = net.key(&format!("chassis/{chassis}"));
         rows.add(Table::HaChassis, key.as_str())
-            .text("chassis_name", chassis.as_str())
-            .integer("priority", (*priority).into());
-        rows.add(Table::HaChassisGroup, net.key("chassis")).refer("ha_chassis", key);
+            .set_text("chassis_name", chassis.as_str())
+            .set_integer("priority", (*priority).into());
+        rows.add(Table::HaChassisGroup, net.key("chassis")).add_reference("ha_chassis", key);
     }
 }
 
-fn switch(rows: &mut Rows, net: &Network, outside: &Outside) {
+fn add_external_switch(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
     let prefix = net.prefix();
     let router = net.key("ls-ext-lsp-router");
     let provider = net.key("ls-ext-lsp-provider");
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-ext"));
-    switch.text("name", format!("{prefix}-ls-ext")).put("external_ids", "basalt_network", net.name.to_string());
-    switch.refer("ports", router.as_str()).refer("ports", provider.as_str());
+    switch.set_text("name", format!("{prefix}-ls-ext")).put("external_ids", "basalt_network", net.name.to_string());
+    switch.add_reference("ports", router.as_str()).add_reference("ports", provider.as_str());
     let port = rows.add(Table::LogicalSwitchPort, router);
-    port.text("name", format!("{prefix}-ls-ext-lsp-router")).text("type", "router").texts("addresses", ["router"]);
+    port.set_text("name", format!("{prefix}-ls-ext-lsp-router"))
+        .set_text("type", "router")
+        .set_texts("addresses", ["router"]);
     port.put("options", "router-port", format!("{prefix}-lr-lrp-ext")).put("options", "nat-addresses", "router");
     let port = rows.add(Table::LogicalSwitchPort, provider);
-    port.text("name", format!("{prefix}-ls-ext-lsp-provider")).text("type", "localnet").texts("addresses", ["unknown"]);
-    port.put("options", "network_name", outside.uplink.as_str());
+    port.set_text("name", format!("{prefix}-ls-ext-lsp-provider"))
+        .set_text("type", "localnet")
+        .set_texts("addresses", ["unknown"]);
+    port.put("options", "network_name", connection.uplink.as_str());
 }
 
-fn port(rows: &mut Rows, net: &Network, outside: &Outside) {
-    rows.add(Table::LogicalRouter, net.key("lr")).refer("ports", net.key("lrp-ext"));
+fn add_external_router_port(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
+    rows.add(Table::LogicalRouter, net.key("lr")).add_reference("ports", net.key("lrp-ext"));
     let port = rows.add(Table::LogicalRouterPort, net.key("lrp-ext"));
-    port.text("name", format!("{}-lr-lrp-ext", net.prefix())).text("mac", net.mac.to_string());
-    port.texts("networks", outside.addresses.iter().map(ToString::to_string));
-    port.put("options", "gateway_mtu", net.mtu.to_string()).refer("ha_chassis_group", net.key("chassis"));
+    port.set_text("name", format!("{}-lr-lrp-ext", net.prefix())).set_text("mac", net.mac.to_string());
+    port.set_texts("networks", connection.addresses.iter().map(ToString::to_string));
+    port.put("options", "gateway_mtu", net.mtu.to_string()).add_reference("ha_chassis_group", net.key("chassis"));
 }
 
-fn translations(rows: &mut Rows, net: &Network, outside: &Outside) {
-    for (inside, external) in &outside.snat {
+fn add_source_nat(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
+    for (inside, external) in &connection.snat {
         let key = net.key(&format!("snat/{inside}"));
         let nat = rows.add(Table::Nat, key.as_str());
-        nat.text("type", "snat").text("logical_ip", inside.to_string()).text("external_ip", external.to_string());
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("nat", key);
+        nat.set_text("type", "snat")
+            .set_text("logical_ip", inside.to_string())
+            .set_text("external_ip", external.to_string());
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("nat", key);
     }
 }
 
 /// The uplink sends ARP requests for addresses that belong to guests. OVN only answers for addresses that it
 /// translates, so these are translated to themselves.
-fn proxied(rows: &mut Rows, net: &Network) {
+fn add_proxy_translations(rows: &mut Rows, net: &Network) {
     for port in &net.ports {
-        for ip in &port.proxied {
+        for ip in &port.proxied_addresses {
             let key = net.key(&format!("proxy/{}/{ip}", port.key));
             let nat = rows.add(Table::Nat, key.as_str());
-            nat.text("type", "dnat_and_snat").text("logical_ip", ip.to_string()).text("external_ip", ip.to_string());
+            nat.set_text("type", "dnat_and_snat")
+                .set_text("logical_ip", ip.to_string())
+                .set_text("external_ip", ip.to_string());
             nat.put("options", "stateless", "true");
-            rows.add(Table::LogicalRouter, net.key("lr")).refer("nat", key);
+            rows.add(Table::LogicalRouter, net.key("lr")).add_reference("nat", key);
         }
     }
 }
 
-fn routes(rows: &mut Rows, net: &Network, outside: &Outside) {
-    for hop in &outside.next_hops {
+fn add_default_routes(rows: &mut Rows, net: &Network, connection: &UplinkConnection) {
+    for hop in &connection.next_hops {
         let (family, all) = match hop {
             IpAddr::V4(_) => ("ip4", "0.0.0.0/0"),
             IpAddr::V6(_) => ("ip6", "::/0"),
         };
         let key = net.key(&format!("route-default-{family}"));
         let route = rows.add(Table::StaticRoute, key.as_str());
-        route.text("ip_prefix", all).text("nexthop", hop.to_string());
-        route.texts("output_port", [format!("{}-lr-lrp-ext", net.prefix())]);
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("static_routes", key);
+        route.set_text("ip_prefix", all).set_text("nexthop", hop.to_string());
+        route.set_texts("output_port", [format!("{}-lr-lrp-ext", net.prefix())]);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
     }
 }

@@ -14,27 +14,27 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
         return;
     }
     for peer in &net.peers {
-        port(rows, net, peer);
-        routes(rows, net, peer);
-        policies(rows, net, peer);
+        add_peer_port(rows, net, peer);
+        add_peer_routes(rows, net, peer);
+        add_peer_policies(rows, net, peer);
     }
 }
 
 fn port_name(net: u32, peer: u32) -> String {
-    format!("{}-lr-lrp-peer-net{peer}", basalt_model::network::prefix(net))
+    format!("{}-lr-lrp-peer-net{peer}", basalt_model::network::northbound_prefix(net))
 }
 
-fn port(rows: &mut Rows, net: &Network, peer: &Peering) {
+fn add_peer_port(rows: &mut Rows, net: &Network, peer: &Peering) {
     let key = net.key(&format!("lrp-peer-net{}", peer.number));
     let v4 = net.gateway4.map(|net| IpNet::from(IpAddr::V4(net.addr())));
     let own = v4.into_iter().chain(net.gateway6.map(|net| IpNet::from(IpAddr::V6(net.addr()))));
     let row = rows.add(Table::LogicalRouterPort, key.as_str());
-    row.text("name", port_name(net.number, peer.number)).text("mac", net.mac.to_string());
-    row.texts("networks", own.map(|net| net.to_string())).texts("peer", [port_name(peer.number, net.number)]);
-    rows.add(Table::LogicalRouter, net.key("lr")).refer("ports", key);
+    row.set_text("name", port_name(net.number, peer.number)).set_text("mac", net.mac.to_string());
+    row.set_texts("networks", own.map(|net| net.to_string())).set_texts("peer", [port_name(peer.number, net.number)]);
+    rows.add(Table::LogicalRouter, net.key("lr")).add_reference("ports", key);
 }
 
-fn routes(rows: &mut Rows, net: &Network, peer: &Peering) {
+fn add_peer_routes(rows: &mut Rows, net: &Network, peer: &Peering) {
     for subnet in &peer.subnets {
         let hop = match subnet {
             IpNet::V4(_) => peer.gateway4.map(IpAddr::V4),
@@ -43,14 +43,14 @@ fn routes(rows: &mut Rows, net: &Network, peer: &Peering) {
         let Some(hop) = hop else { continue };
         let key = net.key(&format!("route-peer-net{}/{subnet}", peer.number));
         let row = rows.add(Table::StaticRoute, key.as_str());
-        row.text("ip_prefix", subnet.to_string()).text("nexthop", hop.to_string());
-        row.texts("output_port", [port_name(net.number, peer.number)]);
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("static_routes", key);
+        row.set_text("ip_prefix", subnet.to_string()).set_text("nexthop", hop.to_string());
+        row.set_texts("output_port", [port_name(net.number, peer.number)]);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
     }
 }
 
 /// Packets from the peer must have a source address of the peer, and no others may have one.
-fn policies(rows: &mut Rows, net: &Network, peer: &Peering) {
+fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
     let inport = format!("inport == \"{}\"", port_name(net.number, peer.number));
     let outside = format!("inport == \"{}-lr-lrp-ext\"", net.prefix());
     let mut lines = vec![("rest".to_owned(), 500, "drop", inport.clone())];
@@ -60,13 +60,16 @@ fn policies(rows: &mut Rows, net: &Network, peer: &Peering) {
         }
         let set = format!("{family}.src == $basalt_net{}_routes_{family}", peer.number);
         lines.push((format!("inside-{family}"), 600, "allow", format!("{inport} && {set}")));
-        if net.outside.is_some() {
+        if net.uplink.is_some() {
             lines.push((format!("outside-{family}"), 500, "drop", format!("{outside} && {set}")));
         }
     }
     for (word, priority, action, text) in lines {
         let key = net.key(&format!("policy-peer-net{}/{word}", peer.number));
-        rows.add(Table::Policy, key.as_str()).integer("priority", priority).text("action", action).text("match", text);
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("policies", key);
+        rows.add(Table::Policy, key.as_str())
+            .set_integer("priority", priority)
+            .set_text("action", action)
+            .set_text("match", text);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("policies", key);
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::facts::{Mode6, Network, Port};
+use super::facts::{Ipv6Mode, Network, Port};
 use crate::nb::{Rows, Table};
 
 /// Priority of all QoS rows; our switches have no others.
@@ -17,47 +17,48 @@ pub(super) fn add(rows: &mut Rows, net: &Network) {
     let mut keys = Vec::with_capacity(net.ports.len());
     for port in &net.ports {
         let key = net.key(&format!("port/{}", port.key));
-        logical(rows, net, port, &key);
-        routes(rows, net, port);
-        limits(rows, net, port);
+        add_logical_port(rows, net, port, &key);
+        add_port_routes(rows, net, port);
+        add_rate_limits(rows, net, port);
         keys.push(key);
     }
     let switch = rows.add(Table::LogicalSwitch, net.key("ls-int"));
     for key in &keys {
-        switch.refer("ports", key.as_str());
+        switch.add_reference("ports", key.as_str());
     }
     let group = rows.add(Table::PortGroup, net.key("group"));
-    group.text("name", format!("basalt_net{}", net.number));
+    group.set_text("name", format!("basalt_net{}", net.number));
     for key in keys {
-        group.refer("ports", key);
+        group.add_reference("ports", key);
     }
-    isolation(rows, net);
+    add_isolation_rule(rows, net);
 }
 
 /// Drops all traffic between isolated interfaces, including ARP and neighbour discovery. Senders are matched by
 /// address, because on the receiving host a port group only contains the ports that are bound there.
-fn isolation(rows: &mut Rows, net: &Network) {
+fn add_isolation_rule(rows: &mut Rows, net: &Network) {
     let isolated: Vec<&Port> = net.ports.iter().filter(|port| port.isolated).collect();
     if isolated.is_empty() {
         return;
     }
     let name = format!("basalt_net{}_isolated", net.number);
     let rule = rows.add(Table::Acl, net.key("isolated/rule"));
-    rule.integer("priority", 1000).text("direction", "to-lport").text("action", "drop");
+    rule.set_integer("priority", 1000).set_text("direction", "to-lport").set_text("action", "drop");
     let families = [("ip4", net.gateway4.is_some()), ("ip6", net.gateway6.is_some())];
     let families = families.into_iter().filter(|(_, there)| *there);
     let senders: String = families.map(|(family, _)| format!(" || {family}.src == ${name}_{family}")).collect();
-    rule.text("match", format!("outport == @{name} && (eth.src == ${name}_mac{senders})"));
+    rule.set_text("match", format!("outport == @{name} && (eth.src == ${name}_mac{senders})"));
     let macs = rows.add(Table::AddressSet, net.key("isolated/mac"));
-    macs.text("name", format!("{name}_mac")).texts("addresses", isolated.iter().map(|port| port.mac.to_string()));
+    macs.set_text("name", format!("{name}_mac"))
+        .set_texts("addresses", isolated.iter().map(|port| port.mac.to_string()));
     let group = rows.add(Table::PortGroup, net.key("isolated"));
-    group.text("name", name).refer("acls", net.key("isolated/rule"));
+    group.set_text("name", name).add_reference("acls", net.key("isolated/rule"));
     for port in isolated {
-        group.refer("ports", net.key(&format!("port/{}", port.key)));
+        group.add_reference("ports", net.key(&format!("port/{}", port.key)));
     }
 }
 
-fn logical(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
+fn add_logical_port(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
     let mut address = port.mac.to_string();
     let ips = port.ipv4.iter().map(ToString::to_string).chain(port.ipv6.iter().map(ToString::to_string));
     for ip in ips {
@@ -65,15 +66,17 @@ fn logical(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         address.push_str(&ip);
     }
     let row = rows.add(Table::LogicalSwitchPort, key);
-    row.text("name", port.name.as_str());
-    match port.secured {
-        true => row.texts("addresses", [address.as_str()]).texts("port_security", [allowed(&address, port)]),
+    row.set_text("name", port.name.as_str());
+    match port.has_port_security {
+        true => {
+            row.set_texts("addresses", [address.as_str()]).set_texts("port_security", [allowed_sources(&address, port)])
+        }
         // `unknown`: frames to unknown addresses are sent to this port too.
-        false => row.texts("addresses", [address.as_str(), "unknown"]),
+        false => row.set_texts("addresses", [address.as_str(), "unknown"]),
     };
     if port.rates.egress == Some(0) {
         // A meter cannot have a rate of zero.
-        row.boolean("enabled", false);
+        row.set_boolean("enabled", false);
     }
     if !port.chassis.is_empty() {
         // With several chassis, each gets all packets. `activation-strategy`, which drops them until the guest
@@ -81,21 +84,21 @@ fn logical(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         // paused.
         row.put("options", "requested-chassis", port.chassis.join(","));
     }
-    if net.gateway4.is_some() && net.lease4.is_some() && port.ipv4.is_some() {
-        row.refer("dhcpv4_options", net.key("dhcp4"));
+    if net.gateway4.is_some() && net.dhcp4_lease_secs.is_some() && port.ipv4.is_some() {
+        row.add_reference("dhcpv4_options", net.key("dhcp4"));
     }
-    if net.gateway6.is_some() && net.mode6 != Mode6::Slaac && port.ipv6.is_some() {
-        row.refer("dhcpv6_options", net.key("dhcp6"));
+    if net.gateway6.is_some() && net.mode6 != Ipv6Mode::Slaac && port.ipv6.is_some() {
+        row.add_reference("dhcpv6_options", net.key("dhcp6"));
     }
 }
 
 /// The allowed sources: the guest's own addresses, and the subnets routed to it.
-fn allowed(address: &str, port: &Port) -> String {
+fn allowed_sources(address: &str, port: &Port) -> String {
     port.routes.iter().fold(address.to_owned(), |all, net| format!("{all} {net}"))
 }
 
 /// Meters, applied on the member where the packet enters or leaves the network.
-fn limits(rows: &mut Rows, net: &Network, port: &Port) {
+fn add_rate_limits(rows: &mut Rows, net: &Network, port: &Port) {
     let each =
         [("ingress", "to-lport", "outport", port.rates.ingress), ("egress", "from-lport", "inport", port.rates.egress)];
     for (word, direction, side, rate) in each {
@@ -105,18 +108,18 @@ fn limits(rows: &mut Rows, net: &Network, port: &Port) {
         let kbits = rate.div_ceil(1000).cast_signed();
         let key = net.key(&format!("qos/{}/{word}", port.key));
         let row = rows.add(Table::Qos, key.as_str());
-        row.integer("priority", QOS_PRIORITY).text("direction", direction);
-        row.text("match", format!("{side} == \"{}\"", port.name));
+        row.set_integer("priority", QOS_PRIORITY).set_text("direction", direction);
+        row.set_text("match", format!("{side} == \"{}\"", port.name));
         row.put_integer("bandwidth", "rate", kbits).put_integer(
             "bandwidth",
             "burst",
             (kbits / 10).max(MIN_BURST_KBITS),
         );
-        rows.add(Table::LogicalSwitch, net.key("ls-int")).refer("qos_rules", key);
+        rows.add(Table::LogicalSwitch, net.key("ls-int")).add_reference("qos_rules", key);
     }
 }
 
-fn routes(rows: &mut Rows, net: &Network, port: &Port) {
+fn add_port_routes(rows: &mut Rows, net: &Network, port: &Port) {
     for subnet in &port.routes {
         let hop = match subnet {
             IpNet::V4(_) => port.ipv4.map(IpAddr::V4),
@@ -125,8 +128,8 @@ fn routes(rows: &mut Rows, net: &Network, port: &Port) {
         let Some(hop) = hop else { continue };
         let key = net.key(&format!("route/{}/{subnet}", port.key));
         let route = rows.add(Table::StaticRoute, key.as_str());
-        route.text("ip_prefix", subnet.to_string()).text("nexthop", hop.to_string());
-        route.texts("output_port", [format!("{}-lr-lrp-int", net.prefix())]);
-        rows.add(Table::LogicalRouter, net.key("lr")).refer("static_routes", key);
+        route.set_text("ip_prefix", subnet.to_string()).set_text("nexthop", hop.to_string());
+        route.set_texts("output_port", [format!("{}-lr-lrp-int", net.prefix())]);
+        rows.add(Table::LogicalRouter, net.key("lr")).add_reference("static_routes", key);
     }
 }

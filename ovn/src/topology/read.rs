@@ -13,7 +13,7 @@ use basalt_model::member::{Duty, Member, Role};
 use basalt_model::network::{self as model, NetworkKind, listen, port, router_mac};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::facts::{Confinement, Facts, Mode6, Network, Outside, Port, priorities};
+use super::facts::{Confinement, Facts, Ipv6Mode, Network, Port, UplinkConnection, gateway_priorities};
 
 /// Duration of a DHCP lease, in seconds. An interface keeps its address for its lifetime.
 const LEASE_SECONDS: u32 = 3600;
@@ -25,10 +25,10 @@ pub fn read(state: &ClusterState) -> Facts {
     let logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.number > 0;
     let mut networks: BTreeMap<u32, Network> =
         state.networks.values().filter(logical).map(|n| (n.number, network(state, n, &chassis))).collect();
-    let mut owners = tenants::Owners::new();
-    for port in port::all(state) {
+    let mut owners = tenants::ProjectsByPort::new();
+    for port in port::all_logical_ports(state) {
         if let Some(net) = networks.get_mut(&port.network.number)
-            && let Some(interface) = interface(state, &port)
+            && let Some(interface) = read_port(state, &port)
         {
             owners.insert(interface.key.clone(), &port.instance.project);
             net.ports.push(interface);
@@ -53,8 +53,8 @@ pub fn read(state: &ClusterState) -> Facts {
 /// evacuated. A preference that no member meets is ignored.
 fn gateway_chassis(state: &ClusterState) -> Vec<String> {
     let all: Vec<&Member> = state.members.values().filter(|member| member.announced.chassis.is_some()).collect();
-    let given = matching_or_all(all, |member| member.roles.contains(&Role::OvnChassis));
-    let active = matching_or_all(given, |member| member.duty == Duty::Active);
+    let with_role = matching_or_all(all, |member| member.roles.contains(&Role::OvnChassis));
+    let active = matching_or_all(with_role, |member| member.duty == Duty::Active);
     active.into_iter().filter_map(|member| member.announced.chassis.clone()).collect()
 }
 
@@ -63,7 +63,7 @@ pub fn gateways(state: &ClusterState, network: &model::Network) -> Vec<String> {
     if network.uplink().is_none() {
         return Vec::new();
     }
-    let mut ranked = priorities(&model::prefix(network.number), gateway_chassis(state));
+    let mut ranked = gateway_priorities(&model::northbound_prefix(network.number), gateway_chassis(state));
     ranked.sort_by_key(|(_, priority)| std::cmp::Reverse(*priority));
     ranked.into_iter().map(|(name, _)| name).collect()
 }
@@ -84,14 +84,14 @@ fn network(state: &ClusterState, network: &model::Network, chassis: &[String]) -
         mac: router_mac(state.cluster_id, network.number),
         gateway4,
         gateway6,
-        lease4: network.dhcp().then_some(LEASE_SECONDS),
+        dhcp4_lease_secs: network.has_dhcp().then_some(LEASE_SECONDS),
         // Guests cannot choose their own address in a prefix longer than /64.
-        mode6: if gateway6.is_some_and(|net| net.prefix_len() > 64) { Mode6::Stateful } else { Mode6::Stateless },
+        mode6: if gateway6.is_some_and(|net| net.prefix_len() > 64) { Ipv6Mode::Stateful } else { Ipv6Mode::Stateless },
         mtu: u32::try_from(logical::BRIDGE_MTU.of(&network.config)).unwrap_or(u32::MAX),
         domain: logical::DNS_DOMAIN.of(&network.config),
-        search: Vec::new(),
+        search_domains: Vec::new(),
         resolvers: uplink.map(resolvers).unwrap_or_default(),
-        outside: uplink.map(|uplink| outside(network, uplink, chassis)),
+        uplink: uplink.map(|uplink| uplink_connection(network, uplink, chassis)),
         ports: Vec::new(),
         listeners: uplink.map(|uplink| objects::listeners(network, uplink)).unwrap_or_default(),
         peers: Vec::new(),
@@ -110,48 +110,48 @@ fn resolvers(uplink: &model::Network) -> Vec<IpAddr> {
     }
 }
 
-fn outside(network: &model::Network, uplink: &model::Network, chassis: &[String]) -> Outside {
+fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis: &[String]) -> UplinkConnection {
     let next4 = uplink.subnet4();
     let next6 = uplink.subnet6();
     let at4 = network.router.ipv4.zip(next4);
     let at6 = network.router.ipv6.zip(next6);
     let addresses4 = at4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
     let addresses6 = at6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
-    let snat4 = if network.nat(true) { network.subnet4().zip(at4) } else { None };
-    let snat6 = if network.nat(false) { network.subnet6().zip(at6) } else { None };
+    let snat4 = if network.has_nat(true) { network.subnet4().zip(at4) } else { None };
+    let snat6 = if network.has_nat(false) { network.subnet6().zip(at6) } else { None };
     let snat4 = snat4.map(|(net, (ip, _))| (IpNet::V4(net.trunc()), IpAddr::V4(ip)));
     let snat6 = snat6.map(|(net, (ip, _))| (IpNet::V6(net.trunc()), IpAddr::V6(ip)));
     let hop4 = at4.map(|(_, net)| IpAddr::V4(net.addr()));
     let hop6 = at6.map(|(_, net)| IpAddr::V6(net.addr()));
-    Outside {
+    UplinkConnection {
         uplink: uplink.name.to_string(),
         addresses: addresses4.into_iter().chain(addresses6).collect(),
         next_hops: hop4.into_iter().chain(hop6).collect(),
         snat: snat4.into_iter().chain(snat6).collect(),
-        chassis: priorities(&model::prefix(network.number), chassis.iter().cloned()),
+        chassis: gateway_priorities(&model::northbound_prefix(network.number), chassis.iter().cloned()),
     }
 }
 
-fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
+fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
     let assigned = port.address.filter(|assigned| port.network.has_id(&assigned.network));
     let ipv4 = assigned.and_then(|assigned| assigned.ipv4);
     let ipv6 = assigned.and_then(|assigned| assigned.ipv6);
-    let lacks =
+    let lacks_address =
         port.network.subnet4().is_some() && ipv4.is_none() || port.network.subnet6().is_some() && ipv6.is_none();
-    if lacks {
+    if lacks_address {
         return None;
     }
     Some(Port {
         name: port.name(),
         key: format!("{}/{}", port.instance.id, port.device),
-        host: port.instance.name.to_string(),
+        hostname: port.instance.name.to_string(),
         mac: port.mac?,
         ipv4,
         ipv6,
         routes: port.logical.routes.iter().chain(&port.logical.external_routes).copied().collect(),
-        proxied: proxied(state, port, ipv4, ipv6),
-        chassis: chassis(state, port.instance),
-        secured: port.filter.mac.unwrap_or(true),
+        proxied_addresses: proxied_addresses_of(state, port, ipv4, ipv6),
+        chassis: allowed_chassis(state, port.instance),
+        has_port_security: port.filter.mac.unwrap_or(true),
         isolated: port.filter.isolated,
         rates: port.rates,
         acls: objects::acls(port),
@@ -160,7 +160,7 @@ fn interface(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
 
 /// Addresses for which the router answers on the uplink (`ovn.ingress_mode`): those not hidden by NAT, and external
 /// routes.
-fn proxied(
+fn proxied_addresses_of(
     state: &ClusterState,
     port: &port::Port<'_>,
     ipv4: Option<Ipv4Addr>,
@@ -171,15 +171,15 @@ fn proxied(
     if !uplink.is_some_and(listen::uses_l2_proxy) {
         return BTreeSet::new();
     }
-    let visible4 = if network.nat(true) { None } else { ipv4.map(IpAddr::V4) };
-    let visible6 = if network.nat(false) { None } else { ipv6.map(IpAddr::V6) };
+    let visible4 = if network.has_nat(true) { None } else { ipv4.map(IpAddr::V4) };
+    let visible6 = if network.has_nat(false) { None } else { ipv6.map(IpAddr::V6) };
     let external = port.logical.external_routes.iter().flat_map(listen::proxied_addresses);
     visible4.into_iter().chain(visible6).chain(external).collect()
 }
 
 /// Returns the chassis where the instance may be connected: its owner and the target of its migration. The target comes
 /// first as soon as the guest is paused for the cutover, so that OVN has switched over when it resumes.
-fn chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
+fn allowed_chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let moving = instance.placement.moving();
     let mut nodes: Vec<_> = owner.into_iter().chain(moving.and_then(|migration| migration.to)).collect();

@@ -4,29 +4,30 @@
 use std::collections::BTreeSet;
 
 use basalt_model::SetName;
-use basalt_model::acl::{Subject, Terms};
+use basalt_model::acl::{ParsedRule, Subject};
 
-use super::facts::{AccessList, Facts, Network, Set};
+use super::facts::{AccessList, AddressSet, Facts, Network};
 use crate::nb::{Rows, Table};
 
 const FAMILIES: [(&str, bool); 2] = [("ip4", true), ("ip6", false)];
 
 /// Adds the address sets that a network's lists refer to.
 pub(super) fn add<'a>(rows: &mut Rows, facts: &Facts, net: &Network, lists: impl Iterator<Item = &'a AccessList>) {
-    let used: BTreeSet<&SetName> = lists.flat_map(|list| &list.rules).flat_map(|rule| named(&rule.terms)).collect();
+    let used: BTreeSet<&SetName> =
+        lists.flat_map(|list| &list.rules).flat_map(|rule| referenced_sets(&rule.terms)).collect();
     for set in used.into_iter().filter_map(|name| facts.sets.get(&net.name.in_same_project(name.clone()))) {
         for (family, v4) in FAMILIES {
-            let nets: Vec<String> = of_family(set, v4).collect();
+            let nets: Vec<String> = subnets_of_family(set, v4).collect();
             if !nets.is_empty() {
                 rows.add(Table::AddressSet, net.key(&format!("set/{}-{family}", set.number)))
-                    .text("name", row_name(set, net, family))
-                    .texts("addresses", nets);
+                    .set_text("name", row_name(set, net, family))
+                    .set_texts("addresses", nets);
             }
         }
     }
 }
 
-fn named(terms: &Terms) -> impl Iterator<Item = &SetName> {
+fn referenced_sets(terms: &ParsedRule) -> impl Iterator<Item = &SetName> {
     terms.sources.iter().chain(&terms.destinations).filter_map(|subject| match subject {
         Subject::Set(name) => Some(name),
         Subject::Net(_)
@@ -38,18 +39,18 @@ fn named(terms: &Terms) -> impl Iterator<Item = &SetName> {
     })
 }
 
-fn of_family(set: &Set, v4: bool) -> impl Iterator<Item = String> {
+fn subnets_of_family(set: &AddressSet, v4: bool) -> impl Iterator<Item = String> {
     set.nets.iter().filter(move |net| net.addr().is_ipv4() == v4).map(ToString::to_string)
 }
 
 /// Returns the name of the address set's row. It has no `-`, which would end the name in a match expression.
-fn row_name(set: &Set, net: &Network, family: &str) -> String {
+fn row_name(set: &AddressSet, net: &Network, family: &str) -> String {
     format!("basalt_set{}_net{}_{family}", set.number, net.number)
 }
 
 /// Matches a packet's `src` or `dst` against the set: one match for each address family in the set.
 pub(super) fn matches(facts: &Facts, net: &Network, name: &SetName, end: &str) -> Vec<String> {
     let Some(set) = facts.sets.get(&net.name.in_same_project(name.clone())) else { return Vec::new() };
-    let there = FAMILIES.into_iter().filter(|(_, v4)| of_family(set, *v4).next().is_some());
+    let there = FAMILIES.into_iter().filter(|(_, v4)| subnets_of_family(set, *v4).next().is_some());
     there.map(|(family, _)| format!("{family}.{end} == ${}", row_name(set, net, family))).collect()
 }

@@ -45,7 +45,7 @@ impl Names {
             };
             let priority = plain("priority").and_then(Datum::as_integer)? + ACL_PRIORITY_OFFSET;
             let condition = plain("match").and_then(Datum::as_str)?.to_owned();
-            Some(Rule { priority, condition, name: rule(facts, &id.key)? })
+            Some(Rule { priority, condition, name: rule_name(facts, &id.key)? })
         });
         let mut rules: Vec<Rule> = rules.collect();
         // If several matches are part of a flow's text, the longest one is the right one.
@@ -71,7 +71,7 @@ impl Names {
 }
 
 /// Names a rule by the key of its row; see [`crate::topology`].
-fn rule(facts: &Facts, key: &str) -> Option<String> {
+fn rule_name(facts: &Facts, key: &str) -> Option<String> {
     let mut parts = key.split('/').skip(1);
     match (parts.next()?, parts.next()?, parts.next()) {
         ("acl", number, Some(word)) => {

@@ -21,14 +21,14 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
     let unready = || PacketError::Invalid("instance: its interface has no address yet, or is not placed".into());
     let (net, from) = found.ok_or_else(unready)?;
     let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
-    let own = if to.is_ipv4() { from.ipv4.map(IpAddr::V4) } else { from.ipv6.map(IpAddr::V6) };
-    let own = own
+    let source = if to.is_ipv4() { from.ipv4.map(IpAddr::V4) } else { from.ipv6.map(IpAddr::V6) };
+    let source = source
         .ok_or_else(|| PacketError::Invalid(format!("address: the interface has no {family} address to send from")))?;
-    if own == to {
+    if source == to {
         return Err(PacketError::Invalid(format!("address: {to} is the interface's own")));
     }
     let next = next_hop_mac(net, to).ok_or_else(|| {
-        if inside(net, to) {
+        if is_in_subnets(net, to) {
             PacketError::NoNeighbour(format!(
                 "no interface of network {} has {to}, so nothing responds at that address",
                 net.name
@@ -38,10 +38,10 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
         }
     })?;
     let switch = format!("{}-ls-int", net.prefix());
-    Ok(Packet { port: port.to_owned(), switch, mac: from.mac, next, from: own, to, payload })
+    Ok(Packet { port: port.to_owned(), switch, mac: from.mac, next_hop_mac: next, from: source, to, payload })
 }
 
-fn inside(net: &Network, to: IpAddr) -> bool {
+fn is_in_subnets(net: &Network, to: IpAddr) -> bool {
     net.subnets().any(|subnet| subnet.contains(&to))
 }
 
@@ -51,7 +51,7 @@ fn next_hop_mac(net: &Network, to: IpAddr) -> Option<basalt_model::Mac> {
         IpAddr::V4(_) => net.gateway4.map(|gateway| IpAddr::V4(gateway.addr())),
         IpAddr::V6(_) => net.gateway6.map(|gateway| IpAddr::V6(gateway.addr())),
     };
-    if !inside(net, to) || router == Some(to) {
+    if !is_in_subnets(net, to) || router == Some(to) {
         return router.map(|_| net.mac);
     }
     let has = |port: &&crate::topology::facts::Port| {

@@ -7,7 +7,7 @@
 //!      /* output to "PORT", type "TYPE" */                    the packet leaves the datapath
 //! ```
 
-use super::{End, Names, PacketPath, Step};
+use super::{Names, PacketOutcome, PacketPath, Step};
 
 /// A logical flow that the packet matched.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ struct Flow {
 pub fn read(text: &str, names: &Names) -> PacketPath {
     let mut reader = Reader {
         names,
-        at: String::new(),
+        datapath: String::new(),
         flow: Flow::default(),
         steps: Vec::new(),
         unresolved_neighbour: None,
@@ -31,19 +31,19 @@ pub fn read(text: &str, names: &Names) -> PacketPath {
         is_for_router: false,
     };
     for line in text.lines() {
-        if let Some(end) = reader.line(line.trim()) {
+        if let Some(end) = reader.parse_line(line.trim()) {
             return PacketPath { steps: reader.steps, end };
         }
     }
     // The packet reached no destination: the last matching flow dropped it.
     let by = reader.dropped_by();
-    PacketPath { steps: reader.steps, end: End::Dropped { by } }
+    PacketPath { steps: reader.steps, end: PacketOutcome::Dropped { by } }
 }
 
 struct Reader<'a> {
     names: &'a Names,
     /// The current datapath.
-    at: String,
+    datapath: String,
     flow: Flow,
     steps: Vec<Step>,
     /// The next hop whose hardware address is being resolved. From then on the trace follows that request, not the
@@ -59,12 +59,12 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn line(&mut self, line: &str) -> Option<End> {
+    fn parse_line(&mut self, line: &str) -> Option<PacketOutcome> {
         if let Some(header) = ["ingress(", "egress(", "multicast("].iter().find_map(|word| line.strip_prefix(word)) {
-            self.enter(header);
+            self.enter_datapath(header);
             return None;
         }
-        if let Some(flow) = flow(line) {
+        if let Some(flow) = parse_flow(line) {
             if is_acl(&flow.table)
                 && let Some(rule) = self.names.rule(flow.priority, &flow.condition)
             {
@@ -73,14 +73,14 @@ impl Reader<'_> {
             self.flow = flow;
             return None;
         }
-        self.action(line)
+        self.parse_action(line)
     }
 
-    fn enter(&mut self, header: &str) {
+    fn enter_datapath(&mut self, header: &str) {
         let Some(datapath) = quoted(header, "dp=") else { return };
         self.rule = None;
-        if datapath != self.at {
-            datapath.clone_into(&mut self.at);
+        if datapath != self.datapath {
+            datapath.clone_into(&mut self.datapath);
             if let Some(port) = quoted(header, "inport=").filter(|port| self.names.ports.contains_key(*port)) {
                 self.add_step(format!("comes in from {}", self.names.port(port)));
             }
@@ -88,37 +88,39 @@ impl Reader<'_> {
     }
 
     fn add_step(&mut self, what: impl Into<String>) {
-        let step = Step { at: self.names.datapath(&self.at), what: what.into() };
+        let step = Step { datapath: self.names.datapath(&self.datapath), description: what.into() };
         if self.steps.last() != Some(&step) {
             self.steps.push(step);
         }
     }
 
-    fn action(&mut self, line: &str) -> Option<End> {
+    fn parse_action(&mut self, line: &str) -> Option<PacketOutcome> {
         if let Some(rest) = line.strip_prefix("/* output to ") {
             let port = quoted(rest, "").unwrap_or_default();
             let kind = quoted(rest, "type ").unwrap_or_default();
-            return self.leave(port, kind);
+            return self.leave_datapath(port, kind);
         }
         if line.starts_with("reject {") || line.starts_with("reject{") {
-            return Some(End::Rejected { by: self.dropped_by() });
+            return Some(PacketOutcome::Rejected { by: self.dropped_by() });
         }
         if line == "drop;" {
             // One dropped copy of a broadcast says nothing about the others.
             let broadcast = self.unresolved_neighbour.is_some();
-            return (!broadcast).then(|| End::Dropped { by: self.dropped_by() });
+            return (!broadcast).then(|| PacketOutcome::Dropped { by: self.dropped_by() });
         }
-        self.note(line);
+        self.record_action(line);
         None
     }
 
     /// Records the actions that are worth a step of their own.
-    fn note(&mut self, line: &str) {
+    fn record_action(&mut self, line: &str) {
         let value = |name: &str| line.strip_prefix(name)?.strip_prefix(" = ")?.strip_suffix(';');
         let table = self.flow.table.as_str();
         match table {
-            "ls_in_acl" | "ls_out_acl" if line.starts_with("reg0[1] =") || line == "next;" => self.allow(),
-            "ls_in_acl_eval" | "ls_out_acl_eval" if line == "reg8[16] = 1;" => self.allow(),
+            "ls_in_acl" | "ls_out_acl" if line.starts_with("reg0[1] =") || line == "next;" => {
+                self.record_allowing_rule()
+            }
+            "ls_in_acl_eval" | "ls_out_acl_eval" if line == "reg8[16] = 1;" => self.record_allowing_rule(),
             "lr_in_ip_input" if line.starts_with("ip4.dst <-> ip4.src") || line.starts_with("ip6.dst <-> ip6.src") => {
                 self.add_step("is meant for the router itself");
                 self.is_for_router = true;
@@ -154,31 +156,31 @@ impl Reader<'_> {
         }
     }
 
-    fn allow(&mut self) {
+    fn record_allowing_rule(&mut self) {
         let rule = self.names.rule(self.flow.priority, &self.flow.condition);
         if let Some(rule) = rule.map(|rule| format!("allowed: {rule}")) {
             self.add_step(rule);
         }
     }
 
-    fn leave(&mut self, port: &str, kind: &str) -> Option<End> {
+    fn leave_datapath(&mut self, port: &str, kind: &str) -> Option<PacketOutcome> {
         match (kind, self.unresolved_neighbour.take()) {
             ("patch", unresolved_neighbour) => {
                 self.unresolved_neighbour = unresolved_neighbour;
                 None
             }
-            ("localnet", Some(neighbour)) => Some(End::Asks { neighbour }),
-            ("localnet", None) => Some(End::Left { port: port.to_owned() }),
-            (_, Some(neighbour)) => Some(End::Asks { neighbour }),
+            ("localnet", Some(neighbour)) => Some(PacketOutcome::AwaitsNeighbour { neighbour }),
+            ("localnet", None) => Some(PacketOutcome::LeftThroughUplink { port: port.to_owned() }),
+            (_, Some(neighbour)) => Some(PacketOutcome::AwaitsNeighbour { neighbour }),
             // The reply from the router itself arrives.
-            _ if self.is_for_router => Some(End::Answered),
-            _ => Some(End::Delivered { port: port.to_owned() }),
+            _ if self.is_for_router => Some(PacketOutcome::AnsweredByRouter),
+            _ => Some(PacketOutcome::Delivered { port: port.to_owned() }),
         }
     }
 
     /// Describes the last matching flow, which dropped the packet.
     fn dropped_by(&self) -> String {
-        let at = self.names.datapath(&self.at);
+        let at = self.names.datapath(&self.datapath);
         match (self.flow.table.as_str(), &self.rule) {
             ("", _) => "the southbound database does not know the port".into(),
             (table, Some(rule)) if is_acl(table) => format!("{at}: {rule}"),
@@ -203,7 +205,7 @@ fn is_acl(table: &str) -> bool {
 }
 
 /// Parses a flow line: ` 4. ls_out_acl (northd.c:6543): MATCH, priority P, uuid U`.
-fn flow(line: &str) -> Option<Flow> {
+fn parse_flow(line: &str) -> Option<Flow> {
     let (number, rest) = line.split_once(". ")?;
     number.parse::<u8>().ok()?;
     let (head, rest) = rest.split_once(": ")?;
@@ -257,24 +259,27 @@ multicast(dp="ext", mcgroup="_MC_unknown")
             output;
             /* output to "b", type "localnet" */"#;
         let path = read(text, &names());
-        let steps: Vec<_> = path.steps.iter().map(|s| format!("{}: {}", s.at, s.what)).collect();
+        let steps: Vec<_> = path.steps.iter().map(|s| format!("{}: {}", s.datapath, s.description)).collect();
         let expected = [
             "ls: comes in from eth0 of c3",
             "lr: is routed to the uplink, next hop 192.0.2.1",
             "lr: its source becomes 192.0.2.10 (NAT)",
         ];
-        assert_eq!((steps, path.end), (expected.map(str::to_owned).into(), End::Left { port: "b".into() }));
+        assert_eq!(
+            (steps, path.end),
+            (expected.map(str::to_owned).into(), PacketOutcome::LeftThroughUplink { port: "b".into() })
+        );
     }
 
     #[test]
     fn the_last_flow_dropped_a_packet_without_destination() {
         let spoofed = "ingress(dp=\"ls\", inport=\"p3\")\n 1. ls_in_apply_port_sec (northd.c:8435): reg0[15] == 1, priority 50, uuid f11aa74c\n    drop;";
-        let End::Dropped { by } = read(spoofed, &names()).end else { panic!() };
+        let PacketOutcome::Dropped { by } = read(spoofed, &names()).end else { panic!() };
         assert!(by.contains("port security"), "{by}");
         // With logging enabled, `ovn-trace` does not print `drop`.
         let logged = "ingress(dp=\"ls\", inport=\"p3\")\n 8. ls_in_acl (northd.c:1): x, priority 1500, uuid f11aa74c\n    log(name=\"x\");\nLOG: ACL name=x\n----";
-        let End::Dropped { by } = read(logged, &names()).end else { panic!() };
+        let PacketOutcome::Dropped { by } = read(logged, &names()).end else { panic!() };
         assert!(by.contains("ls_in_acl: x (priority 1500)"), "{by}");
-        assert!(matches!(read("", &names()).end, End::Dropped { by } if by.contains("does not know")));
+        assert!(matches!(read("", &names()).end, PacketOutcome::Dropped { by } if by.contains("does not know")));
     }
 }

@@ -10,10 +10,10 @@ fn feed(decoder: &mut Decoder, bytes: &[u8], sizes: &[usize]) -> (Vec<Bytes>, Op
     let mut rest = bytes;
     while !rest.is_empty() {
         let (piece, after) = rest.split_at((*sizes.next().unwrap()).clamp(1, rest.len()));
-        decoder.space().extend_from_slice(piece);
+        decoder.read_buffer().extend_from_slice(piece);
         rest = after;
         loop {
-            match decoder.frame() {
+            match decoder.next_frame() {
                 Ok(Some(frame)) => frames.push(frame),
                 Ok(None) => break,
                 Err(error) => return (frames, Some(error)),
@@ -32,7 +32,7 @@ fn brackets_in_strings_are_ignored() {
         let (frames, error) = feed(&mut decoder, text, &[size]);
         assert_eq!(error, None);
         assert_eq!(frames, [&br#"{"a":"}]\"{\\","b":[1,{"c":"\\\""}]}"#[..], br#"{"d":{}}"#]);
-        assert_eq!(decoder.held(), 1);
+        assert_eq!(decoder.buffered_bytes(), 1);
     }
 }
 
@@ -112,7 +112,7 @@ proptest! {
         const LIMIT: usize = 48;
         let mut decoder = Decoder::new(LIMIT);
         let (frames, _) = feed(&mut decoder, &bytes, &sizes);
-        prop_assert!(decoder.held() <= LIMIT + 64);
+        prop_assert!(decoder.buffered_bytes() <= LIMIT + 64);
         for frame in frames {
             prop_assert!(frame.len() <= LIMIT);
             if let Ok(Message::Reply { outcome: Ok(result), .. }) = Message::parse(&frame) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use basalt_ovn::nb::rows::KEY;
+use basalt_ovn::nb::rows::KEY_TAG;
 use basalt_ovn::nb::{Kind, Table};
 use basalt_ovn::northbound::Northbound;
 use basalt_ovn::ovsdb::value::Datum;
@@ -145,10 +145,10 @@ fn wait(path: &Path) {
 /// Our rows in the database, by key. References to our rows are shown as keys; others are left out.
 pub(crate) fn facts_of(northbound: &dyn Northbound, owner: Uuid) -> BTreeMap<String, String> {
     let snapshot = northbound.snapshot().unwrap();
-    let actual = snapshot.actual(owner);
+    let actual = snapshot.actual_rows(owner);
     let mut found = BTreeMap::new();
     for (table, _, held) in actual.iter().chain(actual.duplicates()) {
-        let key = held.column("external_ids").and_then(|ids| ids.get(KEY)).unwrap().to_owned();
+        let key = held.column("external_ids").and_then(|ids| ids.get(KEY_TAG)).unwrap().to_owned();
         let mut shown = Vec::new();
         for column in table.columns() {
             let datum = held.column(column.name).unwrap();

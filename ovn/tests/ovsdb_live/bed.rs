@@ -149,8 +149,8 @@ impl Drop for Server {
 
 pub(crate) fn options() -> SessionOptions {
     SessionOptions {
-        retry: (Duration::from_millis(20), Duration::from_millis(200)),
-        deadline: 10 * SECOND,
+        retry_delays: (Duration::from_millis(20), Duration::from_millis(200)),
+        request_timeout: 10 * SECOND,
         ..SessionOptions::new("OVN_Northbound")
     }
 }
@@ -228,11 +228,11 @@ async fn pipe(mut client: UnixStream, mut server: UnixStream, deny: Arc<BTreeSet
     loop {
         // Both reads are cancel-safe.
         tokio::select! {
-            read = client.read_buf(decoder.space()) => {
+            read = client.read_buf(decoder.read_buffer()) => {
                 if read.unwrap_or(0) == 0 {
                     return;
                 }
-                while let Some(frame) = decoder.frame().unwrap() {
+                while let Some(frame) = decoder.next_frame().unwrap() {
                     match Message::parse(&frame).unwrap() {
                         Message::Request { id, method, .. } if deny.contains(method.as_str()) => {
                             let id = String::from_utf8(id.to_vec()).unwrap();

@@ -51,7 +51,7 @@ async fn only_the_leader_is_used_and_followed() {
     let remotes: Vec<_> = servers.iter().map(Server::remote).collect();
     let mut wanted = options();
     wanted.leader_only = true;
-    wanted.deadline = 20 * SECOND;
+    wanted.request_timeout = 20 * SECOND;
     let leader_session = session(remotes.clone(), wanted);
     let any_session = session(remotes[..1].to_vec(), options());
     let mut monitor = leader_session.monitor(vec![MonitorTable::new("Logical_Switch", &["name"])]);
@@ -70,20 +70,20 @@ async fn only_the_leader_is_used_and_followed() {
     assert!(servers_id.contains("Role: leader"));
     let began = Instant::now();
     servers[2].kill();
-    let tables = monitor.until(30 * SECOND, |t| (t.epoch() > epoch).then(|| t.clone())).await.unwrap().unwrap();
+    let tables = monitor.wait_for(30 * SECOND, |t| (t.epoch() > epoch).then(|| t.clone())).await.unwrap().unwrap();
     eprintln!("connected to the new leader {:?} after the old one was killed", began.elapsed());
     assert_eq!(tables.table("Logical_Switch").len(), 2);
     let leader = servers[..2].iter().find(|s| is_leader(s)).unwrap();
     assert_eq!(remote_of(&leader_session), leader.socket());
     let counts = leader_session.counts();
-    assert_eq!((counts.full, counts.resumed), (1, 1), "the new leader resumes the monitor");
+    assert_eq!((counts.full_loads, counts.resumed_loads), (1, 1), "the new leader resumes the monitor");
     leader_session.transact(vec![insert("c")]).await.unwrap();
     assert_eq!(names(leader), ["a", "b", "c"]);
 
     // Without a majority there is no leader, and nothing is sent.
     servers[0].kill();
     let mut wanted = options();
-    (wanted.leader_only, wanted.deadline) = (true, 2 * SECOND);
+    (wanted.leader_only, wanted.request_timeout) = (true, 2 * SECOND);
     wait("the last server notices that it has no majority", || !is_leader(&servers[1])).await;
     let error = session(remotes, wanted).transact(vec![insert("d")]).await.unwrap_err().to_string();
     assert!(

@@ -24,11 +24,11 @@ async fn outcomes_are_true_when_the_server_is_killed() {
     require!("ovsdb-server", NB);
     let mut server = Server::standalone(NB).started().await;
     let mut wanted = options();
-    wanted.deadline = 3 * SECOND;
+    wanted.request_timeout = 3 * SECOND;
     let session = session(vec![server.remote()], wanted);
     let mut done: BTreeMap<String, Result<(), Error>> = BTreeMap::new();
     for round in 0..4 {
-        session.connected(10 * SECOND).await.unwrap();
+        session.wait_until_connected(10 * SECOND).await.unwrap();
         // A request that is queued when the server is killed is sent over the next link.
         let stop = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..8)
@@ -88,9 +88,9 @@ async fn a_hanging_server_is_dropped() {
     let hangs = Server::standalone(NB).started().await;
     let other = Server::standalone(NB).started().await;
     let mut wanted = options();
-    (wanted.probe, wanted.connect) = (SECOND / 2, SECOND);
+    (wanted.probe_interval, wanted.connect_timeout) = (SECOND / 2, SECOND);
     let session = session(vec![hangs.remote(), other.remote()], wanted);
-    session.connected(5 * SECOND).await.unwrap();
+    session.wait_until_connected(5 * SECOND).await.unwrap();
     hangs.signal(Signal::SIGSTOP);
     let began = Instant::now();
     let error = session.transact(vec![insert("x")]).await.unwrap_err();
@@ -119,7 +119,7 @@ async fn remotes_take_turns() {
     assert_eq!(names(&two), ["b"]);
     two.kill();
     let mut wanted = options();
-    wanted.deadline = SECOND;
+    wanted.request_timeout = SECOND;
     let alone = crate::ovsdb_live::bed::session(vec![one.remote()], wanted);
     let error = alone.transact(vec![insert("c")]).await.unwrap_err();
     assert!(matches!(&error, Error::NotSent { .. }), "{error}");
@@ -147,9 +147,9 @@ async fn a_reconnect_reads_only_what_changed() {
     let proxy = Proxy::new(&server, &[]);
     let through = session(vec![proxy.remote()], options());
     let mut monitor = through.monitor(vec![MonitorTable::new("Logical_Switch", &[])]);
-    assert_eq!(monitor.loaded(20 * SECOND).await.unwrap().table("Logical_Switch").len(), ROWS);
+    assert_eq!(monitor.wait_until_loaded(20 * SECOND).await.unwrap().table("Logical_Switch").len(), ROWS);
     let dump = through.counts();
-    assert_eq!((dump.full, dump.resumed), (1, 0));
+    assert_eq!((dump.full_loads, dump.resumed_loads), (1, 0));
 
     let find = |tables: &Tables| tables.find("Logical_Switch", "name", &"switch-00007".into()).map(|(id, _)| id);
     let known = find(&monitor.snapshot().unwrap()).unwrap();
@@ -163,14 +163,14 @@ async fn a_reconnect_reads_only_what_changed() {
         let renamed = [("name".into(), format!("renamed-{restart}").into())].into();
         let renamed = Operation::update("Logical_Switch", known, renamed);
         direct.transact(vec![renamed]).await.unwrap();
-        assert!(monitor.current().is_none() || monitor.snapshot().unwrap().epoch() == epoch);
+        assert!(monitor.current_tables().is_none() || monitor.snapshot().unwrap().epoch() == epoch);
         if restart {
             server.kill();
             server.start().await;
         }
         proxy.restore();
         let found = monitor
-            .until(10 * SECOND, |tables| (tables.epoch() > epoch).then(|| tables.clone()))
+            .wait_for(10 * SECOND, |tables| (tables.epoch() > epoch).then(|| tables.clone()))
             .await
             .unwrap()
             .unwrap();
@@ -179,14 +179,14 @@ async fn a_reconnect_reads_only_what_changed() {
         assert!(found.find("Logical_Switch", "name", &name.as_str().into()).is_some());
         assert_eq!(found.row("Logical_Switch", known).unwrap()["name"], format!("renamed-{restart}").into());
         let after = through.counts();
-        assert_eq!((after.full, after.resumed), (1, resumed as u64));
+        assert_eq!((after.full_loads, after.resumed_loads), (1, resumed as u64));
         let read = after.received - before.received;
         let full = dump.received;
         eprintln!("restart {restart}: {read} bytes read after the reconnect, {full} at first");
         assert!(read * 40 < full, "{read} of {full}");
     }
     // A transaction that was planned from an earlier link's tables is not sent over a later one.
-    let error = through.transact_on(1, vec![insert("stale")]).await.unwrap_err();
+    let error = through.transact_on_link(1, vec![insert("stale")]).await.unwrap_err();
     assert!(matches!(error, Error::NotSent { .. }), "{error}");
 }
 
@@ -198,7 +198,7 @@ async fn a_server_without_history_causes_a_full_reload() {
     let session = session(vec![server.remote()], options());
     session.transact(vec![insert("a")]).await.unwrap();
     let mut monitor = session.monitor(vec![MonitorTable::new("Logical_Switch", &["name"])]);
-    let first = monitor.loaded(5 * SECOND).await.unwrap();
+    let first = monitor.wait_until_loaded(5 * SECOND).await.unwrap();
     server.kill();
     run(
         "ovsdb-tool",
@@ -213,11 +213,11 @@ async fn a_server_without_history_causes_a_full_reload() {
     );
     server.start().await;
     let epoch = first.epoch();
-    let later = monitor.until(5 * SECOND, |t| (t.epoch() > epoch).then(|| t.clone())).await.unwrap().unwrap();
+    let later = monitor.wait_for(5 * SECOND, |t| (t.epoch() > epoch).then(|| t.clone())).await.unwrap().unwrap();
     assert_eq!(later.table("Logical_Switch").len(), 1);
     assert!(later.find("Logical_Switch", "name", &"b".into()).is_some());
     assert_eq!(first.table("Logical_Switch").len(), 1, "an earlier snapshot does not change");
-    assert_eq!(session.counts().full, 2);
+    assert_eq!(session.counts().full_loads, 2);
 }
 
 /// A link is dropped, with bounded memory, if the server sends an endless message or invalid JSON.
@@ -238,7 +238,7 @@ async fn invalid_messages_end_the_link() {
             }
         });
         let mut wanted = options();
-        (wanted.limit, wanted.deadline) = (1 << 20, SECOND);
+        (wanted.max_message_bytes, wanted.request_timeout) = (1 << 20, SECOND);
         let session = session(vec![format!("unix:{}", path.display()).parse().unwrap()], wanted);
         let error = session.transact(vec![insert("x")]).await.unwrap_err();
         assert!(matches!(error, Error::NotSent { .. }) && error.to_string().contains(message), "{error}");

@@ -33,10 +33,10 @@ async fn transactions_succeed_or_explain_why_not() {
         ])
         .await
         .unwrap();
-    let switch = results[0].inserted().unwrap();
-    let port = results[1].inserted().unwrap();
+    let switch = results[0].inserted_uuid().unwrap();
+    let port = results[1].inserted_uuid().unwrap();
     let read = session
-        .transact(vec![Operation::select("Logical_Switch", vec![Condition::is(switch)], &["name", "ports"])])
+        .transact(vec![Operation::select("Logical_Switch", vec![Condition::has_uuid(switch)], &["name", "ports"])])
         .await
         .unwrap();
     assert_eq!(read[0].rows(), [row(&[("name", "ls1".into()), ("ports", port.into())])]);
@@ -58,7 +58,11 @@ async fn transactions_succeed_or_explain_why_not() {
     assert!(text.contains("p1"), "{text}");
     let (refusal, text) =
         refused(vec![insert("x"), Operation::insert("Logical_Switch", row(&[("nome", "y".into())]))]).await;
-    assert_eq!((refusal.operation, refusal.about.as_str()), (Some(1), "insert Logical_Switch"), "{text}");
+    assert_eq!(
+        (refusal.operation, refusal.operation_description.as_str()),
+        (Some(1), "insert Logical_Switch"),
+        "{text}"
+    );
     assert!(text.contains("nome"), "{text}");
     let guard = Operation::guard("Logical_Switch", switch, row(&[("name", "other".into())]));
     let error = session.transact(vec![guard, insert("x")]).await.unwrap_err();
@@ -76,7 +80,7 @@ async fn requests_are_pipelined() {
     require!("ovsdb-server", NB);
     let server = Server::standalone(NB).started().await;
     let session = session(vec![server.remote()], options());
-    session.connected(5 * SECOND).await.unwrap();
+    session.wait_until_connected(5 * SECOND).await.unwrap();
     let waits = |number: i32| {
         let session = session.clone();
         basalt_runtime::spawn("waits", async move {
@@ -135,7 +139,7 @@ async fn follow(session: &Session, monitor: &mut Monitor, dice: &mut impl FnMut(
     let all = Datum::set(ports.iter().map(|p| Atom::Named(p.clone())));
     operations.push(Operation::insert("Logical_Switch", row(&[("name", "ls".into()), ("ports", all)])));
     let made = session.transact(operations).await.unwrap();
-    let rows: Vec<Uuid> = made[..6].iter().map(|r| r.inserted().unwrap()).collect();
+    let rows: Vec<Uuid> = made[..6].iter().map(|r| r.inserted_uuid().unwrap()).collect();
     for _ in 0..150 {
         let count = 1 + dice(3);
         let changes = (0..count).map(|_| change(dice, &rows)).collect();
@@ -157,7 +161,7 @@ async fn follow(session: &Session, monitor: &mut Monitor, dice: &mut impl FnMut(
             .collect();
         assert_eq!(has, wanted);
     }
-    let switch = made[6].inserted().unwrap();
+    let switch = made[6].inserted_uuid().unwrap();
     session.transact(vec![Operation::delete("Logical_Switch", switch)]).await.unwrap();
     assert!(monitor.snapshot().unwrap().table("Logical_Switch_Port").is_empty());
 }
@@ -167,7 +171,7 @@ async fn follows(deny: &[&'static str], seed: u64) {
     let proxy = Proxy::new(&server, deny);
     let session = session(vec![proxy.remote()], options());
     let mut monitor = session.monitor(vec![MonitorTable::new("Logical_Switch_Port", &COLUMNS)]);
-    monitor.loaded(5 * SECOND).await.unwrap();
+    monitor.wait_until_loaded(5 * SECOND).await.unwrap();
     let mut state = seed;
     let mut dice = |sides: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -198,14 +202,15 @@ async fn monitors_are_independent_and_end_when_dropped() {
     let tagged = |owner: &str| row(&[("name", owner.into()), ("external_ids", Datum::map([("owner", owner)]))]);
     let only = |owner: &str| {
         let table = MonitorTable::new("Logical_Switch", &["name"]);
-        session.monitor(vec![table.only(Condition::includes("external_ids", Datum::map([("owner", owner)])))])
+        session.monitor(vec![table.with_condition(Condition::includes("external_ids", Datum::map([("owner", owner)])))])
     };
     let mut mine = only("me");
     let mut other = only("you");
-    assert!(mine.loaded(5 * SECOND).await.unwrap().table("Logical_Switch").is_empty());
-    other.loaded(5 * SECOND).await.unwrap();
+    assert!(mine.wait_until_loaded(5 * SECOND).await.unwrap().table("Logical_Switch").is_empty());
+    other.wait_until_loaded(5 * SECOND).await.unwrap();
     session.transact(vec![Operation::insert("Logical_Switch", tagged("me"))]).await.unwrap();
-    let found = |monitor: &Monitor| monitor.current().unwrap().find("Logical_Switch", "name", &"me".into()).is_some();
+    let found =
+        |monitor: &Monitor| monitor.current_tables().unwrap().find("Logical_Switch", "name", &"me".into()).is_some();
     assert!(found(&mine) && !found(&other));
     tokio::time::timeout(SECOND, mine.changed()).await.unwrap();
     assert!(tokio::time::timeout(SECOND / 5, mine.changed()).await.is_err(), "one notification per change");
@@ -215,11 +220,11 @@ async fn monitors_are_independent_and_end_when_dropped() {
     }
     session.transact(vec![Operation::insert("Logical_Switch", tagged("me"))]).await.unwrap();
     session.transact(vec![Operation::insert("Logical_Switch", tagged("you"))]).await.unwrap();
-    assert_eq!(other.current().unwrap().table("Logical_Switch").len(), 1);
+    assert_eq!(other.current_tables().unwrap().table("Logical_Switch").len(), 1);
 
     // A monitor that the server refuses.
-    let wrong = MonitorTable::new("Logical_Switch", &["name"]).only(Condition::equal("nome", "x"));
-    let error = session.monitor(vec![wrong]).loaded(5 * SECOND).await.unwrap_err();
+    let wrong = MonitorTable::new("Logical_Switch", &["name"]).with_condition(Condition::equal("nome", "x"));
+    let error = session.monitor(vec![wrong]).wait_until_loaded(5 * SECOND).await.unwrap_err();
     assert!(matches!(error, Error::Refused { .. }) && error.to_string().contains("nome"), "{error}");
     assert_eq!(session.counts().links, 1, "the link stays up");
 }
@@ -229,12 +234,13 @@ async fn an_unsuitable_database_is_not_used() {
     require!("ovsdb-server", NB);
     let server = Server::standalone(NB).started().await;
     let mut wanted = options();
-    wanted.needs = vec![("Logical_Switch".into(), vec!["name".into(), "colour".into()]), ("Tier".into(), Vec::new())];
-    let error = session(vec![server.remote()], wanted).connected(SECOND).await.unwrap_err().to_string();
+    wanted.required_columns =
+        vec![("Logical_Switch".into(), vec!["name".into(), "colour".into()]), ("Tier".into(), Vec::new())];
+    let error = session(vec![server.remote()], wanted).wait_until_connected(SECOND).await.unwrap_err().to_string();
     assert!(error.contains("is missing Logical_Switch.colour, Tier"), "{error}");
     let mut wanted = options();
     wanted.database = "Elsewhere".into();
-    wanted.deadline = SECOND;
+    wanted.request_timeout = SECOND;
     let error = session(vec![server.remote()], wanted).transact(Vec::new()).await.unwrap_err();
     assert!(matches!(error, Error::NotSent { .. }) && error.to_string().contains("unknown database"), "{error}");
 }
@@ -249,7 +255,7 @@ async fn an_idle_session_stays_connected() {
         Server::with_database(&remotes, |db| drop(super::bed::run("ovsdb-tool", &["create", db, NB]))).started().await;
     let quiet = |probe| {
         let mut options = options();
-        options.probe = probe;
+        options.probe_interval = probe;
         session(vec![format!("tcp:127.0.0.1:{port}").parse().unwrap()], options)
     };
     // One session that never sends probes, and one that sends them often.

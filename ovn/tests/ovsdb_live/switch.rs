@@ -39,14 +39,14 @@ async fn facts_and_mappings() {
         ("ovn-encap-ip", Some("10.9.0.1")),
         ("gone", None),
     ]);
-    switch.set_external(&wanted).await.unwrap();
+    switch.set_external_ids(&wanted).await.unwrap();
     switch.set_mapping("up1", Some("br-up1")).await.unwrap();
     switch.set_mapping("up2", Some("br-up2")).await.unwrap();
     switch.set_mapping("up1", Some("br-other")).await.unwrap();
     let before = configuration(&server);
     switch.set_mapping("up1", Some("br-other")).await.unwrap();
     switch.set_mapping("up3", None).await.unwrap();
-    switch.set_external(&wanted).await.unwrap();
+    switch.set_external_ids(&wanted).await.unwrap();
     assert_eq!(configuration(&server), before, "unchanged values are not written again");
     let facts = switch.facts().await.unwrap();
     assert_eq!((facts.system_id.as_deref(), facts.encap_ip.as_deref()), (Some("n1"), Some("10.9.0.1")));
@@ -118,13 +118,13 @@ async fn ports_are_bound_once_and_foreign_ones_are_kept() {
     assert_eq!(vsctl(&server, &["list-br"]), "br-int");
 
     // The port is up when OVN reports it up; until then the error indicates what is missing.
-    let why = async |id| switch.port_up(id, SECOND / 5).await.unwrap_err().to_string();
+    let why = async |id| switch.wait_until_port_up(id, SECOND / 5).await.unwrap_err().to_string();
     assert!(why("lsp9").await.contains("no interface on this host is bound to it"));
     switch.bind_port("br-int", "v9", "lsp9").await.unwrap();
     assert!(why("lsp9").await.contains("not plugged in"));
     let waits = {
         let switch = switch.clone();
-        basalt_runtime::spawn("waits", async move { switch.port_up("lsp9", 10 * SECOND).await })
+        basalt_runtime::spawn("waits", async move { switch.wait_until_port_up("lsp9", 10 * SECOND).await })
     };
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!waits.is_finished());
@@ -188,9 +188,9 @@ async fn the_daemon_applies_the_database() {
         tokio::time::timeout(20 * SECOND, watch.changed()).await.unwrap();
     }
     assert!(port("lsp1").await.error.is_none());
-    let error = switch.port_up("lsp2", SECOND / 5).await.unwrap_err().to_string();
+    let error = switch.wait_until_port_up("lsp2", SECOND / 5).await.unwrap_err().to_string();
     assert!(error.contains("No such device"), "{error}");
-    let error = switch.port_up("lsp1", SECOND / 5).await.unwrap_err().to_string();
+    let error = switch.wait_until_port_up("lsp1", SECOND / 5).await.unwrap_err().to_string();
     assert!(error.contains("ovn-controller has not claimed it"), "{error}");
     switch.unbind_port("v1").await.unwrap();
 }

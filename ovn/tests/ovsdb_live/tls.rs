@@ -51,7 +51,7 @@ async fn both_sides_are_authenticated() {
         let (certificate, key) = client.issue("client");
         let mut options = options();
         options.tls = Some(Tls::new(&ca.pem(), &certificate, &key).unwrap());
-        options.deadline = 3 * SECOND;
+        options.request_timeout = 3 * SECOND;
         Session::connect(vec![format!("ssl:127.0.0.1:{port}").parse().unwrap()], options).unwrap()
     };
     connect(&ours, &ours).transact(vec![insert("a")]).await.unwrap();

@@ -1,7 +1,7 @@
 //! Damage to the database: changes to our rows that a user of `ovn-nbctl` or a bug could cause, and foreign rows.
 
 use basalt_ovn::fake::{FakeNorthbound, Tables};
-use basalt_ovn::nb::rows::{KEY, OWNER};
+use basalt_ovn::nb::rows::{KEY_TAG, OWNER_TAG};
 use basalt_ovn::nb::{Column, Kind, RefType, Table};
 use basalt_ovn::ovsdb::op::Operation;
 use basalt_ovn::ovsdb::value::{Atom, Datum, Row};
@@ -38,7 +38,7 @@ pub(crate) fn any_harm() -> impl Strategy<Value = Harm> {
 
 /// Adds foreign rows: with another owner, without any, and with names similar to ours.
 pub(crate) fn add_foreign_rows(db: &FakeNorthbound) {
-    let tag = Datum::map([(OWNER, OTHERS.to_string()), (KEY, "net1/lr".to_owned())]);
+    let tag = Datum::map([(OWNER_TAG, OTHERS.to_string()), (KEY_TAG, "net1/lr".to_owned())]);
     let row = |name: &str| Row::from([("name".into(), name.into())]);
     let mut tagged = row("basalt-net1-lr");
     tagged.insert("external_ids".into(), tag);
@@ -62,7 +62,7 @@ pub(crate) fn foreign(tables: &Tables) -> Vec<(Table, Uuid, Row)> {
 }
 
 pub(crate) fn ours(row: &Row) -> bool {
-    row.get("external_ids").and_then(|ids| ids.get(OWNER)) == Some(OURS.to_string().as_str())
+    row.get("external_ids").and_then(|ids| ids.get(OWNER_TAG)) == Some(OURS.to_string().as_str())
 }
 
 /// All our rows, in a stable order.
@@ -77,7 +77,7 @@ pub(crate) fn harm(tables: &mut Tables, by: &Harm, serial: u128) {
         return;
     }
     let nth = |n: usize| all[n % all.len()];
-    let tag = |key: &str| Datum::map([(OWNER, OURS.to_string()), (KEY, format!("{key}/{serial}"))]);
+    let tag = |key: &str| Datum::map([(OWNER_TAG, OURS.to_string()), (KEY_TAG, format!("{key}/{serial}"))]);
     match *by {
         Harm::Delete(n) => delete(tables, nth(n)),
         Harm::Alter(n, m) => alter(tables, nth(n), m, serial),
@@ -146,7 +146,7 @@ fn misdirect(tables: &mut Tables, id: (Table, Uuid), m: usize, target: usize) {
     let Some((_, column, to)) = reference(tables, id, m) else { return };
     let targets: Vec<Uuid> = tables.get(&to).into_iter().flat_map(|rows| rows.keys().copied()).collect();
     if let (false, Some(Datum::Set(set))) = (targets.is_empty(), row(tables, id).get_mut(column.name)) {
-        if column.single {
+        if column.is_single {
             set.clear();
         }
         set.insert(Atom::Uuid(targets[target % targets.len()]));
@@ -159,7 +159,7 @@ fn copy(tables: &mut Tables, (table, like): (Table, Uuid), mut row: Row, serial:
     let uuid = Uuid::from_u128(u128::MAX - serial);
     tables.get_mut(&table).unwrap().insert(uuid, row);
     for (holder, rows) in tables.iter_mut() {
-        for column in holder.columns().iter().filter(|c| c.kind == Kind::Refs(table, RefType::Strong) && !c.single) {
+        for column in holder.columns().iter().filter(|c| c.kind == Kind::Refs(table, RefType::Strong) && !c.is_single) {
             for row in rows.values_mut() {
                 if let Some(Datum::Set(set)) = row.get_mut(column.name)
                     && set.contains(&Atom::Uuid(like))

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use basalt_model::acl::{Action, Direction, Rule, RuleState, terms};
+use basalt_model::acl::{Action, Direction, Rule, RuleState, parse_rule};
 use basalt_model::device::Rates;
 use basalt_model::network::balance::{HealthCheck, Transport};
 use basalt_model::{AclKey, AclName, InProject, Mac, NetworkKey, NetworkName, PeerName, SetKey, SetName};
 use basalt_ovn::nb::{Rows, Value};
 use basalt_ovn::topology::facts::{
-    self, AccessList, AccessRule, Facts, Listener, Mode6, Network, Outside, Peering, Port, PortAcls, Set,
+    self, AccessList, AccessRule, AddressSet, Facts, Ipv6Mode, Listener, Network, Peering, Port, PortAcls,
+    UplinkConnection,
 };
 use proptest::prelude::*;
 
@@ -18,14 +19,14 @@ fn port(net: u8) -> impl Strategy<Value = Port> {
         move |(n, device, v4, v6, owner, routed)| Port {
             name: format!("basalt-net{net}-instance-{n}-eth{device}"),
             key: format!("{n}/eth{device}"),
-            host: format!("Host{}", n % 4),
+            hostname: format!("Host{}", n % 4),
             mac: Mac([2, 0, 0, net, n, device]),
             ipv4: v4.then(|| [10, 0, net, 10 + n].into()),
             ipv6: v6.then(|| [0xfd42, 0, net.into(), 0, 0, 0, 0, 10 + u16::from(n)].into()),
             routes: if routed { vec![format!("10.9{n}.{net}.0/24").parse().unwrap()] } else { Vec::new() },
-            proxied: if routed { [[198, 51, net, n].into()].into() } else { BTreeSet::new() },
+            proxied_addresses: if routed { [[198, 51, net, n].into()].into() } else { BTreeSet::new() },
             chassis: if owner == 0 { Vec::new() } else { vec![format!("chassis{owner}")] },
-            secured: n % 3 != 0,
+            has_port_security: n % 3 != 0,
             isolated: n % 2 == 0,
             rates: Rates { ingress: (n == 1).then_some(10_000_000), egress: v6.then_some(1_500), priority: None },
             acls: (device == 0).then(|| acls(n)),
@@ -68,7 +69,7 @@ fn lists(logged: bool) -> BTreeMap<AclKey, AccessList> {
             icmp_type: none.clone(),
             icmp_code: none,
         };
-        let terms = terms(&rule, direction).unwrap();
+        let terms = parse_rule(&rule, direction).unwrap();
         AccessRule { index: 0, direction, action: Action::Drop, logged, terms }
     };
     let rules = vec![parsed(Direction::Ingress, "db,@external,$office"), parsed(Direction::Egress, "10.0.0.0/8")];
@@ -77,10 +78,10 @@ fn lists(logged: bool) -> BTreeMap<AclKey, AccessList> {
     all.into_iter().map(list).map(|list| (list.name.clone(), list)).collect()
 }
 
-fn sets(more: bool) -> BTreeMap<SetKey, Set> {
+fn sets(more: bool) -> BTreeMap<SetKey, AddressSet> {
     let nets = ["192.0.2.9/32", "2001:db8::/32"].into_iter().take(1 + usize::from(more));
     let nets = nets.map(|net| net.parse().unwrap()).collect();
-    [(set("office"), Set { number: 1, nets })].into()
+    [(set("office"), AddressSet { number: 1, nets })].into()
 }
 
 fn listeners(net: u8, by: u32) -> Vec<Listener> {
@@ -97,10 +98,10 @@ fn listeners(net: u8, by: u32) -> Vec<Listener> {
     ];
     vec![Listener {
         address: [192, 0, 2, 100 + net].into(),
-        rest: by.is_multiple_of(3).then(|| target(3)),
+        default_target: by.is_multiple_of(3).then(|| target(3)),
         ports,
-        check,
-        answered: by.is_multiple_of(5),
+        health_check: check,
+        answers_neighbour_requests: by.is_multiple_of(5),
     }]
 }
 
@@ -114,23 +115,26 @@ fn peering(net: &Network) -> Peering {
     }
 }
 
-fn outside(net: u8) -> impl Strategy<Value = Outside> {
+fn outside(net: u8) -> impl Strategy<Value = UplinkConnection> {
     let chassis = proptest::collection::btree_set(0u8..5, 0..4);
     (0u8..3, any::<bool>(), chassis).prop_map(move |(uplink, nat, chassis)| {
         let inside = format!("10.0.{net}.0/24").parse().unwrap();
-        Outside {
+        UplinkConnection {
             uplink: format!("UPLINK{uplink}"),
             addresses: vec![format!("192.0.2.{}/24", 10 + net).parse().unwrap()],
             next_hops: vec![[192, 0, 2, 1].into()],
             snat: if nat { vec![(inside, [192, 0, 2, 10 + net].into())] } else { Vec::new() },
-            chassis: facts::priorities(&format!("basalt-net{net}"), chassis.iter().map(|n| format!("chassis{n}"))),
+            chassis: facts::gateway_priorities(
+                &format!("basalt-net{net}"),
+                chassis.iter().map(|n| format!("chassis{n}")),
+            ),
         }
     })
 }
 
 fn network(number: u8) -> impl Strategy<Value = Network> {
     let ports = proptest::collection::vec(port(number), 0..6);
-    let mode = prop_oneof![Just(Mode6::Slaac), Just(Mode6::Stateless), Just(Mode6::Stateful)];
+    let mode = prop_oneof![Just(Ipv6Mode::Slaac), Just(Ipv6Mode::Stateless), Just(Ipv6Mode::Stateful)];
     let flags = (any::<bool>(), any::<bool>(), any::<bool>());
     (proptest::option::of(outside(number)), ports, mode, flags, 1280u32..1500).prop_map(
         move |(outside, mut ports, mode6, (v4, v6, dhcp), mtu)| {
@@ -142,14 +146,14 @@ fn network(number: u8) -> impl Strategy<Value = Network> {
                 mac: Mac([2, 0, 0, 0, 0, number]),
                 gateway4: v4.then(|| format!("10.0.{number}.1/24").parse().unwrap()),
                 gateway6: v6.then(|| format!("fd42:0:{number:x}::1/64").parse().unwrap()),
-                lease4: dhcp.then_some(3600),
+                dhcp4_lease_secs: dhcp.then_some(3600),
                 mode6,
                 mtu,
                 domain: "basalt".into(),
-                search: Vec::new(),
+                search_domains: Vec::new(),
                 resolvers: Vec::new(),
                 listeners: if outside.is_some() { listeners(number, mtu) } else { Vec::new() },
-                outside,
+                uplink: outside,
                 ports,
                 peers: Vec::new(),
                 confinement: facts::Confinement::default(),
@@ -174,14 +178,14 @@ pub(crate) fn instance(net: u8, n: u8) -> Port {
     Port {
         name: format!("basalt-net{net}-instance-{n}-eth0"),
         key: format!("{n}/eth0"),
-        host: format!("c{n}"),
+        hostname: format!("c{n}"),
         mac: Mac([0, 0x16, 0x3e, 0, net, n]),
         ipv4: Some([10, 7, 0, n].into()),
         ipv6: Some([0xfd42, 7, 0, 0, 0, 0, 0, n.into()].into()),
         routes: Vec::new(),
-        proxied: BTreeSet::new(),
+        proxied_addresses: BTreeSet::new(),
         chassis: vec![format!("chassis{}", n % 3)],
-        secured: true,
+        has_port_security: true,
         isolated: false,
         rates: Rates::default(),
         acls: None,
@@ -200,13 +204,13 @@ pub(crate) fn example() -> Facts {
         mac: "02:00:00:00:00:07".parse().unwrap(),
         gateway4: Some("10.7.0.1/24".parse().unwrap()),
         gateway6: Some("fd42:7::1/64".parse().unwrap()),
-        lease4: Some(3600),
-        mode6: Mode6::Stateful,
+        dhcp4_lease_secs: Some(3600),
+        mode6: Ipv6Mode::Stateful,
         mtu: 1442,
         domain: "basalt".into(),
-        search: vec!["basalt".into(), "example.org".into()],
+        search_domains: vec!["basalt".into(), "example.org".into()],
         resolvers: vec!["192.0.2.53".parse().unwrap()],
-        outside: Some(Outside {
+        uplink: Some(UplinkConnection {
             uplink: "UPLINK".into(),
             addresses: vec!["192.0.2.10/24".parse().unwrap(), "2001:db8::10/64".parse().unwrap()],
             next_hops: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
@@ -214,7 +218,7 @@ pub(crate) fn example() -> Facts {
                 ("10.7.0.0/24".parse().unwrap(), "192.0.2.10".parse().unwrap()),
                 ("fd42:7::/64".parse().unwrap(), "2001:db8::10".parse().unwrap()),
             ],
-            chassis: facts::priorities("basalt-net7", ["chassis1".into(), "chassis2".into()]),
+            chassis: facts::gateway_priorities("basalt-net7", ["chassis1".into(), "chassis2".into()]),
         }),
         ports: vec![instance(7, 2), router],
         listeners: Vec::new(),

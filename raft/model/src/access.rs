@@ -50,26 +50,28 @@ impl Access {
     }
 
     /// Describes every invariant that is violated.
-    pub fn violations(&self, facts: &dyn Facts) -> Vec<String> {
+    pub fn violations(&self, facts: &dyn ClusterFacts) -> Vec<String> {
         let of_identities = self.identities.values().flat_map(|identity| &identity.groups);
-        let named = of_identities.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
-        let groups = named.filter(|name| !self.groups.contains_key(*name)).map(|name| format!("no group {name}"));
+        let referenced_groups = of_identities.chain(self.provider_groups.values().flat_map(|mapping| &mapping.groups));
+        let groups =
+            referenced_groups.filter(|name| !self.groups.contains_key(*name)).map(|name| format!("no group {name}"));
         let granted = self.groups.values().flat_map(|group| &group.permissions).filter_map(|p| p.project.as_ref());
         let projects = granted.filter(|name| !facts.has_project(name)).map(|name| format!("no project {name}"));
-        let makers = self.identities.values().filter_map(Identity::maker).filter(|id| !self.knows(id, facts));
-        groups.chain(projects).chain(makers.map(|id| format!("no identity {id}"))).collect()
+        let missing_creators =
+            self.identities.values().filter_map(Identity::creator).filter(|id| !self.has_identity(id, facts));
+        groups.chain(projects).chain(missing_creators.map(|id| format!("no identity {id}"))).collect()
     }
 }
 
 /// The queries that access control makes about the rest of the cluster state.
-pub trait Facts {
+pub trait ClusterFacts {
     fn has_project(&self, name: &ProjectName) -> bool;
 
     /// Returns the projects that a project manager may manage.
-    fn tenants(&self) -> Vec<ProjectName>;
+    fn tenant_projects(&self) -> Vec<ProjectName>;
 
     /// Returns the permissions that a certificate has without any group; `None` if it is not trusted.
-    fn certificate(&self, fingerprint: &str) -> Option<Vec<Permission>>;
+    fn certificate_permissions(&self, fingerprint: &str) -> Option<Vec<Permission>>;
 
     /// Whether a token for adding a certificate has this id.
     fn has_trust_token(&self, id: &str) -> bool;

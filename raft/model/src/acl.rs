@@ -1,16 +1,16 @@
 //! Access control lists (ACLs): rules that filter traffic to and from interfaces. Rules are stored as users wrote them;
-//! [`terms`] parses them, or reports why they are invalid.
+//! [`parse_rule`] parses them, or reports why they are invalid.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-pub use basalt_schema::acl::{Action, Defaults, KEYS, RuleState, assigned};
+pub use basalt_schema::acl::{Action, Defaults, KEYS, RuleState, parse_assignment};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::address_set::AddressSet;
 use crate::keys::InvalidKey;
-use crate::keys::parse::ports;
+use crate::keys::parse::parse_ports;
 use crate::{AclKey, AclName, ClusterState, Generation, InProject, NetworkName, PeerName, ProjectName, SetName};
 
 /// Direction of traffic, as seen from the interface.
@@ -79,13 +79,13 @@ impl Acl {
     /// Returns the first field, such as `ingress[0].source`, that matches on something other than addresses. Only
     /// logical networks can evaluate such rules.
     pub fn ovn_only_field(&self) -> Option<String> {
-        let named = |s: &Subject| !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_));
+        let is_ovn_only = |s: &Subject| !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_));
         let lists = [("ingress", Direction::Ingress, &self.ingress), ("egress", Direction::Egress, &self.egress)];
         lists.into_iter().find_map(|(list, direction, rules)| {
             rules.iter().enumerate().find_map(|(at, rule)| {
-                let terms = terms(rule, direction).ok()?;
+                let terms = parse_rule(rule, direction).ok()?;
                 let sides = [("source", terms.sources), ("destination", terms.destinations)];
-                let (side, _) = sides.into_iter().find(|(_, subjects)| subjects.iter().any(named))?;
+                let (side, _) = sides.into_iter().find(|(_, subjects)| subjects.iter().any(is_ovn_only))?;
                 Some(format!("{list}[{at}].{side}"))
             })
         })
@@ -93,7 +93,7 @@ impl Acl {
 
     /// Returns the sources and destinations of all rules.
     pub fn subjects(&self) -> Vec<Subject> {
-        let terms = self.rules().filter_map(|(direction, rule)| terms(rule, direction).ok());
+        let terms = self.rules().filter_map(|(direction, rule)| parse_rule(rule, direction).ok());
         terms.flat_map(|terms| terms.sources.into_iter().chain(terms.destinations)).collect()
     }
 }
@@ -131,15 +131,15 @@ pub enum Protocol {
 
 /// A parsed rule. An empty list matches everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct ParsedRule {
     pub sources: Vec<Subject>,
     pub destinations: Vec<Subject>,
     pub protocol: Protocol,
 }
 
-impl Terms {
+impl ParsedRule {
     /// Replaces address sets of the project with their addresses. An empty set stays in the list and matches nothing.
-    pub fn with_sets(self, state: &ClusterState, project: &ProjectName) -> Self {
+    pub fn expand_address_sets(self, state: &ClusterState, project: &ProjectName) -> Self {
         let one = |subject: Subject| {
             let Subject::Set(name) = &subject else { return vec![subject] };
             let id = InProject { project: project.clone(), name: name.clone() };
@@ -147,20 +147,20 @@ impl Terms {
             if nets.is_empty() { vec![subject] } else { nets.into_iter().map(Subject::Net).collect() }
         };
         let all = |subjects: Vec<Subject>| subjects.into_iter().flat_map(one).collect();
-        Terms { sources: all(self.sources), destinations: all(self.destinations), protocol: self.protocol }
+        ParsedRule { sources: all(self.sources), destinations: all(self.destinations), protocol: self.protocol }
     }
 }
 
 /// Parses a rule. An error names the field that is invalid, or that contradicts another.
-pub fn terms(rule: &Rule, direction: Direction) -> Result<Terms, InvalidKey> {
-    let protocol = protocol(rule)?;
+pub fn parse_rule(rule: &Rule, direction: Direction) -> Result<ParsedRule, InvalidKey> {
+    let protocol = parse_protocol(rule)?;
     let near_side_error = "only addresses and address sets: lists and @ subjects are for the other end";
     let side = |field: &str, text: &str, far: bool| -> Result<Vec<Subject>, InvalidKey> {
         let all = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-        let all = all.map(|part| subject(part).map_err(|why| bad(field, why)));
+        let all = all.map(|part| parse_subject(part).map_err(|why| field_error(field, why)));
         let all: Vec<Subject> = all.collect::<Result<_, _>>()?;
         if all.iter().any(|s| !far && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_))) {
-            Err(bad(field, near_side_error))
+            Err(field_error(field, near_side_error))
         } else {
             Ok(all)
         }
@@ -168,14 +168,14 @@ pub fn terms(rule: &Rule, direction: Direction) -> Result<Terms, InvalidKey> {
     let sources = side("source", &rule.source, direction == Direction::Ingress)?;
     let destinations = side("destination", &rule.destination, direction == Direction::Egress)?;
     check_common_family(&sources, &destinations, &protocol)?;
-    Ok(Terms { sources, destinations, protocol })
+    Ok(ParsedRule { sources, destinations, protocol })
 }
 
-fn bad(field: &str, why: impl Into<String>) -> InvalidKey {
+fn field_error(field: &str, why: impl Into<String>) -> InvalidKey {
     InvalidKey { key: field.into(), why: why.into() }
 }
 
-fn subject(part: &str) -> Result<Subject, String> {
+fn parse_subject(part: &str) -> Result<Subject, String> {
     if let Some(word) = part.strip_prefix('@') {
         return match (word, word.split_once('/')) {
             ("internal", _) => Ok(Subject::Internal),
@@ -222,7 +222,7 @@ fn is_ipv4_subject(subject: &Subject) -> Option<bool> {
 /// Checks that source, destination and protocol share an address family. A packet has only one, so the rule could not
 /// match anything otherwise.
 fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: &Protocol) -> Result<(), InvalidKey> {
-    let holds = |subjects: &[Subject], v4: bool| {
+    let has_family = |subjects: &[Subject], v4: bool| {
         subjects.is_empty() || subjects.iter().any(|s| is_ipv4_subject(s).is_none_or(|of| of == v4))
     };
     let protocol_allows = |v4: bool| match protocol {
@@ -230,39 +230,44 @@ fn check_common_family(sources: &[Subject], destinations: &[Subject], protocol: 
         Protocol::Icmp6(..) => !v4,
         Protocol::Any | Protocol::Tcp(..) | Protocol::Udp(..) => true,
     };
-    match [true, false].into_iter().any(|v4| protocol_allows(v4) && holds(sources, v4) && holds(destinations, v4)) {
+    match [true, false]
+        .into_iter()
+        .any(|v4| protocol_allows(v4) && has_family(sources, v4) && has_family(destinations, v4))
+    {
         true => Ok(()),
         false if sources.is_empty() || destinations.is_empty() => {
             let field = if sources.is_empty() { "destination" } else { "source" };
-            Err(bad(field, "holds no address of the family of the protocol"))
+            Err(field_error(field, "holds no address of the family of the protocol"))
         }
-        false => Err(bad("destination", "has no address of the family of the source")),
+        false => Err(field_error("destination", "has no address of the family of the source")),
     }
 }
 
-fn protocol(rule: &Rule) -> Result<Protocol, InvalidKey> {
+fn parse_protocol(rule: &Rule) -> Result<Protocol, InvalidKey> {
     let ports = |field: &str, text: &str| match text {
         "" => Ok(Vec::new()),
-        text => ports(text).map_err(|why| bad(field, why)),
+        text => parse_ports(text).map_err(|why| field_error(field, why)),
     };
     let number = |field: &str, text: &str| match text {
         "" => Ok(None),
-        text => text.parse::<u8>().map(Some).map_err(|_| bad(field, format!("{text:?} is not a number up to 255"))),
+        text => {
+            text.parse::<u8>().map(Some).map_err(|_| field_error(field, format!("{text:?} is not a number up to 255")))
+        }
     };
     let from = &rule.source_port;
     let to = &rule.destination_port;
     let kind = &rule.icmp_type;
     let code = &rule.icmp_code;
-    let none = |fields: [(&str, &String); 2], of: &str| match fields.iter().find(|(_, text)| !text.is_empty()) {
-        Some((field, _)) => Err(bad(field, format!("is only for {of}"))),
+    let check_unset = |fields: [(&str, &String); 2], of: &str| match fields.iter().find(|(_, text)| !text.is_empty()) {
+        Some((field, _)) => Err(field_error(field, format!("is only for {of}"))),
         None => Ok(()),
     };
-    let no_ports = || none([("source_port", from), ("destination_port", to)], "tcp and udp");
-    let no_icmp = || none([("icmp_type", kind), ("icmp_code", code)], "icmp4 and icmp6");
+    let no_ports = || check_unset([("source_port", from), ("destination_port", to)], "tcp and udp");
+    let no_icmp = || check_unset([("icmp_type", kind), ("icmp_code", code)], "icmp4 and icmp6");
     let icmp = || {
         no_ports()?;
         match (number("icmp_type", kind)?, number("icmp_code", code)?) {
-            (None, Some(_)) => Err(bad("icmp_code", "needs icmp_type")),
+            (None, Some(_)) => Err(field_error("icmp_code", "needs icmp_type")),
             both => Ok(both),
         }
     };
@@ -278,7 +283,7 @@ fn protocol(rule: &Rule) -> Result<Protocol, InvalidKey> {
             no_icmp()?;
             Ok(Protocol::Udp(ports("source_port", from)?, ports("destination_port", to)?))
         }
-        other => Err(bad("protocol", format!("{other:?} is not one of icmp4, icmp6, tcp, udp"))),
+        other => Err(field_error("protocol", format!("{other:?} is not one of icmp4, icmp6, tcp, udp"))),
     }
 }
 
@@ -310,7 +315,7 @@ mod tests {
             ("protocol", "tcp"),
             ("destination_port", "80,8000-8080"),
         ];
-        let terms = terms(&rule(&pairs), Direction::Ingress).unwrap();
+        let terms = parse_rule(&rule(&pairs), Direction::Ingress).unwrap();
         assert_eq!(terms.sources.len(), 6);
         assert_eq!(terms.destinations, [Subject::Set(SetName::new("servers").unwrap())]);
         assert_eq!(terms.sources[2], Subject::Acl(AclName::new("web").unwrap()));
@@ -348,7 +353,7 @@ mod tests {
             (Direction::Ingress, &[("protocol", "icmp4"), ("icmp_type", "256")], "icmp_type"),
             (Direction::Ingress, &[("protocol", "sctp")], "protocol"),
         ] {
-            assert_eq!(terms(&rule(pairs), direction).unwrap_err().key, field, "{pairs:?}");
+            assert_eq!(parse_rule(&rule(pairs), direction).unwrap_err().key, field, "{pairs:?}");
         }
     }
 }

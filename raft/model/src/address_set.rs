@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::change::{Change, ProjectObject, Section};
 use crate::generation::Expect;
 use crate::keys::{self, InvalidKey};
-use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
+use crate::rejected::{Outcome, already_exists, invalid, next_generation, not_found};
 use crate::{ClusterState, Generation, InProject, ProjectName, Rejected, SetName};
 
-const WHAT: &str = "network address set";
+const OBJECT_TYPE: &str = "network address set";
 
 /// Key of an address set.
 pub type SetKey = InProject<SetName>;
@@ -51,11 +51,11 @@ impl AddressSet {
 
     /// Returns the addresses and networks in the set, sorted.
     pub fn nets(&self) -> BTreeSet<IpNet> {
-        self.addresses.iter().filter_map(|text| net(text)).collect()
+        self.addresses.iter().filter_map(|text| parse_net(text)).collect()
     }
 }
 
-fn net(text: &str) -> Option<IpNet> {
+fn parse_net(text: &str) -> Option<IpNet> {
     text.parse::<IpNet>().ok().map(|net| net.trunc()).or_else(|| Some(text.parse::<IpAddr>().ok()?.into()))
 }
 
@@ -69,7 +69,7 @@ pub fn check(set: &AddressSet, level: u32) -> Result<(), InvalidKey> {
     let mut seen = BTreeSet::new();
     for (at, text) in set.addresses.iter().enumerate() {
         let bad = |why: String| InvalidKey { key: format!("addresses[{at}]"), why };
-        let net = net(text).ok_or_else(|| bad(format!("{text:?} is not an address or a network")))?;
+        let net = parse_net(text).ok_or_else(|| bad(format!("{text:?} is not an address or a network")))?;
         if !seen.insert(net) {
             return Err(bad(format!("{text} is there twice")));
         }
@@ -93,7 +93,7 @@ impl Change for AddressSetCommand {
                 let set = find_unused(state, name)?;
                 let new_key = name.in_same_project(to.clone());
                 if state.address_sets.contains_key(&new_key) {
-                    return Err(exists(WHAT, to));
+                    return Err(already_exists(OBJECT_TYPE, to));
                 }
                 state.address_sets.remove(name);
                 let renamed = AddressSet { name: to.clone(), generation: set.generation.next(), ..set };
@@ -115,7 +115,7 @@ impl Change for AddressSetCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |id: &SetKey| ProjectObject {
             section: Section::Networks,
-            what: WHAT,
+            object_type: OBJECT_TYPE,
             collection: "network-address-sets",
             name: id.name.to_string(),
             removal: Some(AddressSetCommand::Remove(id.clone())),
@@ -142,9 +142,9 @@ impl Change for AddressSetCommand {
 
 fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
     let id = set.id();
-    state.expect_own_networks(&set.project, "network address sets")?;
+    state.check_has_own_networks(&set.project, "network address sets")?;
     let found = state.address_sets.get(&id);
-    let generation = next_generation(WHAT, &set.name, found.map(|s| s.generation), expect)?;
+    let generation = next_generation(OBJECT_TYPE, &set.name, found.map(|s| s.generation), expect)?;
     let number = found.map_or(state.address_sets_numbered + 1, |found| found.number);
     check(set, state.feature_level).map_err(|e| invalid(&e.key, e.why))?;
     state.address_sets_numbered = state.address_sets_numbered.max(number);
@@ -154,9 +154,9 @@ fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
 
 /// Returns the set, if no rule refers to it.
 fn find_unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
-    let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(WHAT, &id.name))?;
+    let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(OBJECT_TYPE, &id.name))?;
     match state.address_set_users(id).into_iter().next() {
-        Some(user) => Err(Rejected::Taken(format!("{WHAT} {} is used by {user}", id.name))),
+        Some(user) => Err(Rejected::Taken(format!("{OBJECT_TYPE} {} is used by {user}", id.name))),
         None => Ok(set),
     }
 }

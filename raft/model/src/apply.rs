@@ -48,7 +48,7 @@ mod zone;
 use serde::{Deserialize, Serialize};
 
 use crate::change::Scope;
-use crate::rejected::{Outcome, exists, expect_generation, invalid, next_generation, not_found};
+use crate::rejected::{Outcome, already_exists, check_generation, invalid, next_generation, not_found};
 use crate::{ClusterState, Command, Rejected, Version};
 
 /// Result of an applied command.
@@ -64,15 +64,15 @@ impl ClusterState {
         let before = (!self.volumes.is_empty() && self.has_shared_pools()).then(|| self.clone());
         self.apply_change(command)?;
         if let Some(before) = before {
-            volume::shared::move_to_instances(self, &before).inspect_err(|_| self.clone_from(&before))?;
+            volume::shared::assign_to_instance_members(self, &before).inspect_err(|_| self.clone_from(&before))?;
         }
         snapshot_group::propagate_stages(self);
         Ok(())
     }
 
     fn apply_change(&mut self, command: &Command) -> Result<(), Rejected> {
-        let begins = matches!(command, Command::Cluster(crate::command::ClusterCommand::Init(_)));
-        if !begins && command.feature_level() > self.feature_level {
+        let is_init = matches!(command, Command::Cluster(crate::command::ClusterCommand::Init(_)));
+        if !is_init && command.feature_level() > self.feature_level {
             return Err(Rejected::FeatureLevel { needs: command.feature_level(), at: self.feature_level });
         }
         let change = command.change();

@@ -17,7 +17,7 @@ use crate::schedule::Schedule;
 use crate::{BackupTargetName, ClusterState, Generation, NodeId, SnapshotId, Timestamp, VolumeId};
 
 /// Name of this kind of object in messages.
-pub(crate) const WHAT: &str = "backup target";
+pub(crate) const OBJECT_TYPE: &str = "backup target";
 
 /// Storage driver of a backup target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,7 +138,7 @@ pub struct Run {
 /// Retention policy: a series keeps the first backup of each of this many recent hours, days, weeks and months that
 /// have a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Keep {
+pub struct Retention {
     pub hourly: usize,
     pub daily: usize,
     pub weekly: usize,
@@ -152,8 +152,8 @@ impl BackupTarget {
     }
 
     /// Returns how many backups of each volume are kept.
-    pub fn keep(&self) -> Keep {
-        Keep {
+    pub fn retention(&self) -> Retention {
+        Retention {
             hourly: keys::KEEP_HOURLY.of(&self.config),
             daily: keys::KEEP_DAILY.of(&self.config),
             weekly: keys::KEEP_WEEKLY.of(&self.config),
@@ -176,7 +176,7 @@ pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey>
     }
     let wrong = |key: &str, why: &str| InvalidKey { key: key.to_owned(), why: why.to_owned() };
     let path = keys::PATH.of(&backup_target.config);
-    let needed = |key: &tables::OptionalKey<String>| match key.of(&backup_target.config) {
+    let check_present = |key: &tables::OptionalKey<String>| match key.of(&backup_target.config) {
         None => Err(wrong(key.name(), "is missing: an S3 target needs it")),
         Some(_) => Ok(()),
     };
@@ -195,7 +195,7 @@ pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey>
         BackupTargetKind::S3 if path.is_some() => {
             Err(wrong(keys::PATH.name(), "is for directories only: use a prefix"))
         }
-        BackupTargetKind::S3 => [&keys::S3_ENDPOINT, &keys::S3_BUCKET].into_iter().try_for_each(needed),
+        BackupTargetKind::S3 => [&keys::S3_ENDPOINT, &keys::S3_BUCKET].into_iter().try_for_each(check_present),
     }
 }
 
@@ -210,7 +210,7 @@ impl ClusterState {
     }
 
     /// Whether a backup is in transit to a target. Users do not see it among their own.
-    pub fn is_scheduled(&self, backup: &Backup) -> bool {
+    pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
         let own = (backup.volume, backup.id);
         let (volume, id) = self.group_root(own).unwrap_or(own);
         self.series_of(volume).any(|(_, series)| series.current == Some(id))
@@ -220,7 +220,7 @@ impl ClusterState {
     pub fn backup_sources(&self, node: NodeId, target: &BackupTargetName) -> Vec<VolumeId> {
         let key = &tables::instance::BACKUPS_TARGET;
         let target = Some(target.as_str());
-        let instances = self.concerning(node).filter(|found| {
+        let instances = self.instances_on_or_moving_to(node).filter(|found| {
             let is_here = found.placement.owner().is_some_and(|(owner, _)| owner == node);
             is_here && self.config_value(&found.project, &found.spec, key.name()) == target
         });
@@ -229,7 +229,7 @@ impl ClusterState {
     }
 
     /// Returns how many damaged backups of existing instances and volumes were last found in a target.
-    pub fn damaged_backups(&self, target: &BackupTargetName) -> usize {
+    pub fn count_damaged_backups(&self, target: &BackupTargetName) -> usize {
         let series = self.series.iter().filter(|((_, of), _)| of == target);
         series.filter_map(|(_, series)| series.contents).map(|contents| contents.damaged).sum()
     }
@@ -244,12 +244,13 @@ impl ClusterState {
 
     /// Returns the URLs of the instances, profiles and volumes that name a target in their own configuration.
     pub fn backup_target_users(&self, backup_target: &BackupTargetName) -> Vec<String> {
-        let names = |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
-        let instances = self.instances.values().filter(|instance| names(&instance.spec.config));
-        let instances = instances.map(|one| format!("/1.0/instances/{}{}", one.name, one.project.suffix()));
-        let profiles = self.profiles.values().filter(|profile| names(&profile.config));
-        let profiles = profiles.map(|one| format!("/1.0/profiles/{}{}", one.name, one.project.suffix()));
-        let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names(&volume.config));
+        let names_target =
+            |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
+        let instances = self.instances.values().filter(|instance| names_target(&instance.spec.config));
+        let instances = instances.map(|one| format!("/1.0/instances/{}{}", one.name, one.project.query_suffix()));
+        let profiles = self.profiles.values().filter(|profile| names_target(&profile.config));
+        let profiles = profiles.map(|one| format!("/1.0/profiles/{}{}", one.name, one.project.query_suffix()));
+        let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names_target(&volume.config));
         instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()
     }
 }
@@ -287,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_target_has_defaults() {
-        let keep = backup_target(BackupTargetKind::Dir, &[("path", "/srv"), ("keep.hourly", "24")]).keep();
-        assert_eq!(keep, Keep { hourly: 24, daily: 7, weekly: 4, monthly: 6 });
+        let keep = backup_target(BackupTargetKind::Dir, &[("path", "/srv"), ("keep.hourly", "24")]).retention();
+        assert_eq!(keep, Retention { hourly: 24, daily: 7, weekly: 4, monthly: 6 });
     }
 }

@@ -16,7 +16,7 @@ impl ClusterState {
             // An engine ignores devices that it does not support.
             let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Managed bridges exist on every member, whether the interface names them with `network` or with `parent`.
-            let is_everywhere = device.nic().is_some_and(|nic| self.network_on(project, nic).is_some());
+            let is_everywhere = device.nic().is_some_and(|nic| self.network_of_nic(project, nic).is_some());
             is_used && !is_everywhere && device.references().iter().any(Reference::is_local)
         };
         self.parsed_devices(project, spec)

@@ -43,24 +43,24 @@ pub(crate) trait Change {
 /// Projects whose limits a command could violate.
 pub(crate) enum Scope {
     Nothing,
-    One(ProjectName),
+    Project(ProjectName),
     /// All projects that use the profiles of this one.
     Profiles(ProjectName),
     /// A project that stores more data while its configuration stays the same: only its quotas are checked.
-    Stored(ProjectName),
+    StoredData(ProjectName),
     /// A project whose lost objects are being recovered: only its restrictions are checked.
     Recovered(ProjectName),
 }
 
 impl Scope {
     /// Returns the scope of a command that adds snapshots or backups to a volume.
-    pub(crate) fn stored(state: &ClusterState, volume: impl Into<VolumeId>) -> Self {
-        state.owning_project(volume.into()).map_or(Scope::Nothing, |project| Scope::stored_in(state, project))
+    pub(crate) fn of_volume_data(state: &ClusterState, volume: impl Into<VolumeId>) -> Self {
+        state.owning_project(volume.into()).map_or(Scope::Nothing, |project| Scope::of_project_data(state, project))
     }
 
     /// Returns the scope of a command that adds snapshots, backups or images to a project.
-    pub(crate) fn stored_in(state: &ClusterState, project: &ProjectName) -> Self {
-        if state.feature_level >= LEVEL_10 { Scope::Stored(project.clone()) } else { Scope::Nothing }
+    pub(crate) fn of_project_data(state: &ClusterState, project: &ProjectName) -> Self {
+        if state.feature_level >= LEVEL_10 { Scope::StoredData(project.clone()) } else { Scope::Nothing }
     }
 }
 
@@ -69,7 +69,7 @@ impl Scope {
 pub struct ProjectObject<C> {
     pub section: Section,
     /// Name of the kind of object in messages.
-    pub what: &'static str,
+    pub object_type: &'static str,
     /// Collection below `/1.0`.
     pub collection: &'static str,
     pub name: String,
@@ -84,8 +84,8 @@ impl<C> ProjectObject<C> {
     }
 
     pub(crate) fn map<D>(self, wrap: impl FnOnce(C) -> D) -> ProjectObject<D> {
-        let ProjectObject { section, what, collection, name, removal } = self;
-        ProjectObject { section, what, collection, name, removal: removal.map(wrap) }
+        let ProjectObject { section, object_type: what, collection, name, removal } = self;
+        ProjectObject { section, object_type: what, collection, name, removal: removal.map(wrap) }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each member announces the features that its QEMU can give to a VM. A VM boots with those that all members of its
 //! cluster group have, so it can be live-migrated to any of them. The scheduler and the target of a migration apply the
-//! same rule, [`CpuModel::missing`].
+//! same rule, [`CpuModel::incompatibility_with`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,7 +27,7 @@ pub struct CpuModel {
 
 impl CpuModel {
     /// Returns the CPU with which the owner last started a VM, if it has recorded that.
-    pub fn recorded(config: &BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_volatile_key(config: &BTreeMap<String, String>) -> Option<Self> {
         let (bits, rest) = VOLATILE_VM_CPU.text(config)?.split_once(' ')?;
         let (features, vendor) = rest.split_once(' ')?;
         let features = features.split_terminator(',').map(str::to_owned).collect();
@@ -35,7 +35,7 @@ impl CpuModel {
     }
 
     /// Explains why a VM that runs with this CPU cannot continue on `host`.
-    pub fn missing(&self, host: &Self) -> Option<String> {
+    pub fn incompatibility_with(&self, host: &Self) -> Option<String> {
         if self.vendor != host.vendor {
             return Some(format!("its processor is made by {}, not by {}", host.vendor, self.vendor));
         }
@@ -49,13 +49,13 @@ impl CpuModel {
         (!missing.is_empty()).then(|| format!("its processor does not support {}", missing.join(", ")))
     }
 
-    pub(crate) fn common(mut self, other: &Self) -> Self {
+    pub(crate) fn intersect(mut self, other: &Self) -> Self {
         self.features.retain(|feature| other.features.contains(feature));
         CpuModel { address_bits: self.address_bits.min(other.address_bits), ..self }
     }
 }
 
-/// Formats the text that [`CpuModel::recorded`] parses.
+/// Formats the text that [`CpuModel::from_volatile_key`] parses.
 impl fmt::Display for CpuModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let features: Vec<&str> = self.features.iter().map(String::as_str).collect();
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_recorded_cpu_is_read_back() {
-        let read = |text: &str| CpuModel::recorded(&map(&[(VOLATILE_VM_CPU.name(), text)]));
+        let read = |text: &str| CpuModel::from_volatile_key(&map(&[(VOLATILE_VM_CPU.name(), text)]));
         for cpu in [cpu("  Shanghai  ", 46, "aes sse4.1"), CpuModel::default()] {
             assert_eq!(read(&cpu.to_string()), Some(cpu));
         }

@@ -42,17 +42,18 @@ impl ClusterState {
     /// Returns the CPU that all members to which the VM may move can provide. Offline and evacuated members count,
     /// because they may return while the VM is still running.
     fn common_cpu(&self, instance: &Instance, owner: &Member, group: Option<&Group>) -> Option<CpuModel> {
-        let own = owner.announced.cpu.as_ref()?;
-        let allowed = self.projects.get(&instance.project).and_then(restriction::groups);
+        let owner_cpu = owner.announced.cpu.as_ref()?;
+        let allowed = self.projects.get(&instance.project).and_then(restriction::allowed_groups);
         let nested = HARDWARE_NESTED.read(self.config_value(&instance.project, &instance.spec, HARDWARE_NESTED.name()));
-        let may_take_it = |member: &&Member| {
+        let is_possible_target = |member: &&Member| {
             group.is_none_or(|group| member.groups.contains(&group.name))
                 && allowed.as_ref().is_none_or(|allowed| !allowed.is_disjoint(&member.groups))
                 && (!nested || member.announced.offer.is_some_and(|offer| offer.nested))
                 && SCHEDULER_INSTANCE.of(&member.config) != "manual"
         };
-        let others = self.members.values().filter(may_take_it).filter_map(|member| member.announced.cpu.as_ref());
-        Some(others.filter(|cpu| cpu.vendor == own.vendor).fold(own.clone(), CpuModel::common))
+        let others =
+            self.members.values().filter(is_possible_target).filter_map(|member| member.announced.cpu.as_ref());
+        Some(others.filter(|cpu| cpu.vendor == owner_cpu.vendor).fold(owner_cpu.clone(), CpuModel::intersect))
     }
 }
 
@@ -60,7 +61,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::instance::{Config, Placement};
-    use crate::member::Offer;
+    use crate::member::VmCapabilities;
     use crate::testing::{self, map};
     use crate::{Epoch, GroupName, NodeId};
 
@@ -85,7 +86,7 @@ mod tests {
         for (id, cpu) in (1..).zip(cpus) {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));
             member.groups.extend((id <= 2).then(fast));
-            member.announced.offer = Some(Offer { nested: id <= 2, huge_pages: 0 });
+            member.announced.offer = Some(VmCapabilities { nested: id <= 2, huge_pages: 0 });
             member.announced.cpu = cpu;
             state.members.insert(member.id, member);
         }

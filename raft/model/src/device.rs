@@ -26,7 +26,7 @@ pub use disk::{Drive, Mount, Root};
 pub use disk_io::{DiskBus, DiskCache, DiskIo, SATA_PORTS, USB_PORTS, non_raw_image_error};
 pub use disk_limits::DiskLimits;
 pub use mount::MountOptions;
-pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, NicBus, Parent, Rates, Routed, Vlans};
+pub use nic::{Filter, Gateway, Ipvlan, ManagedSettings, Nic, NicBus, Parent, Rates, Routed, Vlans};
 pub use passthrough::{GpuFilter, Passthrough, UsbFilter};
 pub use proxy::{Endpoint, Ports, Proxy, Side, Socket};
 pub use reference::Reference;
@@ -57,7 +57,7 @@ pub enum Device {
 }
 
 /// Engine ability that a device requires.
-struct Need {
+struct Requirement {
     ability: Ability,
     /// Key that requires the ability.
     key: &'static str,
@@ -88,16 +88,16 @@ impl Device {
     }
 
     /// Returns the engine ability that the device requires, if not all engines have it.
-    fn need(&self) -> Option<&'static Need> {
+    fn requirement(&self) -> Option<&'static Requirement> {
         match self {
-            Device::Drive(drive) if drive.is_for_cloud_init() => Some(&disk::FOR_CLOUD_INIT),
-            Device::Drive(drive) if drive.is_for_agent() => Some(&disk::FOR_AGENT),
-            Device::Drive(_) | Device::Volume(VolumeDisk { path: None, .. }) => Some(&disk::DRIVE),
-            Device::Unix(_) => Some(&unix::FILE),
-            Device::Proxy(proxy) => proxy.need(),
-            Device::Tpm => Some(&tpm::EMULATED),
+            Device::Drive(drive) if drive.is_for_cloud_init() => Some(&disk::CLOUD_INIT_REQUIREMENT),
+            Device::Drive(drive) if drive.is_for_agent() => Some(&disk::AGENT_REQUIREMENT),
+            Device::Drive(_) | Device::Volume(VolumeDisk { path: None, .. }) => Some(&disk::DRIVE_REQUIREMENT),
+            Device::Unix(_) => Some(&unix::DEVICE_FILE_REQUIREMENT),
+            Device::Proxy(proxy) => proxy.requirement(),
+            Device::Tpm => Some(&tpm::TPM_REQUIREMENT),
             Device::Passthrough(_) => Some(&passthrough::NEEDS_EMULATED_BUS),
-            Device::Nic(nic) => nic.need(),
+            Device::Nic(nic) => nic.requirement(),
             Device::Root(_) | Device::Mount(_) | Device::Volume(_) | Device::None => None,
         }
     }
@@ -107,8 +107,8 @@ impl Device {
     /// The table of abilities grows with releases, so apply must not call this: members of different versions would
     /// disagree. The API calls it before it proposes a command, and the agent before it starts a guest.
     pub fn check_engine(&self, engine: Engine) -> Result<(), InvalidKey> {
-        match self.need().filter(|need| !engine.abilities().contains(&need.ability)) {
-            Some(need) => Err(bad(need.key, need.refusal)),
+        match self.requirement().filter(|need| !engine.abilities().contains(&need.ability)) {
+            Some(need) => Err(key_error(need.key, need.refusal)),
             None => Ok(()),
         }
     }
@@ -178,7 +178,7 @@ impl Device {
 }
 
 /// Keys and parser of one device type.
-struct Type {
+struct DeviceType {
     /// Value of the key `type`.
     name: &'static str,
     /// `None` if any keys are allowed.
@@ -186,32 +186,32 @@ struct Type {
     parse: fn(&Properties) -> Result<Device, InvalidKey>,
 }
 
-const TYPES: &[Type] = &[
-    Type { name: "disk", keys: Some(keys::disk::TABLE), parse: disk::parse },
-    Type { name: "nic", keys: Some(keys::nic::TABLE), parse: nic::parse },
-    Type { name: "proxy", keys: Some(keys::proxy::TABLE), parse: proxy::parse },
-    Type {
+const TYPES: &[DeviceType] = &[
+    DeviceType { name: "disk", keys: Some(keys::disk::TABLE), parse: disk::parse },
+    DeviceType { name: "nic", keys: Some(keys::nic::TABLE), parse: nic::parse },
+    DeviceType { name: "proxy", keys: Some(keys::proxy::TABLE), parse: proxy::parse },
+    DeviceType {
         name: "unix-block",
         keys: Some(keys::unix::TABLE),
         parse: |properties| unix::parse(FileKind::Block, properties),
     },
-    Type {
+    DeviceType {
         name: "unix-char",
         keys: Some(keys::unix::TABLE),
         parse: |properties| unix::parse(FileKind::Character, properties),
     },
-    Type { name: "tpm", keys: Some(keys::tpm::TABLE), parse: |_| Ok(Device::Tpm) },
-    Type { name: "pci", keys: Some(keys::pci::TABLE), parse: passthrough::parse_pci },
-    Type { name: "gpu", keys: Some(keys::gpu::TABLE), parse: passthrough::parse_gpu },
-    Type { name: "usb", keys: Some(keys::usb::TABLE), parse: passthrough::parse_usb },
-    Type { name: "none", keys: None, parse: |_| Ok(Device::None) },
+    DeviceType { name: "tpm", keys: Some(keys::tpm::TABLE), parse: |_| Ok(Device::Tpm) },
+    DeviceType { name: "pci", keys: Some(keys::pci::TABLE), parse: passthrough::parse_pci },
+    DeviceType { name: "gpu", keys: Some(keys::gpu::TABLE), parse: passthrough::parse_gpu },
+    DeviceType { name: "usb", keys: Some(keys::usb::TABLE), parse: passthrough::parse_usb },
+    DeviceType { name: "none", keys: None, parse: |_| Ok(Device::None) },
 ];
 
-impl Type {
-    fn of(properties: &Properties) -> Result<&'static Type, InvalidKey> {
-        let name = properties.get("type").ok_or_else(|| bad("type", "is missing"))?;
+impl DeviceType {
+    fn of(properties: &Properties) -> Result<&'static DeviceType, InvalidKey> {
+        let name = properties.get("type").ok_or_else(|| key_error("type", "is missing"))?;
         let known = TYPES.iter().find(|known| known.name == name);
-        known.ok_or_else(|| bad("type", format!("device type {name:?} is not supported")))
+        known.ok_or_else(|| key_error("type", format!("device type {name:?} is not supported")))
     }
 
     /// Returns the table entry for a key. Unlike in the configuration of objects, a wildcard entry such as `user.*`
@@ -227,12 +227,12 @@ impl Type {
 
 /// Parses one device of any feature level. An error names the key that is unknown, missing or invalid.
 pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let kind = Type::of(properties)?;
+    let kind = DeviceType::of(properties)?;
     if let Some(table) = kind.keys
         && let Some(key) = properties.keys().find(|key| kind.entry(key).is_none())
     {
-        let meant = keys::hint(table, key, u32::MAX);
-        return Err(bad(key, format!("is not a key of this kind of device{meant}")));
+        let suggestion = keys::hint(table, key, u32::MAX);
+        return Err(key_error(key, format!("is not a key of this kind of device{suggestion}")));
     }
     (kind.parse)(properties)
 }
@@ -242,36 +242,36 @@ pub fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
 /// accepted more.
 pub fn validate(properties: &Properties, present: Option<&Properties>, level: u32) -> Result<Device, InvalidKey> {
     let device = parse(properties)?;
-    let kind = Type::of(properties)?;
+    let kind = DeviceType::of(properties)?;
     let present = present.filter(|present| present.get("type") == properties.get("type"));
     let is_new = |key: &str| present.is_none_or(|present| present.get(key) != properties.get(key));
     for (key, value) in properties.iter().filter(|(key, _)| is_new(key)) {
         if let Some(entry) = kind.entry(key) {
-            entry.accepts(value, level).map_err(|why| bad(key, why))?;
+            entry.accepts(value, level).map_err(|why| key_error(key, why))?;
         }
     }
     if level >= LEVEL_9 {
-        let before = present.and_then(|present| Some(mistakes(&parse(present).ok()?, present)));
+        let before = present.and_then(|present| Some(legacy_mistakes(&parse(present).ok()?, present)));
         let before = before.unwrap_or_default();
-        let mut now = mistakes(&device, properties).into_iter();
+        let mut now = legacy_mistakes(&device, properties).into_iter();
         if let Some(wrong) = now.find(|wrong| is_new(&wrong.key) || !before.contains(wrong)) {
             return Err(wrong);
         }
     }
     if bus_since(properties) > level {
         let why = "some members run a release that does not know this value: upgrade them first";
-        return Err(bad(keys::disk::IO_BUS.name(), why));
+        return Err(key_error(keys::disk::IO_BUS.name(), why));
     }
     if device.since() > level {
-        Err(bad("type", "some members run a release that does not know such a device: upgrade them first"))
+        Err(key_error("type", "some members run a release that does not know such a device: upgrade them first"))
     } else {
         Ok(device)
     }
 }
 
 /// Returns the settings that earlier releases accepted, although they have no effect or break an instance.
-fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
-    disk::mistakes(device, properties).into_iter().chain(nic::mistake(device)).collect()
+fn legacy_mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
+    disk::legacy_mistakes(device, properties).into_iter().chain(nic::legacy_mistake(device)).collect()
 }
 
 /// Whether a device is the root disk.
@@ -281,7 +281,7 @@ pub fn is_root(properties: &Properties) -> bool {
 
 /// Returns the priority with which a virtual machine boots from a disk or an interface, if the user has set one.
 pub fn boot_priority(properties: &Properties) -> Option<u32> {
-    match Type::of(properties).ok()?.name {
+    match DeviceType::of(properties).ok()?.name {
         "disk" => keys::disk::BOOT_PRIORITY.of(properties),
         "nic" => keys::nic::BOOT_PRIORITY.of(properties),
         _ => None,
@@ -298,24 +298,24 @@ fn bus_since(properties: &Properties) -> u32 {
 /// Returns the lowest feature level at which all members accept these devices.
 pub fn since(devices: &BTreeMap<String, Properties>) -> u32 {
     let of = |properties: &Properties| {
-        let kind = Type::of(properties).ok()?;
+        let kind = DeviceType::of(properties).ok()?;
         let keys = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
         keys.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
     };
     devices.values().filter_map(of).max().unwrap_or_default()
 }
 
-fn bad(key: &str, why: impl ToString) -> InvalidKey {
+fn key_error(key: &str, why: impl ToString) -> InvalidKey {
     InvalidKey { key: key.into(), why: why.to_string() }
 }
 
 /// Parses the value of a key whose type does its own validation.
-fn parsed<T>(properties: &Properties, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
+fn parse_value<T>(properties: &Properties, key: &OptionalKey<T>) -> Result<Option<T>, InvalidKey>
 where
     T: FromStr,
     T::Err: ToString,
 {
-    key.text(properties).map(|text| text.parse().map_err(|e: T::Err| bad(key.name(), e))).transpose()
+    key.text(properties).map(|text| text.parse().map_err(|e: T::Err| key_error(key.name(), e))).transpose()
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::target::Target;
 use crate::{NodeId, Timestamp, keys};
 
 /// Instance configuration key that shows clients which member the instance belongs to.
-pub const MARK: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();
+pub const ORIGIN_KEY: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();
 
 /// How to treat the guests of an evacuated member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ pub struct Evacuation {
 
 impl Evacuation {
     /// Whether steps remain before the next order.
-    pub fn under_way(&self) -> bool {
+    pub fn is_in_progress(&self) -> bool {
         self.stage != Stage::Idle
     }
 

@@ -25,7 +25,7 @@ fn key_identifier(state: &ClusterState, certificate: ShownCertificate) -> String
 }
 
 /// Removes the private keys from a certificate, and returns whether there was one.
-fn strip(certificate: &mut String) -> bool {
+fn strip_private_keys(certificate: &mut String) -> bool {
     let has_key = pem::has_private_key(certificate);
     *certificate = pem::without_private_keys(certificate);
     has_key
@@ -33,11 +33,11 @@ fn strip(certificate: &mut String) -> bool {
 
 /// Removes the private keys from all stored certificates, and notes those that the API has shown.
 pub(crate) fn remove(state: &mut ClusterState) {
-    let mut strip_setting = |key: &str| state.config.get_mut(key).is_some_and(strip);
+    let mut strip_setting = |key: &str| state.config.get_mut(key).is_some_and(strip_private_keys);
     let stripped = [
         (ShownCertificate::OvnClient, strip_setting(NETWORK_OVN_CLIENT_CERT.name())),
         (ShownCertificate::OvnAuthority, strip_setting(NETWORK_OVN_CA_CERT.name())),
-        (ShownCertificate::Api, strip(&mut state.secrets.api_certificate)),
+        (ShownCertificate::Api, strip_private_keys(&mut state.secrets.api_certificate)),
     ];
     for (certificate, had_key) in stripped {
         if had_key {
@@ -47,12 +47,12 @@ pub(crate) fn remove(state: &mut ClusterState) {
     }
     // Only the certificates in this PEM text were ever served, so its key was not exposed.
     if let Some(web) = &mut state.secrets.web {
-        strip(&mut web.certificate);
+        strip_private_keys(&mut web.certificate);
     }
 }
 
 /// Adds a warning for the exposed keys that are still in use.
-pub(crate) fn warn(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
+pub(crate) fn add_warnings(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     for (certificate, key) in &state.secrets.exposed {
         if key.is_empty() || *key != key_identifier(state, *certificate) {
             continue;
@@ -87,7 +87,7 @@ pub(crate) fn warn(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
 mod tests {
     use super::*;
     use crate::command::ClusterCommand;
-    use crate::decision::warning::causes;
+    use crate::decision::warning::find_problems;
     use crate::level::{LEVEL_10, LEVEL_11};
     use crate::{Command, Timestamp};
 
@@ -103,7 +103,7 @@ mod tests {
     }
 
     fn warned(state: &ClusterState) -> Vec<String> {
-        let all = causes(state, &[], Timestamp(1)).into_keys();
+        let all = find_problems(state, &[], Timestamp(1)).into_keys();
         all.filter(|cause| cause.kind == Kind::ExposedKey).map(|cause| cause.entity).collect()
     }
 

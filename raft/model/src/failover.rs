@@ -26,7 +26,7 @@ use crate::warning::{Cause, Kind, Status};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Timestamp, VolumeId, keys};
 
 /// A standby copy is too old for an automatic failover after this many replication intervals plus `COPY_GRACE`.
-const COPY_INTERVALS: u32 = 3;
+const MAX_COPY_AGE_INTERVALS: u32 = 3;
 const COPY_GRACE: Duration = Duration::from_secs(60);
 
 /// Why a cluster with fewer than three voters has no automatic failover.
@@ -68,7 +68,7 @@ impl Instance {
     }
 
     /// Whether the user wants the guest to be running, even if an evacuation has stopped it in order to move it.
-    pub fn is_to_run(&self) -> bool {
+    pub fn should_run(&self) -> bool {
         let evacuation = self.pending.evacuation.as_ref();
         match self.run.intent {
             Intent::Running | Intent::Frozen => true,
@@ -96,8 +96,8 @@ impl ClusterState {
         if !has_three_voters(self) {
             return Some(NEEDS_THIRD_MEMBER.to_owned());
         }
-        let mut successors = self.successors_of(instance);
-        successors.retain(|node| self.online(*node));
+        let mut successors = self.takeover_candidates(instance);
+        successors.retain(|node| self.is_online(*node));
         if successors.is_empty() {
             return Some("no member that has its data is online".to_owned());
         }
@@ -124,7 +124,7 @@ impl ClusterState {
 
     /// Returns the age beyond which a standby copy has a warning, and is only started if an operator fences the owner.
     pub fn max_copy_age(&self, instance: &Instance) -> Duration {
-        self.copy_interval(instance) * COPY_INTERVALS + COPY_GRACE
+        self.copy_interval(instance) * MAX_COPY_AGE_INTERVALS + COPY_GRACE
     }
 
     /// Returns why no other member could take over the instance, even after a fence.
@@ -132,7 +132,7 @@ impl ClusterState {
         if self.standbys_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
-        self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance))
+        self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance))
     }
 
     /// Returns what prevents a failover in the configuration of the instance's group.
@@ -145,8 +145,8 @@ impl ClusterState {
             ));
         }
         let group = self.group_of(instance);
-        let lacks = |other: &&Instance| {
-            let key = if !self.wants_copies(other) && !self.is_shared_volume(other.id) {
+        let describe_missing_key = |other: &&Instance| {
+            let key = if !self.wants_standby_copies(other) && !self.is_shared_volume(other.id) {
                 keys::instance::REPLICATION_TARGETS.name()
             } else if self.wants_failover(instance) && !self.wants_failover(other) {
                 keys::instance::REPLICATION_FAILOVER.name()
@@ -159,11 +159,11 @@ impl ClusterState {
             Some(format!("it shares a storage volume with {other}: set {key} there, too"))
         };
         let mut others = group.instances.iter().filter(|other| other.id != instance.id);
-        self.cannot_copy(&group).or_else(|| others.find_map(lacks))
+        self.standby_copy_blocker(&group).or_else(|| others.find_map(describe_missing_key))
     }
 
     /// Returns why none of the members with a standby copy of the instance could take over its group.
-    fn keeper_obstacle(&self, instance: &Instance) -> Option<String> {
+    fn standby_member_obstacle(&self, instance: &Instance) -> Option<String> {
         let group = self.group_of(instance);
         let obstacle = |node: NodeId| {
             if group.instances.iter().all(|other| self.is_assigned_standby(node, other.id)) {
@@ -177,19 +177,19 @@ impl ClusterState {
 
     /// Returns warnings about the gaps in an instance's protection, if its configuration asks for standby copies.
     pub fn standby_warnings(&self, instance: &Instance) -> Vec<String> {
-        if !self.wants_copies(instance) {
+        if !self.wants_standby_copies(instance) {
             return Vec::new();
         }
         if self.is_shared_volume(instance.id) {
             return vec![format!("{} has no effect in a shared pool", keys::instance::REPLICATION_TARGETS)];
         }
-        if let Some(why) = self.failover_obstacle(instance).or_else(|| self.keeper_obstacle(instance)) {
+        if let Some(why) = self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance)) {
             return vec![format!("the instance cannot fail over: {why}")];
         }
         let group = self.group_of(instance);
         let changes = |id: &VolumeId| self.volumes.get(id).is_none_or(|volume| volume.content != Content::Iso);
         let is_mixed = group.needs_atomic_copy() && self.feature_level < LEVEL_11;
-        let pool = if is_mixed { group.ids().filter(changes).find_map(|id| self.dir_pool_of(id)) } else { None };
+        let pool = if is_mixed { group.volume_ids().filter(changes).find_map(|id| self.dir_pool_of(id)) } else { None };
         let mixed = pool.map(|pool| {
             format!("standby copies of files in dir pool {pool} are not from one moment until all members are upgraded")
         });
@@ -200,7 +200,7 @@ impl ClusterState {
         voters.into_iter().chain(mixed).chain(local).collect()
     }
 
-    fn wants_copies(&self, instance: &Instance) -> bool {
+    fn wants_standby_copies(&self, instance: &Instance) -> bool {
         let key = keys::instance::REPLICATION_TARGETS;
         key.read(self.config_value(&instance.project, &instance.spec, key.name())) > 0
     }

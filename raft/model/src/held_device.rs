@@ -9,8 +9,8 @@ use crate::rejected::invalid;
 use crate::{ClusterState, Rejected, microvm};
 
 /// Refuses a profile change that would remove such a device from an instance. The member cannot revert a profile.
-pub fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Rejected> {
-    check(held_devices(before, user), || after.expanded_devices(&user.project, &user.spec))
+pub fn check_profile_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Rejected> {
+    check_none_detached(held_devices(before, user), || after.expanded_devices(&user.project, &user.spec))
 }
 
 /// Checks that an instance keeps its storage volumes with `spec`. Other devices are checked by its member, which knows
@@ -18,7 +18,7 @@ pub fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) 
 pub(crate) fn check_volumes(state: &ClusterState, instance: &Instance, spec: &Spec) -> Result<(), Rejected> {
     let mut volumes = held_devices(state, instance);
     volumes.retain(|_, properties| matches!(device::parse(properties), Ok(Device::Volume(_))));
-    check(volumes, || state.expanded_devices(&instance.project, spec))
+    check_none_detached(volumes, || state.expanded_devices(&instance.project, spec))
 }
 
 /// Returns the devices of a microVM that may run; none for any other instance.
@@ -26,16 +26,16 @@ fn held_devices(state: &ClusterState, instance: &Instance) -> Devices {
     let Instance { project, spec, .. } = instance;
     let holds = spec.kind == Kind::VirtualMachine
         && instance.may_run()
-        && microvm::is_chosen(&state.expanded_config(project, spec));
+        && microvm::is_microvm(&state.expanded_config(project, spec));
     if holds { state.expanded_devices(project, spec) } else { Devices::new() }
 }
 
-fn check(held: Devices, wanted: impl FnOnce() -> Devices) -> Result<(), Rejected> {
+fn check_none_detached(held: Devices, new_devices: impl FnOnce() -> Devices) -> Result<(), Rejected> {
     if held.is_empty() {
         return Ok(());
     }
-    let wanted = wanted();
-    match held.into_iter().find(|(name, properties)| is_lost(properties, wanted.get(name))) {
+    let new_devices = new_devices();
+    match held.into_iter().find(|(name, properties)| would_detach(properties, new_devices.get(name))) {
         None => Ok(()),
         Some((name, _)) => {
             Err(invalid(&format!("devices.{name}"), "a microVM cannot lose it while it runs: stop it first"))
@@ -44,7 +44,7 @@ fn check(held: Devices, wanted: impl FnOnce() -> Devices) -> Result<(), Rejected
 }
 
 /// Whether replacing the `present` device with `wanted` would detach a disk or an interface from the guest.
-fn is_lost(present: &Config, wanted: Option<&Config>) -> bool {
+fn would_detach(present: &Config, wanted: Option<&Config>) -> bool {
     let Ok(present) = device::parse(present) else { return false };
     match (present, wanted.and_then(|properties| device::parse(properties).ok())) {
         (Device::Drive(has), Some(Device::Drive(wanted))) => has.source != wanted.source,
@@ -81,7 +81,7 @@ mod tests {
         let key = (present.project.clone(), present.name.clone());
         state.profiles.insert(key.clone(), present);
         after.profiles.insert(key, changed);
-        check_user(&state, &after, &user).err().map(|error| error.to_string()).unwrap_or_default()
+        check_profile_user(&state, &after, &user).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub struct Token {
 
 impl Token {
     /// Whether the token has expired at `now`.
-    pub fn expired(&self, now: Timestamp) -> bool {
+    pub fn has_expired(&self, now: Timestamp) -> bool {
         self.expires_at != Timestamp::NEVER && now >= self.expires_at
     }
 }

@@ -135,12 +135,12 @@ impl Image {
     }
 
     /// Returns the project whose quotas and restrictions apply to the image.
-    pub fn charged_to(&self) -> &ProjectName {
+    pub fn quota_project(&self) -> &ProjectName {
         self.tenant.as_ref().unwrap_or(&self.project)
     }
 
     /// Whether the image has settings that members of feature level 1 do not know.
-    pub(crate) fn beyond_level_1(&self) -> bool {
+    pub(crate) fn needs_level_2(&self) -> bool {
         self.cached || self.auto_update || self.update_source.is_some() || self.profiles.is_some()
     }
 

@@ -80,14 +80,14 @@ impl AliasKey {
     }
 }
 
-const OF_PROJECT: &str = "?project=";
+const PROJECT_SEPARATOR: &str = "?project=";
 
 impl fmt::Display for AliasKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.project.is_default() {
             self.name.fmt(f)
         } else {
-            write!(f, "{}{OF_PROJECT}{}", self.name, self.project)
+            write!(f, "{}{PROJECT_SEPARATOR}{}", self.name, self.project)
         }
     }
 }
@@ -101,7 +101,7 @@ impl From<AliasKey> for String {
 impl TryFrom<String> for AliasKey {
     type Error = InvalidName;
     fn try_from(text: String) -> Result<Self, InvalidName> {
-        match text.split_once(OF_PROJECT) {
+        match text.split_once(PROJECT_SEPARATOR) {
             None => AliasName::try_from(text).map(AliasKey::in_default),
             Some((name, project)) => Ok(AliasKey { project: ProjectName::new(project)?, name: AliasName::new(name)? }),
         }

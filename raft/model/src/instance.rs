@@ -54,15 +54,15 @@ pub type Config = BTreeMap<String, String>;
 pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Memory of a virtual machine without `limits.memory`, in bytes.
-pub const VM_MEMORY: u64 = 1 << 30;
+pub const DEFAULT_VM_MEMORY: u64 = 1 << 30;
 /// File with the hardware that a virtual machine keeps, in the engine's directory on its volume.
-pub const VM_HARDWARE: &str = "hardware.json";
-/// Directory with the TPM state of a virtual machine, next to [`VM_HARDWARE`].
-pub const VM_TPM: &str = "tpm";
+pub const VM_HARDWARE_FILE: &str = "hardware.json";
+/// Directory with the TPM state of a virtual machine, next to [`VM_HARDWARE_FILE`].
+pub const VM_TPM_DIRECTORY: &str = "tpm";
 
 /// Whether a directory of a virtual machine has the state of its TPM. LXD and Incus append the device name.
 pub fn is_tpm_directory(name: &[u8]) -> bool {
-    name.strip_prefix(VM_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
+    name.strip_prefix(VM_TPM_DIRECTORY.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }
 
 /// Whether a file of a virtual machine has its UEFI variables. It is named after their template, except in LXD 5.0.
@@ -71,7 +71,7 @@ pub fn is_uefi_variables(name: &[u8]) -> bool {
 }
 
 /// The share for the agent of a virtual machine, and the CD with the same files. Each start writes them again.
-pub const VM_GENERATED: [&str; 2] = ["config", "agent.iso"];
+pub const VM_GENERATED_FILES: [&str; 2] = ["config", "agent.iso"];
 
 /// Initial contents of the root file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,13 +126,13 @@ pub struct Spec {
 
 impl Spec {
     /// Returns the MAC address of an interface: the one that its device specifies, or the one generated for it.
-    pub fn mac(&self, device: &str, named: Option<Mac>) -> Option<Mac> {
-        named.or_else(|| self.config.get(&keys::instance::hwaddr(device))?.parse().ok())
+    pub fn mac(&self, device: &str, configured: Option<Mac>) -> Option<Mac> {
+        configured.or_else(|| self.config.get(&keys::instance::hwaddr_key(device))?.parse().ok())
     }
 
     /// Whether both have the same devices, profiles and keys, apart from `user.*`.
     pub fn is_same_for_guest(&self, other: &Spec) -> bool {
-        let is_used = |(key, _): &(&String, &String)| keys::instance::USER.rest(key).is_none();
+        let is_used = |(key, _): &(&String, &String)| keys::instance::USER.wildcard_part(key).is_none();
         (&self.devices, &self.profiles) == (&other.devices, &other.profiles)
             && self.config.iter().filter(is_used).eq(other.config.iter().filter(is_used))
     }
@@ -248,7 +248,7 @@ impl Move {
     }
 
     /// Returns the error for any other operation on the instance during the move.
-    pub(crate) fn busy(&self, name: &InstanceName) -> Rejected {
+    pub(crate) fn busy_error(&self, name: &InstanceName) -> Rejected {
         Rejected::Busy(format!("instance {name} is being moved"))
     }
 }
@@ -388,7 +388,7 @@ impl Instance {
         self.pending
             .evacuation
             .as_ref()
-            .is_some_and(|evacuation| evacuation.under_way() || Some(evacuation.origin) == owner)
+            .is_some_and(|evacuation| evacuation.is_in_progress() || Some(evacuation.origin) == owner)
     }
 
     /// Returns the restore that the owner has not settled yet.
@@ -414,7 +414,7 @@ impl Instance {
 
     /// Whether the guest runs, or is about to.
     pub fn may_run(&self) -> bool {
-        self.runs() || matches!(self.run.intent, Intent::Running | Intent::Frozen) && !self.settled()
+        self.runs() || matches!(self.run.intent, Intent::Running | Intent::Frozen) && !self.is_settled()
     }
 
     /// Returns the report of the current epoch.
@@ -429,7 +429,7 @@ impl Instance {
     }
 
     /// Whether the owner has settled the user's latest request: it has executed it, or reported that it failed.
-    pub fn settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.current_report().is_some_and(|r| r.request >= self.run.request)
     }
 }

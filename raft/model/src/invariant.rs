@@ -4,5 +4,5 @@ use crate::ClusterState;
 
 /// Describes every invariant that `state` violates; empty if there is none.
 pub fn check(state: &ClusterState) -> Vec<String> {
-    if state.initialised() { state.violations() } else { Vec::new() }
+    if state.is_initialised() { state.violations() } else { Vec::new() }
 }

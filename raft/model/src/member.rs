@@ -41,7 +41,7 @@ pub struct Announcement {
     pub emulates: bool,
     /// Level 9: the VM capabilities of the member. `None` if it does not announce them; then all are assumed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offer: Option<Offer>,
+    pub offer: Option<VmCapabilities>,
     /// Level 10: the best CPU that a virtual machine can have here. `None` without KVM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuModel>,
@@ -49,7 +49,7 @@ pub struct Announcement {
 
 /// A member's VM capabilities, which other members may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Offer {
+pub struct VmCapabilities {
     /// Whether VMs can use nested virtualization.
     pub nested: bool,
     /// Bytes that are reserved as huge pages of the default size, whether in use or not.
@@ -86,7 +86,7 @@ impl Role {
     }
 
     /// Returns the role with this API name, if there is one.
-    pub fn named(name: &str) -> Option<Role> {
+    pub fn from_name(name: &str) -> Option<Role> {
         Role::ALL.into_iter().find(|role| role.as_str() == name)
     }
 }
@@ -148,7 +148,7 @@ impl Member {
     }
 
     /// Returns the cause of the warning that the leader cannot call this member, although its heartbeats arrive.
-    pub fn unreachable(&self) -> Cause {
+    pub fn unreachable_warning_cause(&self) -> Cause {
         let entity = format!("/1.0/cluster/members/{}", self.name);
         Cause { kind: Kind::HostLacks, project: None, entity, node: None }
     }

@@ -25,7 +25,7 @@ pub const MAX_COMMAND_LINE: usize = 2047;
 pub type Fault = (String, String);
 
 /// Whether a virtual machine with this expanded configuration is a microVM.
-pub fn is_chosen(config: &Config) -> bool {
+pub fn is_microvm(config: &Config) -> bool {
     VM_ENGINE.of(config) == Engine::Vmm.as_str()
 }
 
@@ -40,23 +40,24 @@ pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
         return Vec::new();
     }
     let in_config = |(key, why): Fault| (format!("config.{key}"), why);
-    if !is_chosen(config) {
+    if !is_microvm(config) {
         // Only the instance's own keys are refused: a profile may set them for the microVMs that use it.
         let set = [VM_KERNEL, VM_INITRD, VM_CMDLINE].into_iter().filter(|key| key.of(&spec.config).is_some());
         let why = format!("is only for microVMs: unset it, or set {VM_ENGINE}=micro");
         return set.map(|key| in_config((key.to_string(), why.clone()))).collect();
     }
-    let lacks = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
-    let keys = unsupported_keys(config).into_iter().map(lacks).chain(boot_file_faults(config)).map(in_config);
+    let unsupported_fault = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
+    let keys =
+        unsupported_keys(config).into_iter().map(unsupported_fault).chain(boot_file_faults(config)).map(in_config);
     let missing = devices.iter().filter_map(|(name, properties)| {
         let (key, what) = unsupported_device(properties, spec.devices.contains_key(name))?;
-        Some(lacks((format!("devices.{name}.{key}"), what)))
+        Some(unsupported_fault((format!("devices.{name}.{key}"), what)))
     });
-    keys.chain(missing).chain(beyond_limits(config, devices)).collect()
+    keys.chain(missing).chain(limit_faults(config, devices)).collect()
 }
 
 /// Returns a fault for each excess device, so that they can be removed from a VM one by one.
-fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
+fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
     let at_most = |most, what| format!("a microVM has at most {most} {what}");
     let mut faults = Vec::new();
     let processors = match LIMITS_CPU.of(config) {
@@ -86,7 +87,7 @@ fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
     // Only an explicit setting counts. The key is true by default, and a microVM then boots without secure boot.
     let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
     let all = [
-        (IMAGE.with("os"), is_windows(config), "firmware, which Windows needs"),
+        (IMAGE.key_for("os"), is_windows(config), "firmware, which Windows needs"),
         (SECURITY_SECUREBOOT.to_string(), wants_secure_boot, "secure boot"),
         (HARDWARE_NESTED.to_string(), HARDWARE_NESTED.of(config), "nested virtualisation"),
         (HARDWARE_WATCHDOG.to_string(), HARDWARE_WATCHDOG.of(config), "watchdog"),
@@ -97,7 +98,7 @@ fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
         (RAW_QEMU.to_string(), RAW_QEMU.of(config).is_some(), "QEMU"),
     ];
     let asked = all.into_iter().filter(|(_, is_asked, _)| *is_asked).map(|(key, _, what)| (key, what));
-    asked.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.with(name), "SMBIOS"))).collect()
+    asked.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.key_for(name), "SMBIOS"))).collect()
 }
 
 fn boot_file_faults(config: &Config) -> Vec<Fault> {
@@ -178,11 +179,11 @@ mod tests {
     fn too_many_devices_and_arguments_are_refused() {
         let many = |count, device: &[(&str, &str)]| {
             let devices: Devices = (0..count).map(|number| (format!("d{number}"), map(device))).collect();
-            beyond_limits(&Config::new(), &devices).len()
+            limit_faults(&Config::new(), &devices).len()
         };
         assert_eq!([16, 17, 18].map(|count| many(count, &[("type", "nic"), ("network", "br0")])), [0, 1, 2]);
         assert_eq!([26, 27].map(|count| many(count, &[("type", "disk"), ("source", "/dev/sdb")])), [0, 1]);
-        let long = |bytes| beyond_limits(&map(&[("vm.cmdline", &"x".repeat(bytes))]), &Devices::new()).len();
+        let long = |bytes| limit_faults(&map(&[("vm.cmdline", &"x".repeat(bytes))]), &Devices::new()).len();
         assert_eq!([2047, 2048].map(long), [0, 1]);
     }
 

@@ -183,13 +183,13 @@ impl Network {
     }
 
     /// Whether both are the same network.
-    pub fn is(&self, other: &Network) -> bool {
+    pub fn is_same_network(&self, other: &Network) -> bool {
         self.name == other.name && self.project == other.project
     }
 
     /// Describes this network in a message about `other`. Users of one project must not learn the names of networks in
     /// another, except those of the default project.
-    pub(crate) fn shown_to(&self, other: &Network) -> String {
+    pub(crate) fn describe_for(&self, other: &Network) -> String {
         if self.project == other.project {
             format!("network {}", self.name)
         } else if other.project.is_default() {
@@ -201,34 +201,34 @@ impl Network {
 
     /// Returns the access control lists of all its interfaces, and the defaults for traffic that no rule matches.
     pub fn acls(&self) -> (Vec<AclKey>, acl::Defaults) {
-        let (names, defaults) = acl::assigned(&self.config).unwrap_or_default();
+        let (names, defaults) = acl::parse_assignment(&self.config).unwrap_or_default();
         (names.into_iter().map(|name| self.in_same_project(name)).collect(), defaults)
     }
 
     /// Returns the text of a key, unless it is unset or `none`. A key has the same meaning on networks of all types.
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub fn config_value(&self, name: &str) -> Option<&str> {
         self.config.get(name).map(String::as_str).filter(|v| !v.is_empty() && *v != "none")
     }
 
     /// Whether the network serves DHCP.
-    pub fn dhcp(&self) -> bool {
-        self.text(bridge::IPV4_DHCP.name()).is_none_or(is_true)
+    pub fn has_dhcp(&self) -> bool {
+        self.config_value(bridge::IPV4_DHCP.name()).is_none_or(is_true)
     }
 
     /// Whether outgoing traffic of one family is translated to the gateway's address.
-    pub fn nat(&self, v4: bool) -> bool {
-        self.text(nat_key(v4)).is_some_and(is_true)
+    pub fn has_nat(&self, v4: bool) -> bool {
+        self.config_value(nat_key(v4)).is_some_and(is_true)
     }
 
     /// Returns the gateway's IPv4 address with prefix length: the router's own on a bridge or logical network, the next
     /// hop's on a physical one.
     pub fn subnet4(&self) -> Option<Ipv4Net> {
-        self.text(self.gateway_key(true))?.parse().ok()
+        self.config_value(self.gateway_key(true))?.parse().ok()
     }
 
     /// Returns the gateway's IPv6 address with prefix length, as `subnet4` does for IPv4.
     pub fn subnet6(&self) -> Option<Ipv6Net> {
-        self.text(self.gateway_key(false))?.parse().ok()
+        self.config_value(self.gateway_key(false))?.parse().ok()
     }
 
     /// Returns the subnets that are set.
@@ -251,25 +251,27 @@ impl Network {
     /// network.
     pub fn uplink(&self) -> Option<NetworkKey> {
         match self.kind {
-            NetworkKind::Ovn => NetworkName::new(self.text(logical::NETWORK.name())?).ok().map(NetworkKey::in_default),
+            NetworkKind::Ovn => {
+                NetworkName::new(self.config_value(logical::NETWORK.name())?).ok().map(NetworkKey::in_default)
+            }
             NetworkKind::Bridge | NetworkKind::Physical => None,
         }
     }
 
     /// Returns the address ranges under `key`.
     pub fn ranges<T>(&self, key: &OptionalKey<Ranges<T>>) -> Ranges<T> {
-        key.read(self.text(key.name())).unwrap_or_default()
+        key.read(self.config_value(key.name())).unwrap_or_default()
     }
 
     /// Returns the listen addresses of forwards and load balancers.
-    pub fn listening(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn listen_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.forwards.keys().chain(self.balancers.keys()).copied()
     }
 
     /// Returns the subnets outside the uplink's own that are routed to it. Listen addresses and external routes may be
     /// within them.
     pub fn routes(&self) -> Vec<ipnet::IpNet> {
-        let of = |key: &OptionalKey<Vec<ipnet::IpNet>>| key.read(self.text(key.name())).unwrap_or_default();
+        let of = |key: &OptionalKey<Vec<ipnet::IpNet>>| key.read(self.config_value(key.name())).unwrap_or_default();
         [of(&uplink::IPV4_ROUTES), of(&uplink::IPV6_ROUTES)].concat()
     }
 }
@@ -280,13 +282,13 @@ pub fn nat_key(v4: bool) -> &'static str {
 }
 
 /// Returns the prefix of the northbound names of the network with this number.
-pub fn prefix(number: u32) -> String {
+pub fn northbound_prefix(number: u32) -> String {
     format!("basalt-net{number}")
 }
 
 /// Returns the name of an interface's logical port.
 pub fn port_name(number: u32, instance: InstanceId, device: &str) -> String {
-    format!("{}-instance-{instance}-{device}", prefix(number))
+    format!("{}-instance-{instance}-{device}", northbound_prefix(number))
 }
 
 /// Returns the router's hardware address: locally administered, unique to each network, and unlikely to match one of

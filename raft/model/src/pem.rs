@@ -1,26 +1,26 @@
 //! PEM text as users supply it. Many ACME clients write the private key and the chain into one file.
 
-const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-const END: &str = "-----END CERTIFICATE-----";
+const BEGIN_MARKER: &str = "-----BEGIN CERTIFICATE-----";
+const END_MARKER: &str = "-----END CERTIFICATE-----";
 /// End of the markers of PKCS #1, PKCS #8, SEC 1 and encrypted keys.
-const PRIVATE_KEY: &str = "PRIVATE KEY-----";
+const PRIVATE_KEY_MARKER_END: &str = "PRIVATE KEY-----";
 
 /// Returns the certificates in `text`, in their order, and nothing else. Markers need not have lines of their own, as
 /// files without a final line break are often concatenated.
 pub fn certificates(text: &str) -> String {
     let mut found = String::new();
-    for block in text.split(BEGIN).skip(1) {
-        if let Some((body, _)) = block.split_once(END)
+    for block in text.split(BEGIN_MARKER).skip(1) {
+        if let Some((body, _)) = block.split_once(END_MARKER)
             && !body.contains("-----")
         {
-            found.extend([BEGIN, body, END, "\n"]);
+            found.extend([BEGIN_MARKER, body, END_MARKER, "\n"]);
         }
     }
     found
 }
 
 pub fn has_private_key(text: &str) -> bool {
-    text.contains(PRIVATE_KEY)
+    text.contains(PRIVATE_KEY_MARKER_END)
 }
 
 /// Returns `text` unchanged, or only its certificates if it has a private key.
@@ -30,7 +30,7 @@ pub fn without_private_keys(text: &str) -> String {
 
 /// Returns the base64 of the first private key in `text`, without white space; empty if there is none.
 pub(crate) fn private_key(text: &str) -> String {
-    let rest = text.split(PRIVATE_KEY).nth(1).unwrap_or_default();
+    let rest = text.split(PRIVATE_KEY_MARKER_END).nth(1).unwrap_or_default();
     rest.split("-----").next().unwrap_or_default().split_whitespace().collect()
 }
 
@@ -49,7 +49,7 @@ mod tests {
             [LEAF, KEY, ISSUER].concat(),
             ["subject=x\n", LEAF, ISSUER, KEY].concat(),
             [LEAF.trim(), KEY.trim(), ISSUER.trim()].concat(),
-            [BEGIN, "\ncut off\n", KEY, END, LEAF, ISSUER].concat(),
+            [BEGIN_MARKER, "\ncut off\n", KEY, END_MARKER, LEAF, ISSUER].concat(),
         ];
         for text in layouts {
             assert_eq!(without_private_keys(&text), [LEAF, ISSUER].concat(), "{text}");

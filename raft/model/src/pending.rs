@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, ProjectObject};
 use crate::level::LEVEL_10;
-use crate::rejected::{Outcome, exists, invalid, not_found};
+use crate::rejected::{Outcome, already_exists, invalid, not_found};
 use crate::{ClusterState, NetworkKey, NetworkName, NodeId, PoolName, ProjectName};
 
 /// Name of a pending object. Only networks of the default project can be pending.
@@ -31,7 +31,7 @@ impl Object {
 
 /// The settings collected so far for a pending object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parts {
+pub struct PendingSettings {
     /// Driver of the pool, or type of the network.
     pub driver: String,
     /// Keys by member, including members that have been removed since.
@@ -52,8 +52,8 @@ impl Change for PendingCommand {
         match self {
             PendingCommand::Set { object, driver, node, config } => {
                 let (taken, field) = match object {
-                    Object::Pool(name) => (exists("storage pool", name), "driver"),
-                    Object::Network(name) => (exists("network", name), "type"),
+                    Object::Pool(name) => (already_exists("storage pool", name), "driver"),
+                    Object::Network(name) => (already_exists("network", name), "type"),
                 };
                 if object.exists(state) {
                     return Err(taken);
@@ -61,7 +61,7 @@ impl Change for PendingCommand {
                 if !state.members.contains_key(node) {
                     return Err(not_found("member", node));
                 }
-                let first = || Parts { driver: driver.clone(), ..Parts::default() };
+                let first = || PendingSettings { driver: driver.clone(), ..PendingSettings::default() };
                 let mut parts = state.pending_objects.get(object).cloned().unwrap_or_else(first);
                 if parts.driver != *driver {
                     return Err(invalid(field, format!("must be {}, as set for the members", parts.driver)));

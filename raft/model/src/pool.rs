@@ -35,7 +35,7 @@ impl PoolKind {
     const ALL: [PoolKind; 5] = [PoolKind::Dir, PoolKind::Zfs, PoolKind::Btrfs, PoolKind::Ceph, PoolKind::Shared];
 
     /// Returns the kind with this API name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         PoolKind::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
 
@@ -51,7 +51,7 @@ impl PoolKind {
     }
 
     /// Whether a copy of a volume within the pool is an instant, atomic copy-on-write clone.
-    pub fn copies_at_once(self) -> bool {
+    pub fn has_instant_clones(self) -> bool {
         match self {
             PoolKind::Dir | PoolKind::Shared => false,
             PoolKind::Zfs | PoolKind::Btrfs | PoolKind::Ceph => true,

@@ -33,7 +33,7 @@ pub struct ReadError(pub String);
 
 /// State of the Raft group, as seen by this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     pub me: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -73,7 +73,7 @@ pub trait Cluster: Send + Sync + fmt::Debug {
     }
 
     /// Returns the state of the Raft group, as seen by this member.
-    fn standing(&self) -> Standing;
+    fn raft_status(&self) -> RaftStatus;
 }
 
 /// Load of a member, as reported to the leader in the last heartbeat.

@@ -26,7 +26,7 @@ pub struct Profile {
 }
 
 /// Whether a project with this configuration has its own profiles.
-pub(crate) fn has(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
+pub(crate) fn has_own_profiles(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
     // An empty value has always meant false here.
     project.is_default() || config.get(FEATURE.name()).is_none_or(|value| is_true(value))
 }
@@ -35,7 +35,7 @@ impl ClusterState {
     /// Returns the project whose profiles `project` uses: itself or the default project.
     pub fn profile_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if !has(project, &found.config) => ProjectName::default_project(),
+            Some(found) if !has_own_profiles(project, &found.config) => ProjectName::default_project(),
             Some(_) | None => project.clone(),
         }
     }

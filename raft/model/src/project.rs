@@ -19,21 +19,21 @@ pub struct Project {
     pub generation: Generation,
     /// Level 10: set while the project is over its `limits.traffic`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub over_traffic: Option<Crossing>,
+    pub over_traffic: Option<TrafficExcess>,
 }
 
 /// The monthly traffic total with which a project has reached its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Crossing {
+pub struct TrafficExcess {
     /// In UTC, such as 203001 for January 2030.
     pub month: u32,
     /// In bytes.
     pub sent: u64,
 }
 
-impl Crossing {
+impl TrafficExcess {
     /// Whether the total reaches the project's current limit.
-    pub fn applies_to(&self, project: &Project) -> bool {
+    pub fn reaches_limit_of(&self, project: &Project) -> bool {
         LIMITS_TRAFFIC.of(&project.config).is_some_and(|limit| self.sent >= limit)
     }
 }

@@ -33,13 +33,13 @@ use crate::rejected::{Outcome, invalid};
 use crate::volume::{CustomVolume, Origin, Stage};
 use crate::{ClusterState, NetworkName, PoolName, ProjectName, Rejected, VolumeId};
 
-pub(crate) use counts::add_missing_counts_to_all;
-pub use counts::{add_missing_counts, missing_counts};
+pub(crate) use counts::add_count_limits_to_all;
+pub use counts::{add_count_limits, missing_count_limits};
 pub use memory::save_limit;
 pub(crate) use memory::{record_size as record_memory_size, with_size as with_memory_size};
 pub use processes::process_limit;
 pub(crate) use retained::{newly_retained, release_retained};
-pub use unenforced::opens_pool;
+pub use unenforced::allows_pool;
 
 /// Resources that projects can limit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,14 +70,14 @@ pub enum Resource {
 
 /// Limit (`None` for unlimited) and declared use of a resource in a project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Share {
+pub struct LimitAndUse {
     pub limit: Option<u64>,
     pub used: u64,
 }
 
 impl Resource {
     /// Returns the API name. The configuration key is `limits.<name>`, except for pools.
-    pub fn word(&self) -> String {
+    pub fn api_name(&self) -> String {
         match self {
             Resource::Backups => "backups".into(),
             Resource::Containers => "containers".into(),
@@ -99,14 +99,14 @@ impl Resource {
     /// Returns the project key that limits the resource.
     pub fn key(&self) -> String {
         match self {
-            Resource::DiskIn(pool) => project::LIMITS_DISK_POOL.with(pool),
-            other => format!("limits.{}", other.word()),
+            Resource::DiskIn(pool) => project::LIMITS_DISK_POOL.key_for(pool),
+            other => format!("limits.{}", other.api_name()),
         }
     }
 
     fn of_key(key: &str) -> Option<Self> {
-        let v4 = project::LIMITS_NETWORKS_UPLINK_IPS_IPV4.rest(key);
-        if let Some(uplink) = v4.or(project::LIMITS_NETWORKS_UPLINK_IPS_IPV6.rest(key)) {
+        let v4 = project::LIMITS_NETWORKS_UPLINK_IPS_IPV4.wildcard_part(key);
+        if let Some(uplink) = v4.or(project::LIMITS_NETWORKS_UPLINK_IPS_IPV6.wildcard_part(key)) {
             return Some(Resource::UplinkIps { uplink: NetworkName::new(uplink).ok()?, v4: v4.is_some() });
         }
         Some(match key.strip_prefix("limits.")? {
@@ -126,14 +126,14 @@ impl Resource {
     }
 
     /// Whether amounts are in bytes.
-    fn bytes(&self) -> bool {
+    fn is_in_bytes(&self) -> bool {
         matches!(self, Resource::Disk | Resource::DiskIn(_) | Resource::Images | Resource::Memory)
     }
 
     /// Formats a limit and the use that exceeds it in one unit. The limit is rounded down and the use up, so that they
     /// never look equal.
-    fn texts(&self, limit: u64, used: u64) -> [String; 2] {
-        if !self.bytes() {
+    fn format_limit_and_use(&self, limit: u64, used: u64) -> [String; 2] {
+        if !self.is_in_bytes() {
             return [limit, used].map(|amount| amount.to_string());
         }
         let tenths = [(u128::from(limit) * 10) >> 20, (u128::from(used) * 10).div_ceil(1 << 20)];
@@ -164,7 +164,7 @@ impl Resource {
 
 /// Amount of a resource that one instance declares.
 enum Demand {
-    Of(u64),
+    Amount(u64),
     Unset,
     /// Not in absolute figures; the text describes the value.
     Relative(&'static str),
@@ -172,68 +172,68 @@ enum Demand {
 
 fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Demand {
     let value = |key: &str| state.config_value(&instance.project, &instance.spec, key);
-    let one = |counts: bool| Demand::Of(u64::from(counts));
+    let count_if = |counts: bool| Demand::Amount(u64::from(counts));
     // Members of an earlier release count the processes of virtual machines, too.
     let has_own_kernel = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= LEVEL_9;
     match resource {
-        Resource::Instances => one(true),
-        Resource::Containers => one(instance.spec.kind == Kind::Container),
-        Resource::VirtualMachines => one(instance.spec.kind == Kind::VirtualMachine),
+        Resource::Instances => count_if(true),
+        Resource::Containers => count_if(instance.spec.kind == Kind::Container),
+        Resource::VirtualMachines => count_if(instance.spec.kind == Kind::VirtualMachine),
         Resource::Backups
         | Resource::Images
         | Resource::Networks
         | Resource::Snapshots
-        | Resource::UplinkIps { .. } => Demand::Of(0),
+        | Resource::UplinkIps { .. } => Demand::Amount(0),
         Resource::Cpu => match value(instance::LIMITS_CPU.name()).map(limit::parse_cpu) {
-            Some(Ok(Cpu::Count(count))) => Demand::Of(u64::from(count)),
+            Some(Ok(Cpu::Count(count))) => Demand::Amount(u64::from(count)),
             Some(Ok(Cpu::Set(_))) => Demand::Relative("a set of CPUs; it must be a count"),
             Some(Err(_)) | None => Demand::Unset,
         },
         Resource::Memory => match value(instance::LIMITS_MEMORY.name()).map(limit::parse_memory) {
-            Some(Ok(Memory::Bytes(bytes))) => Demand::Of(bytes),
+            Some(Ok(Memory::Bytes(bytes))) => Demand::Amount(bytes),
             Some(Ok(Memory::Percent(_))) => Demand::Relative("a share of the host; it must be a size"),
             Some(Err(_)) | None => Demand::Unset,
         },
-        Resource::Processes if has_own_kernel => Demand::Of(0),
+        Resource::Processes if has_own_kernel => Demand::Amount(0),
         Resource::Processes => match value(instance::LIMITS_PROCESSES.name()).map(str::parse) {
-            Some(Ok(count)) => Demand::Of(count),
+            Some(Ok(count)) => Demand::Amount(count),
             Some(Err(_)) | None => Demand::Unset,
         },
-        Resource::Disk => root(state, instance).map_or(Demand::Unset, |(_, size)| size),
-        Resource::DiskIn(pool) => match root(state, instance) {
+        Resource::Disk => root_disk_demand(state, instance).map_or(Demand::Unset, |(_, size)| size),
+        Resource::DiskIn(pool) => match root_disk_demand(state, instance) {
             Some((lies, size)) if lies == *pool => size,
-            Some(_) => Demand::Of(0),
+            Some(_) => Demand::Amount(0),
             None => Demand::Unset,
         },
     }
 }
 
-fn root(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)> {
+fn root_disk_demand(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)> {
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
     // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
     let size = size.filter(|size| *size > 0 || state.feature_level < LEVEL_9);
-    let size = size.map(|size| size.saturating_add(memory::saved(state, instance)));
-    let size = size.map(|size| size.saturating_mul(1 + stored::standbys(state, instance)));
-    Some((pool, size.map_or(Demand::Unset, Demand::Of)))
+    let size = size.map(|size| size.saturating_add(memory::saved_bytes(state, instance)));
+    let size = size.map(|size| size.saturating_mul(1 + stored::standby_count(state, instance)));
+    Some((pool, size.map_or(Demand::Unset, Demand::Amount)))
 }
 
 fn limits(project: &Project) -> BTreeMap<Resource, u64> {
     let limit = |(key, value): (&String, &String)| {
         let resource = Resource::of_key(key)?;
-        let amount = if resource.bytes() { limit::parse_bytes(value).ok()? } else { value.parse().ok()? };
+        let amount = if resource.is_in_bytes() { limit::parse_bytes(value).ok()? } else { value.parse().ok()? };
         Some((resource, amount))
     };
     project.config.iter().filter_map(limit).collect()
 }
 
 /// Returns the number of networks that the project owns.
-fn networks(state: &ClusterState, project: &ProjectName) -> u64 {
+fn count_networks(state: &ClusterState, project: &ProjectName) -> u64 {
     state.networks.values().filter(|network| network.project == *project).count() as u64
 }
 
 /// Whether a storage volume counts towards a resource of a project. A volume whose creation failed takes no space. A
 /// disk that a member has kept after a failover counts only once a user edits or attaches it.
-fn volume_counts(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
+fn counts_towards(state: &ClusterState, volume: &CustomVolume, project: &ProjectName, resource: &Resource) -> bool {
     let is_limited = match resource {
         Resource::Disk => true,
         Resource::DiskIn(pool) => volume.pool == *pool,
@@ -251,18 +251,18 @@ fn volume_counts(state: &ClusterState, volume: &CustomVolume, project: &ProjectN
     };
     let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready);
     let is_adopted = || {
-        state.feature_level >= LEVEL_10 && (volume.generation.0 > 1 || state.instances_with(volume).next().is_some())
+        state.feature_level >= LEVEL_10 && (volume.generation.0 > 1 || state.instances_using(volume).next().is_some())
     };
     is_limited && volume.project == *project && is_there && (volume.origin != Origin::Abandoned || is_adopted())
 }
 
 /// Returns the storage volumes of a project that count towards a resource.
-fn volumes<'a>(
+fn counted_volumes<'a>(
     state: &'a ClusterState,
     project: &'a ProjectName,
     resource: &'a Resource,
 ) -> impl Iterator<Item = &'a CustomVolume> {
-    state.volumes.values().filter(move |volume| volume_counts(state, volume, project, resource))
+    state.volumes.values().filter(move |volume| counts_towards(state, volume, project, resource))
 }
 
 /// Returns the amount that a volume adds to the use of a resource; `None` if it has no size. While a volume moves, only
@@ -275,7 +275,7 @@ fn volume_usage(
 ) -> Option<u64> {
     let source = stored::predecessor(state, volume);
     let copies = 1 + standbys.get(&source.unwrap_or(volume).id).unwrap_or(&0);
-    let source = source.filter(|source| volume_counts(state, source, &volume.project, resource));
+    let source = source.filter(|source| counts_towards(state, source, &volume.project, resource));
     Some(volume.size()?.saturating_sub(source.and_then(CustomVolume::size).unwrap_or_default()).saturating_mul(copies))
 }
 
@@ -289,11 +289,11 @@ struct Usage {
 fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage {
     let name = &project.name;
     let mut used = match resource {
-        Resource::Backups => stored::backups(state, name),
-        Resource::Disk | Resource::Images => stored::images(state, name),
-        Resource::Networks => networks(state, name),
-        Resource::Snapshots => stored::snapshots(state, name),
-        Resource::UplinkIps { uplink, v4 } => uplink::addresses(state, name, uplink, *v4),
+        Resource::Backups => stored::backup_count(state, name),
+        Resource::Disk | Resource::Images => stored::image_bytes(state, name),
+        Resource::Networks => count_networks(state, name),
+        Resource::Snapshots => stored::snapshot_count(state, name),
+        Resource::UplinkIps { uplink, v4 } => uplink::count_addresses(state, name, uplink, *v4),
         Resource::Containers
         | Resource::Cpu
         | Resource::DiskIn(_)
@@ -305,15 +305,15 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
     let mut undeclared = Vec::new();
     for instance in instances(state, name) {
         match demand(state, instance, resource) {
-            Demand::Of(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
+            Demand::Amount(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
             Demand::Unset => undeclared.push(undeclared_error(project, resource, instance, "does not set it")),
             Demand::Relative(what) => {
                 undeclared.push(undeclared_error(project, resource, instance, &format!("sets {what}")))
             }
         }
     }
-    let standbys = LazyCell::new(|| stored::volume_standbys(state, name));
-    for volume in volumes(state, name, resource) {
+    let standbys = LazyCell::new(|| stored::volume_standby_counts(state, name));
+    for volume in counted_volumes(state, name, resource) {
         match volume_usage(state, volume, resource, &standbys) {
             Some(amount) => used = used.saturating_add(amount),
             None => {
@@ -333,7 +333,7 @@ fn instances<'a>(state: &'a ClusterState, project: &'a ProjectName) -> impl Iter
 
 /// Returns the limit and declared use of each resource in a project. Anything that an instance does not declare counts
 /// as zero.
-pub fn shares(state: &ClusterState, project: &Project) -> BTreeMap<Resource, Share> {
+pub fn limits_and_use(state: &ClusterState, project: &Project) -> BTreeMap<Resource, LimitAndUse> {
     let limits = limits(project);
     let always = [
         Resource::Backups,
@@ -348,7 +348,7 @@ pub fn shares(state: &ClusterState, project: &Project) -> BTreeMap<Resource, Sha
         Resource::Snapshots,
         Resource::VirtualMachines,
     ];
-    let mut shares: BTreeMap<Resource, Share> = always.into_iter().map(|r| (r, Share::default())).collect();
+    let mut shares: BTreeMap<Resource, LimitAndUse> = always.into_iter().map(|r| (r, LimitAndUse::default())).collect();
     for (resource, limit) in limits {
         shares.entry(resource).or_default().limit = Some(limit);
     }
@@ -378,12 +378,12 @@ pub fn missing_settings(state: &ClusterState, instance: &Instance) -> Vec<String
 }
 
 /// Whether a project has any limit.
-pub fn limited(project: &Project) -> bool {
+pub fn has_limits(project: &Project) -> bool {
     project.config.keys().any(|key| key.starts_with("limits."))
 }
 
 /// Whether a project has a disk quota that covers a pool.
-pub fn limits_disks(project: &Project, pool: &PoolName) -> bool {
+pub fn has_disk_quota(project: &Project, pool: &PoolName) -> bool {
     [Resource::Disk, Resource::DiskIn(pool.clone())].iter().any(|resource| project.config.contains_key(&resource.key()))
 }
 
@@ -400,12 +400,12 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
         if used <= limit && undeclared.is_empty() {
             continue;
         }
-        let tolerated = tolerated(before, &project.name, &resource, limit);
+        let tolerated = tolerated_usage(before, &project.name, &resource, limit);
         if let Some(refusal) = undeclared.into_iter().find(|refusal| !tolerated.undeclared.contains(refusal)) {
             return Err(refusal);
         }
         if used > limit.max(tolerated.used) {
-            let [limit, used] = resource.texts(limit, used);
+            let [limit, used] = resource.format_limit_and_use(limit, used);
             let name = project.name.as_str();
             let advice = retained::advice(state, project, &resource).unwrap_or_else(|| advice(state, &resource).into());
             let why = format!("project {name:?} is limited to {limit}, and would use {used}{advice}");
@@ -417,7 +417,7 @@ pub(crate) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
 }
 
 /// Returns the use that a project may keep regardless of `limit`: its previous use, unless the limit is new or lower.
-fn tolerated(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
+fn tolerated_usage(before: &ClusterState, project: &ProjectName, resource: &Resource, limit: u64) -> Usage {
     let project = before.projects.get(project).filter(|project| {
         before.feature_level >= LEVEL_10 && limits(project).get(resource).is_some_and(|former| *former <= limit)
     });
@@ -479,8 +479,8 @@ mod tests {
 
     #[test]
     fn figures() {
-        assert_eq!(Resource::Disk.texts(150 << 20, 189_925_585), ["150MiB", "181.2MiB"]);
-        assert_eq!(Resource::Memory.texts(1_000_000, 1_000_001), ["0.9MiB", "1MiB"]);
-        assert_eq!(Resource::Cpu.texts(1, 1 << 20), ["1", "1048576"]);
+        assert_eq!(Resource::Disk.format_limit_and_use(150 << 20, 189_925_585), ["150MiB", "181.2MiB"]);
+        assert_eq!(Resource::Memory.format_limit_and_use(1_000_000, 1_000_001), ["0.9MiB", "1MiB"]);
+        assert_eq!(Resource::Cpu.format_limit_and_use(1, 1 << 20), ["1", "1048576"]);
     }
 }

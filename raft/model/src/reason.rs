@@ -84,7 +84,7 @@ impl Reason {
         self.clone().into_parts().0
     }
 
-    pub fn has(&self, cause: Cause) -> bool {
+    pub fn has_cause(&self, cause: Cause) -> bool {
         self.problems().iter().any(|problem| problem.cause == cause)
     }
 

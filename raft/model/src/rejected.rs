@@ -36,12 +36,12 @@ pub enum Rejected {
 
 pub type Outcome = Result<(), Rejected>;
 
-pub fn not_found(what: &str, name: impl ToString) -> Rejected {
-    Rejected::NotFound { what: what.into(), name: name.to_string() }
+pub fn not_found(object_type: &str, name: impl ToString) -> Rejected {
+    Rejected::NotFound { what: object_type.into(), name: name.to_string() }
 }
 
-pub fn exists(what: &str, name: impl ToString) -> Rejected {
-    Rejected::AlreadyExists { what: what.into(), name: name.to_string() }
+pub fn already_exists(object_type: &str, name: impl ToString) -> Rejected {
+    Rejected::AlreadyExists { what: object_type.into(), name: name.to_string() }
 }
 
 pub fn invalid(field: &str, why: impl ToString) -> Rejected {
@@ -49,26 +49,28 @@ pub fn invalid(field: &str, why: impl ToString) -> Rejected {
 }
 
 /// Compares the expected generation with the current one, for compare-and-set.
-pub fn expect_generation(what: &str, expect: Option<Generation>, found: Generation) -> Outcome {
+pub fn check_generation(object_type: &str, expect: Option<Generation>, found: Generation) -> Outcome {
     match expect {
-        Some(generation) if generation != found => Err(Rejected::Changed { what: what.into(), generation: found }),
+        Some(generation) if generation != found => {
+            Err(Rejected::Changed { what: object_type.into(), generation: found })
+        }
         Some(_) | None => Ok(()),
     }
 }
 
 /// Returns the new generation of an object, if the stored object is as expected.
 pub fn next_generation(
-    what: &str,
+    object_type: &str,
     name: impl ToString,
     found: Option<Generation>,
     expect: Expect,
 ) -> Result<Generation, Rejected> {
     match (expect, found) {
-        (Expect::Absent, Some(_)) => Err(exists(what, name)),
-        (Expect::Present(_), None) => Err(not_found(what, name)),
+        (Expect::Absent, Some(_)) => Err(already_exists(object_type, name)),
+        (Expect::Present(_), None) => Err(not_found(object_type, name)),
         (Expect::Absent, None) => Ok(Generation(1)),
         (Expect::Present(expect), Some(found)) => {
-            expect_generation(what, expect, found)?;
+            check_generation(object_type, expect, found)?;
             Ok(found.next())
         }
     }

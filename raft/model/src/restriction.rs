@@ -3,7 +3,7 @@
 //! **Purpose.** A project with `restricted=true` is for users who must not reach beyond it. Everything that would allow
 //! this is blocked, unless its own key permits it. Apply checks instances and profiles after every change that could
 //! introduce something forbidden, so there is no way around the restrictions. The API checks who may choose a member or
-//! a group, because that depends on the caller; the scheduler respects [`groups`].
+//! a group, because that depends on the caller; the scheduler respects [`allowed_groups`].
 
 pub mod confinement;
 mod devices;
@@ -26,18 +26,18 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, GroupName, NetworkName, NodeId, ProfileName, ProjectName};
 
-pub use given_networks::give_networks;
-pub(crate) use given_networks::give_networks_to_all;
-pub use networks::uplink_subnet;
+pub use given_networks::set_default_access;
+pub(crate) use given_networks::set_default_access_for_all;
+pub use networks::parse_uplink_subnet;
 pub use remedy::{remedy, remedy_for_field};
 
-const NETWORKS: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
-const UPLINKS: &str = project::RESTRICTED_NETWORKS_UPLINKS.name();
-const PATHS: &str = project::RESTRICTED_DEVICES_DISK_PATHS.name();
-const TARGETS: &str = project::RESTRICTED_BACKUPS_TARGETS.name();
+const NETWORKS_KEY: &str = project::RESTRICTED_NETWORKS_ACCESS.name();
+const UPLINKS_KEY: &str = project::RESTRICTED_NETWORKS_UPLINKS.name();
+const DISK_PATHS_KEY: &str = project::RESTRICTED_DEVICES_DISK_PATHS.name();
+const BACKUP_TARGETS_KEY: &str = project::RESTRICTED_BACKUPS_TARGETS.name();
 
 /// Container keys that reach beyond what Basalt itself sets up.
-const LOWLEVEL: &[&str] = &[
+const LOWLEVEL_KEYS: &[&str] = &[
     instance::BOOT_HOST_SHUTDOWN_ACTION.name(),
     instance::BOOT_HOST_SHUTDOWN_TIMEOUT.name(),
     instance::LINUX_KERNEL_MODULES.name(),
@@ -53,7 +53,7 @@ const LOWLEVEL: &[&str] = &[
 /// members must refuse the same ones.
 fn is_lowlevel_key(state: &ClusterState, config: &Config, key: &str) -> bool {
     let isolated = instance::SECURITY_IDMAP_ISOLATED;
-    LOWLEVEL.contains(&key)
+    LOWLEVEL_KEYS.contains(&key)
         // Without isolation, the container shares its host IDs with containers of other projects.
         || (key == isolated.name() && !isolated.of(config))
         || (state.feature_level >= LEVEL_9 && key == instance::RAW_QEMU.name())
@@ -62,7 +62,7 @@ fn is_lowlevel_key(state: &ClusterState, config: &Config, key: &str) -> bool {
 }
 
 /// Whether the project is restricted at all.
-pub fn restricted(project: &Project) -> bool {
+pub fn is_restricted(project: &Project) -> bool {
     project::RESTRICTED.of(&project.config)
 }
 
@@ -76,7 +76,7 @@ fn effective_value<'a>(project: &'a Project, key: &str) -> &'a str {
 
 /// Whether the project blocks what `key` controls.
 pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
-    restricted(project) && effective_value(project, key.name()) == "block"
+    is_restricted(project) && effective_value(project, key.name()) == "block"
 }
 
 /// Checks that virtual machines of a project may share directories of their member. The guest's root user acts as the
@@ -92,33 +92,33 @@ pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Resu
 }
 
 /// Splits a list such as `a,b`; `None` if the project is not restricted or does not set the key.
-fn list<'a>(project: &'a Project, key: &str) -> Option<impl Iterator<Item = &'a str>> {
-    let value = project.config.get(key).filter(|v| !v.is_empty() && restricted(project))?;
+fn allow_list<'a>(project: &'a Project, key: &str) -> Option<impl Iterator<Item = &'a str>> {
+    let value = project.config.get(key).filter(|v| !v.is_empty() && is_restricted(project))?;
     Some(value.split(',').map(str::trim).filter(|word| !word.is_empty()))
 }
 
 /// Returns the only groups whose members may run instances of the project; `None` for all.
-pub fn groups(project: &Project) -> Option<BTreeSet<GroupName>> {
+pub fn allowed_groups(project: &Project) -> Option<BTreeSet<GroupName>> {
     Some(
-        list(project, project::RESTRICTED_CLUSTER_GROUPS.name())?
+        allow_list(project, project::RESTRICTED_CLUSTER_GROUPS.name())?
             .filter_map(|name| GroupName::new(name).ok())
             .collect(),
     )
 }
 
 /// Returns the only servers from which the project may download images; `None` for all.
-pub fn image_servers(project: &Project) -> Option<BTreeSet<String>> {
-    Some(list(project, project::RESTRICTED_IMAGES_SERVERS.name())?.map(str::to_owned).collect())
+pub fn allowed_image_servers(project: &Project) -> Option<BTreeSet<String>> {
+    Some(allow_list(project, project::RESTRICTED_IMAGES_SERVERS.name())?.map(str::to_owned).collect())
 }
 
 /// Whether the project may use a network, or a bridge of the host.
-pub fn opens_network(project: &Project, network: &str) -> bool {
-    list(project, NETWORKS).is_none_or(|mut open| open.any(|name| name == network))
+pub fn allows_network(project: &Project, network: &str) -> bool {
+    allow_list(project, NETWORKS_KEY).is_none_or(|mut open| open.any(|name| name == network))
 }
 
 /// Whether the project may use interfaces of the host that are not managed networks.
-pub fn opens_host_interfaces(project: &Project) -> bool {
-    !restricted(project) || effective_value(project, project::RESTRICTED_DEVICES_NIC.name()) == "allow"
+pub fn allows_host_interfaces(project: &Project) -> bool {
+    !is_restricted(project) || effective_value(project, project::RESTRICTED_DEVICES_NIC.name()) == "allow"
 }
 
 impl ClusterState {
@@ -126,33 +126,33 @@ impl ClusterState {
     /// restrictions must allow it.
     pub fn may_use_network(&self, project: &ProjectName, network: &Network) -> bool {
         let open = |found: &Project| {
-            opens_network(found, network.name.as_str()) && !blocks(found, &project::RESTRICTED_DEVICES_NIC)
+            allows_network(found, network.name.as_str()) && !blocks(found, &project::RESTRICTED_DEVICES_NIC)
         };
         self.network_project(project) == network.project && self.projects.get(project).is_none_or(open)
     }
 
     /// Whether instances and storage volumes of a project may be on a member.
     pub fn may_be_on(&self, project: &ProjectName, node: NodeId) -> bool {
-        let open = self.projects.get(project).and_then(groups);
+        let open = self.projects.get(project).and_then(allowed_groups);
         open.is_none_or(|open| self.members.get(&node).is_some_and(|member| !open.is_disjoint(&member.groups)))
     }
 
     /// Whether networks of a project may use an uplink.
     pub fn may_use_uplink(&self, project: &ProjectName, uplink: &NetworkName) -> bool {
-        project.is_default() || self.projects.get(project).is_none_or(|p| opens_uplink(p, uplink.as_str()))
+        project.is_default() || self.projects.get(project).is_none_or(|p| allows_uplink(p, uplink.as_str()))
     }
 
     /// Returns the host directories to which disks of a project are confined; `None` for any.
-    pub fn disk_paths(&self, project: &ProjectName) -> Option<Vec<String>> {
+    pub fn allowed_disk_paths(&self, project: &ProjectName) -> Option<Vec<String>> {
         let project = self.projects.get(project)?;
-        Some(list(project, PATHS)?.map(str::to_owned).collect())
+        Some(allow_list(project, DISK_PATHS_KEY)?.map(str::to_owned).collect())
     }
 }
 
 /// Whether the project's restrictions allow its networks to use an uplink.
-fn opens_uplink(project: &Project, uplink: &str) -> bool {
-    let named = || effective_value(project, UPLINKS).split(',').any(|name| name.trim() == uplink);
-    !restricted(project) || named()
+fn allows_uplink(project: &Project, uplink: &str) -> bool {
+    let named = || effective_value(project, UPLINKS_KEY).split(',').any(|name| name.trim() == uplink);
+    !is_restricted(project) || named()
 }
 
 /// Checks the instances, profiles, volumes and networks of a project against its restrictions. Networks of the default
@@ -160,17 +160,23 @@ fn opens_uplink(project: &Project, uplink: &str) -> bool {
 /// violates it.
 pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     imposed::check_metered(state, project)?;
-    if !restricted(project) {
+    if !is_restricted(project) {
         return Ok(());
     }
     confinement::check(state, project)?;
     for profile in profiles(state, project) {
-        check_one(state, project, &format!("profile {:?}", profile.name.as_str()), &profile.config, &profile.devices)?;
+        check_config_and_devices(
+            state,
+            project,
+            &format!("profile {:?}", profile.name.as_str()),
+            &profile.config,
+            &profile.devices,
+        )?;
     }
     for instance in state.instances.values().filter(|i| i.project == project.name) {
         // Profiles were checked above; this checks what the instance adds to them.
         let what = format!("instance {:?}", instance.name.as_str());
-        check_one(state, project, &what, &instance.spec.config, &instance.spec.devices)?;
+        check_config_and_devices(state, project, &what, &instance.spec.config, &instance.spec.devices)?;
         imposed::check(state, project, instance)?;
         networks::check_routes(state, project, instance)?;
     }
@@ -182,7 +188,7 @@ pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
             let of = project.name.as_str();
             let network = network.name.as_str();
             let why = format!("project {of:?} does not allow uplink {:?} of network {network:?}", uplink.name.as_str());
-            return Err(invalid(UPLINKS, why));
+            return Err(invalid(UPLINKS_KEY, why));
         }
     }
     if project.name.is_default() { Ok(()) } else { networks::check(state, project) }
@@ -199,9 +205,15 @@ fn profiles<'a>(state: &'a ClusterState, project: &Project) -> Vec<&'a Profile> 
     named.into_iter().filter_map(|name| state.profile_of(&project.name, name)).collect()
 }
 
-fn check_one(state: &ClusterState, project: &Project, owner: &str, config: &Config, devices: &Devices) -> Outcome {
+fn check_config_and_devices(
+    state: &ClusterState,
+    project: &Project,
+    object_description: &str,
+    config: &Config,
+    devices: &Devices,
+) -> Outcome {
     let refuse = |key: &str, what: String| {
-        let why = format!("project {:?} does not allow {what} of {owner}", project.name.as_str());
+        let why = format!("project {:?} does not allow {what} of {object_description}", project.name.as_str());
         Err(invalid(key, why))
     };
     let nesting = project::RESTRICTED_CONTAINERS_NESTING;
@@ -214,7 +226,8 @@ fn check_one(state: &ClusterState, project: &Project, owner: &str, config: &Conf
     }
     let lowlevel_keys = project::RESTRICTED_CONTAINERS_LOWLEVEL;
     if blocks(project, &lowlevel_keys) {
-        let exempt = ids::allowed(project, owner, config)?.then(|| instance::RAW_IDMAP.name());
+        let exempt =
+            ids::check_idmap_exemption(project, object_description, config)?.then(|| instance::RAW_IDMAP.name());
         if let Some(key) = config.keys().find(|key| is_lowlevel_key(state, config, key) && Some(key.as_str()) != exempt)
         {
             return refuse(lowlevel_keys.name(), key.clone());
@@ -228,12 +241,12 @@ fn check_one(state: &ClusterState, project: &Project, owner: &str, config: &Conf
     if instance::REPLICATION_TARGETS.of(config) > 0 && blocks(project, &project::RESTRICTED_REPLICATION) {
         return refuse(project::RESTRICTED_REPLICATION.name(), instance::REPLICATION_TARGETS.name().into());
     }
-    check_backup_target(project, owner, config)
+    check_backup_target(project, object_description, config)
 }
 
 /// Whether a project may use the backup target of this name.
 pub fn allows_backup_target(project: &Project, target: &str) -> bool {
-    list(project, TARGETS).is_none_or(|mut allowed| allowed.any(|name| name == target))
+    allow_list(project, BACKUP_TARGETS_KEY).is_none_or(|mut allowed| allowed.any(|name| name == target))
 }
 
 /// Checks `backups.target`, a key of instances, profiles and volumes.
@@ -241,8 +254,11 @@ fn check_backup_target(project: &Project, owner: &str, config: &Config) -> Outco
     let key = instance::BACKUPS_TARGET;
     let Some(target) = key.text(config).filter(|target| !allows_backup_target(project, target)) else { return Ok(()) };
     let name = project.name.as_str();
-    let allowed = effective_value(project, TARGETS);
-    Err(invalid(TARGETS, format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}")))
+    let allowed = effective_value(project, BACKUP_TARGETS_KEY);
+    Err(invalid(
+        BACKUP_TARGETS_KEY,
+        format!("project {name:?} does not allow {key}={target} of {owner}: use one of {allowed}"),
+    ))
 }
 
 #[cfg(test)]
@@ -323,7 +339,7 @@ mod tests {
     fn keys_of_guests() {
         let state = ClusterState { feature_level: LEVEL_9, ..ClusterState::default() };
         let verdict = |keys: &[(&str, &str)], config: &[(&str, &str)]| {
-            check_one(&state, &project(keys), "it", &map(config), &Devices::new()).is_ok()
+            check_config_and_devices(&state, &project(keys), "it", &map(config), &Devices::new()).is_ok()
         };
         for (key, allow, config) in [
             ("restricted.containers.nesting", "allow", ("security.nesting", "true")),
@@ -348,7 +364,8 @@ mod tests {
     fn users_of_the_host_are_those_listed() {
         let refused = |keys: &[(&str, &str)], ids: &str| {
             let config = map(&[("raw.idmap", ids)]);
-            let checked = check_one(&ClusterState::default(), &project(keys), "it", &config, &Devices::new());
+            let checked =
+                check_config_and_devices(&ClusterState::default(), &project(keys), "it", &config, &Devices::new());
             checked.unwrap_err().to_string()
         };
         let users = [("restricted", "true"), ("restricted.idmap.uid", "7,1000-1010")];
@@ -367,8 +384,8 @@ mod tests {
 
     #[test]
     fn unrestricted_projects_have_no_lists() {
-        assert!(opens_network(&project(&[("restricted.networks.access", "br1")]), "br0"));
-        assert_eq!(groups(&project(&[("restricted.cluster.groups", "g")])), None);
+        assert!(allows_network(&project(&[("restricted.networks.access", "br1")]), "br0"));
+        assert_eq!(allowed_groups(&project(&[("restricted.cluster.groups", "g")])), None);
         assert!(!blocks(&project(&[]), &project::RESTRICTED_BACKUPS));
         assert!(blocks(&project(&[("restricted", "true")]), &project::RESTRICTED_BACKUPS));
     }

@@ -39,7 +39,7 @@ impl GroupVolume {
 
 impl ClusterState {
     /// Returns the storage volumes that are saved with an instance, each with all devices that refer to it.
-    pub fn saved_volumes(&self, instance: &Instance) -> Vec<(&CustomVolume, Vec<String>)> {
+    pub fn volumes_to_back_up(&self, instance: &Instance) -> Vec<(&CustomVolume, Vec<String>)> {
         if self.feature_level < LEVEL_10 {
             return Vec::new();
         }

@@ -18,8 +18,8 @@ impl ClusterState {
     }
 
     /// Returns the members that have the data to take over an instance.
-    pub fn successors_of(&self, instance: &Instance) -> Vec<NodeId> {
-        if !self.needs_no_copy(instance) {
+    pub fn takeover_candidates(&self, instance: &Instance) -> Vec<NodeId> {
+        if !self.has_only_shared_volumes(instance) {
             return self.standbys_of(instance.id).collect();
         }
         let owner = instance.placement.owner().map(|(owner, _)| owner);
@@ -35,7 +35,7 @@ impl ClusterState {
     /// Returns the part of an instance's group that a member keeps copies of, and copies in one round.
     pub fn copied_group<'a>(&'a self, node: NodeId, instance: &'a Instance) -> InstanceGroup<'a> {
         let group = self.group_among(instance, |other| self.is_assigned_standby(node, other.id));
-        if self.cannot_copy(&group).is_some() { InstanceGroup::alone(instance) } else { group }
+        if self.standby_copy_blocker(&group).is_some() { InstanceGroup::alone(instance) } else { group }
     }
 
     /// Whether a member is assigned a copy of an instance.
@@ -46,7 +46,7 @@ impl ClusterState {
     /// Whether a member is assigned a copy of a root volume or a storage volume.
     pub fn is_copied_to(&self, node: NodeId, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(&id) else { return self.is_assigned_standby(node, InstanceId(id.0)) };
-        let mut users = self.instances_with(volume).filter(|user| self.is_assigned_standby(node, user.id));
+        let mut users = self.instances_using(volume).filter(|user| self.is_assigned_standby(node, user.id));
         users.any(|user| self.copied_group(node, user).volumes.iter().any(|copied| copied.id == id))
     }
 
@@ -59,14 +59,14 @@ impl ClusterState {
     /// applies to any copy: it may be the last one, even if another member has since been assigned to make one.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         let id = volume.original(node);
-        let is_needed = self.volume_owner(id).is_some_and(|owner| !self.online(owner));
+        let is_needed = self.volume_owner(id).is_some_and(|owner| !self.is_online(owner));
         let is_chosen = || self.is_copied_to(node, id) && self.pool_of(id).as_ref() == Some(pool);
         volume.is_standby() && (is_needed || is_chosen())
     }
 
     /// Returns why the storage volumes of a group get no standby copies, so that it cannot fail over.
-    pub fn cannot_copy(&self, group: &InstanceGroup<'_>) -> Option<String> {
-        if self.is_mixed(group) {
+    pub fn standby_copy_blocker(&self, group: &InstanceGroup<'_>) -> Option<String> {
+        if self.has_shared_and_local_volumes(group) {
             return Some("only some of its volumes are in shared pools: move the others there, too".to_owned());
         }
         if !group.needs_atomic_copy() {
@@ -84,7 +84,7 @@ impl ClusterState {
     /// Returns the pool of a volume, if it is a local pool without atomic snapshots.
     pub(crate) fn dir_pool_of(&self, id: VolumeId) -> Option<PoolName> {
         self.pool_of(id).filter(|name| {
-            self.pools.get(name).is_some_and(|pool| !pool.kind.copies_at_once() && !pool.kind.is_shared())
+            self.pools.get(name).is_some_and(|pool| !pool.kind.has_instant_clones() && !pool.kind.is_shared())
         })
     }
 }

@@ -108,7 +108,7 @@ pub struct ClusterState {
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
     /// Level 9: the instance that a volume will move with to another member, and the epoch of that move. It remains
-    /// after an abort, so that the epoch is not reused: see [`ClusterState::moving_with`].
+    /// after an abort, so that the epoch is not reused: see [`ClusterState::instance_moving_volume`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
     /// Level 10: epochs under which storage volumes were lost with former owners: see [`ClusterState::was_abandoned`].
@@ -137,5 +137,5 @@ pub struct ClusterState {
     pub access: Access,
     /// Level 10: pools and networks that are set up for some members, but not created yet.
     #[serde(skip_serializing_if = "Table::is_empty")]
-    pub pending_objects: Table<pending::Object, pending::Parts>,
+    pub pending_objects: Table<pending::Object, pending::PendingSettings>,
 }

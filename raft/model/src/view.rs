@@ -39,16 +39,16 @@ impl Deref for StateView {
 }
 
 fn network_url(network: &Network) -> String {
-    format!("/1.0/networks/{}{}", network.name, network.project.suffix())
+    format!("/1.0/networks/{}{}", network.name, network.project.query_suffix())
 }
 
 fn acl_url(acl: &Acl) -> String {
-    format!("/1.0/network-acls/{}{}", acl.name, acl.project.suffix())
+    format!("/1.0/network-acls/{}{}", acl.name, acl.project.query_suffix())
 }
 
 impl ClusterState {
     /// Whether [`crate::command::ClusterCommand::Init`] has been applied.
-    pub fn initialised(&self) -> bool {
+    pub fn is_initialised(&self) -> bool {
         !self.cluster_id.is_nil()
     }
 
@@ -61,11 +61,12 @@ impl ClusterState {
 
     /// Returns the instances that `node` owns.
     pub fn assigned_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
-        self.concerning(node).filter(move |i| i.placement.owner().is_some_and(|(owner, _)| owner == node))
+        self.instances_on_or_moving_to(node)
+            .filter(move |i| i.placement.owner().is_some_and(|(owner, _)| owner == node))
     }
 
     /// Returns the instances that `node` has to handle: those placed on it and those moving to it.
-    pub fn concerning(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
+    pub fn instances_on_or_moving_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.instances.concerning(node)
     }
 
@@ -85,13 +86,13 @@ impl ClusterState {
     }
 
     /// Whether the health controller considers `node` to be online.
-    pub fn online(&self, node: NodeId) -> bool {
+    pub fn is_online(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|m| m.health == Health::Online)
     }
 
     /// Returns the members other than `me` that are online, in the order of their ids.
     pub fn online_members_except(&self, me: NodeId) -> Vec<NodeId> {
-        self.members.keys().copied().filter(|node| *node != me && self.online(*node)).collect()
+        self.members.keys().copied().filter(|node| *node != me && self.is_online(*node)).collect()
     }
 
     /// Returns the instance's configuration, merged over that of its profiles.
@@ -107,7 +108,7 @@ impl ClusterState {
     /// Returns the devices that the guest gets: the configured ones, with the limits and filters that its project imposes.
     pub fn expanded_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
         let mut devices = self.configured_devices(project, spec);
-        self.impose(project, &mut devices);
+        self.impose_project_limits(project, &mut devices);
         devices
     }
 
@@ -141,7 +142,7 @@ impl ClusterState {
     }
 
     /// Whether the expanded configuration protects the instance from deletion.
-    pub fn protected(&self, instance: &Instance) -> bool {
+    pub fn is_delete_protected(&self, instance: &Instance) -> bool {
         let key = keys::instance::SECURITY_PROTECTION_DELETE;
         key.read(self.config_value(&instance.project, &instance.spec, key.name()))
     }
@@ -184,11 +185,11 @@ impl ClusterState {
 
     /// Whether the object exists that a device of the project refers to. Host bridges and paths count as existing,
     /// because only their member can check them.
-    pub(crate) fn has(&self, project: &ProjectName, reference: Reference<'_>) -> bool {
+    pub(crate) fn has_referenced_object(&self, project: &ProjectName, reference: Reference<'_>) -> bool {
         match reference {
             Reference::Pool(pool) => self.pools.contains_key(pool),
             Reference::Volume(pool, volume) => self.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
-            Reference::Network(network) => self.network_of(project, network).is_some(),
+            Reference::Network(network) => self.find_network(project, network).is_some(),
             Reference::Acl(acl) => self.acls.contains_key(&self.resolve_network_name(project, acl)),
             Reference::Bridge(_)
             | Reference::Interface(_)
@@ -203,9 +204,9 @@ impl ClusterState {
         // Members of earlier releases do not count interfaces that name a managed bridge as their `parent`, and all
         // members must agree on whether a network may be removed.
         let all = self.feature_level >= LEVEL_9;
-        let mut users = self.users(|project, device| {
+        let mut users = self.device_user_urls(|project, device| {
             let nic = device.nic().filter(|nic| all || nic.network().is_some());
-            nic.and_then(|nic| self.network_on(project, nic)).is_some_and(|on| on.has_id(network))
+            nic.and_then(|nic| self.network_of_nic(project, nic)).is_some_and(|on| on.has_id(network))
         });
         users.extend(self.networks.values().filter(|n| n.uplink().as_ref() == Some(network)).map(network_url));
         users
@@ -214,7 +215,7 @@ impl ClusterState {
     /// Returns the URLs of instances and profiles with a fixed address that does not fit this managed bridge. DHCP
     /// assigns them other addresses.
     pub fn users_with_unusable_address(&self, network: &NetworkKey) -> Vec<String> {
-        self.users(|project, device| fixed::has_unusable_address(self, project, device, network))
+        self.device_user_urls(|project, device| fixed::has_unusable_address(self, project, device, network))
     }
 
     /// Returns the URLs of objects that use an access control list: networks, instances, profiles, and other lists
@@ -223,19 +224,21 @@ impl ClusterState {
         let networks = self.networks.values().filter(|n| n.acls().0.contains(acl));
         let mut users: Vec<String> = networks.map(network_url).collect();
         let has = Reference::Acl(&acl.name);
-        users.extend(self.users(|project, device| *project == acl.project && device.refers_to(has)));
+        users.extend(self.device_user_urls(|project, device| *project == acl.project && device.refers_to(has)));
         let named = |subject: &Subject| matches!(subject, Subject::Acl(name) if *name == acl.name);
         users.extend(self.acls_with(&acl.project, named).filter(|other| other.name != acl.name).map(acl_url));
         users
     }
 
     /// Returns a bridge network with the access control list, on the network itself or on one of its interfaces.
-    pub(crate) fn bridge_with(&self, acl: &AclKey) -> Option<&NetworkName> {
+    pub(crate) fn find_bridge_with_acl(&self, acl: &AclKey) -> Option<&NetworkName> {
         let both = |device: &Device, network: &NetworkName| {
             device.refers_to(Reference::Network(network)) && device.refers_to(Reference::Acl(&acl.name))
         };
         let is_on_interface = |network: &Network| {
-            !self.users(|project, device| *project == network.project && both(device, &network.name)).is_empty()
+            !self
+                .device_user_urls(|project, device| *project == network.project && both(device, &network.name))
+                .is_empty()
         };
         let bridges = self.networks.values().filter(|n| n.kind == NetworkKind::Bridge && n.project == acl.project);
         let mut bridges = bridges.map(|n| (n, n.acls().0.contains(acl)));
@@ -252,11 +255,11 @@ impl ClusterState {
 
     /// Returns the URLs of access control lists whose rules refer to an address set.
     pub fn address_set_users(&self, set: &SetKey) -> Vec<String> {
-        self.acls_naming(set).map(acl_url).collect()
+        self.acls_using_set(set).map(acl_url).collect()
     }
 
     /// Returns the access control lists whose rules refer to an address set.
-    pub fn acls_naming(&self, set: &SetKey) -> impl Iterator<Item = &Acl> {
+    pub fn acls_using_set(&self, set: &SetKey) -> impl Iterator<Item = &Acl> {
         let named = |subject: &Subject| matches!(subject, Subject::Set(name) if *name == set.name);
         self.acls_with(&set.project, named)
     }
@@ -270,14 +273,14 @@ impl ClusterState {
 
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
     pub fn pool_users(&self, pool: &PoolName) -> Vec<String> {
-        let mut users = self.users(|_, device| device.refers_to(Reference::Pool(pool)));
+        let mut users = self.device_user_urls(|_, device| device.refers_to(Reference::Pool(pool)));
         users.extend(self.volumes.values().filter(|v| v.pool == *pool && v.holds_name()).map(CustomVolume::url));
         users
     }
 
     /// Returns the URLs of instances and profiles with a device that `uses` accepts, given the project whose networks
     /// the device uses.
-    fn users(&self, uses: impl Fn(&ProjectName, &Device) -> bool) -> Vec<String> {
+    fn device_user_urls(&self, uses: impl Fn(&ProjectName, &Device) -> bool) -> Vec<String> {
         let any = |project: &ProjectName, devices: &Devices| {
             let project = self.network_project(project);
             devices.values().any(|p| device::parse(p).is_ok_and(|d| uses(&project, &d)))
@@ -286,12 +289,12 @@ impl ClusterState {
             .instances
             .values()
             .filter(|i| any(&i.project, &self.expanded_devices(&i.project, &i.spec)))
-            .map(|i| format!("/1.0/instances/{}{}", i.name, i.project.suffix()));
+            .map(|i| format!("/1.0/instances/{}{}", i.name, i.project.query_suffix()));
         let profiles = self
             .profiles
             .values()
             .filter(|p| any(&p.project, &p.devices))
-            .map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.suffix()));
+            .map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.query_suffix()));
         instances.chain(profiles).collect()
     }
 

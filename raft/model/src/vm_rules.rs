@@ -20,7 +20,7 @@ pub fn paused_refusal(obstacle: &str) -> String {
 /// Returns the keys that contradict another key.
 pub fn key_conflicts(config: &Config) -> Vec<Fault> {
     let mut faults = Vec::new();
-    if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) && !microvm::is_chosen(config) {
+    if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) && !microvm::is_microvm(config) {
         let why = format!("a BIOS has no secure boot: set {SECURITY_SECUREBOOT}=false, too");
         faults.push((format!("config.{SECURITY_CSM}"), why));
     }

@@ -17,9 +17,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use custom::{COLLECTION, size};
-pub use custom::{CustomVolume, DISK_SIZE, Origin};
+pub use custom::{CustomVolume, DEFAULT_DISK_SIZE, Origin};
 pub use find::FEATURE;
-pub(crate) use find::has;
+pub(crate) use find::has_own_volumes;
 pub use group::InstanceGroup;
 pub use job::{CopyOf, Job, JobRecord, Work};
 pub use report::Report;
@@ -160,7 +160,7 @@ impl<'a> Volume<'a> {
             Record::Root(instance) if instance.run.intent == Intent::Deleted => Stage::Deleting,
             Record::Root(instance) if instance.has_root_volume() => Stage::Ready,
             Record::Root(instance) => match instance.current_report() {
-                Some(report) if instance.settled() => {
+                Some(report) if instance.is_settled() => {
                     Stage::Failed { reason: report.reason_text().unwrap_or_default() }
                 }
                 Some(_) | None => Stage::Pending,
@@ -212,7 +212,7 @@ impl<'a> Volume<'a> {
     }
 
     /// Whether a member can access the data without copying it.
-    pub fn reachable_from(self, node: NodeId) -> bool {
+    pub fn is_reachable_from(self, node: NodeId) -> bool {
         self.locality().is_some_and(|locality| match locality {
             Locality::Member(member) => member == node,
             Locality::Shared => true,
@@ -223,7 +223,7 @@ impl<'a> Volume<'a> {
     pub fn users(self) -> Vec<&'a Instance> {
         match self.record {
             Record::Root(instance) => vec![instance],
-            Record::Custom(volume) => self.state.instances_with(volume).collect(),
+            Record::Custom(volume) => self.state.instances_using(volume).collect(),
         }
     }
 

@@ -163,7 +163,7 @@ pub struct Cause {
 impl Cause {
     /// Whether the warning is raised and resolved outside the leader's warning controller: by the member itself or, for
     /// standby copies without a member, failover and the web certificate, by their own controllers.
-    pub fn reported_by_member(&self) -> bool {
+    pub fn has_own_reporter(&self) -> bool {
         match self.kind {
             Kind::HostLacks
             | Kind::PoolDegraded

@@ -102,7 +102,7 @@ impl World {
     }
 
     fn warnings(&self) -> Vec<String> {
-        warning::causes(&self.0, &[OWNER], Timestamp(5)).into_values().collect()
+        warning::find_problems(&self.0, &[OWNER], Timestamp(5)).into_values().collect()
     }
 
     fn update(&self, name: &str, devices: Devices) -> Command {

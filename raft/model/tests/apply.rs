@@ -88,7 +88,7 @@ fn run_as(
         }
         prop_assert_eq!(invariant::check(&state), Vec::<String>::new(), "after {:?}", command);
         // The invariant tolerates an excess, which for these only a recovery may cause.
-        for shares in state.projects.values().map(|project| quota::shares(&state, project)) {
+        for shares in state.projects.values().map(|project| quota::limits_and_use(&state, project)) {
             for resource in [Resource::Containers, Resource::Cpu, Resource::Instances, Resource::Networks] {
                 let share = shares[&resource];
                 prop_assert!(share.limit.is_none_or(|limit| share.used <= limit), "{:?} after {:?}", resource, command);

@@ -214,6 +214,6 @@ fn text_that_was_stored_is_kept() {
 #[test]
 fn the_memory_of_vms_is_documented() {
     let reported = instance::LIMITS_MEMORY.entry.default;
-    let gibibytes = basalt_model::instance::VM_MEMORY >> 30;
+    let gibibytes = basalt_model::instance::DEFAULT_VM_MEMORY >> 30;
     assert!(reported.contains(&format!("virtual machines: {gibibytes}GiB")), "{reported}");
 }

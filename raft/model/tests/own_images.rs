@@ -170,7 +170,7 @@ fn whoever_has_the_files_has_them_for_all() {
     // Both are reported, each to its own project.
     let set = [("cluster.images_minimal_replica".to_owned(), Some("2".to_owned()))].into();
     world.ok(Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
-    let causes = decision::warning::causes(&world.0, &[], Timestamp(1 << 60));
+    let causes = decision::warning::find_problems(&world.0, &[], Timestamp(1 << 60));
     let missing = causes.keys().filter(|cause| cause.kind == warning::Kind::ImageReplicas);
     let projects: Vec<_> = missing.map(|cause| cause.project.as_ref().map(ToString::to_string)).collect();
     assert_eq!(projects, [None, Some("own".to_owned())]);
@@ -224,7 +224,7 @@ fn missing_copies_are_warned_of_without_a_number_too() {
     let mut world = World::new();
     world.ok(add("a", &[1, 2]));
     let warned = |world: &World, at: u64| {
-        let causes = decision::warning::causes(&world.0, &[], Timestamp(at));
+        let causes = decision::warning::find_problems(&world.0, &[], Timestamp(at));
         causes.into_iter().find(|(cause, _)| cause.kind == warning::Kind::ImageReplicas).map(|(_, message)| message)
     };
     let late = 1 << 60;

@@ -54,7 +54,7 @@ impl World {
         init.member.announced.feature_level = 2;
         let mut world = World(ClusterState::default());
         world.ok(Command::Cluster(ClusterCommand::Init(Box::new(init))));
-        let northbound = [(check::NORTHBOUND.to_owned(), Some("unix:/nb".to_owned()))].into();
+        let northbound = [(check::NORTHBOUND_KEY.to_owned(), Some("unix:/nb".to_owned()))].into();
         world.ok(Command::Cluster(ClusterCommand::SetConfig { set: northbound, expect: None }));
         world.ok(Command::Pool(PoolCommand::Add(testing::pool("local"))));
         for (name, feature) in [("own", "true"), ("other", "1"), ("plain", "false")] {
@@ -91,10 +91,10 @@ impl World {
 
     /// Gives out what the leader would.
     fn settle(&mut self) {
-        for command in address::wanted(&self.0) {
+        for command in address::allocation_commands(&self.0) {
             self.ok(Command::Network(command));
         }
-        assert_eq!(address::wanted(&self.0), []);
+        assert_eq!(address::allocation_commands(&self.0), []);
     }
 }
 
@@ -189,7 +189,7 @@ fn one_name_means_another_network_in_each_project() {
     }
     world.settle();
     let found: Vec<(String, String, String)> = (world.0.instances.values())
-        .flat_map(|i| port::of(&world.0, i))
+        .flat_map(|i| port::logical_ports_of(&world.0, i))
         .map(|p| {
             let ip = p.address.and_then(|held| held.ipv4).unwrap();
             (p.instance.project.to_string(), p.network.id().to_string(), ip.to_string())
@@ -288,7 +288,7 @@ fn networks_of_two_projects_can_be_joined() {
     world.ok(put_peer("own/lan0", "other/lan0"));
     let joined = |world: &World, id: &str| {
         let network = world.0.networks.get(&key(id)).unwrap();
-        network.peers.values().find_map(|p| peer::joined(&world.0, network, p)).map(|n| n.id().to_string())
+        network.peers.values().find_map(|p| peer::established_target(&world.0, network, p)).map(|n| n.id().to_string())
     };
     assert_eq!(joined(&world, "own/lan0"), None);
     world.ok(put_peer("other/lan0", "own/lan0"));

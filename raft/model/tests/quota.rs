@@ -118,7 +118,7 @@ fn sums_are_held_on_every_path() {
         refused(&mut state, &create(2, &odd), key, &["\"c2\""]);
     }
     state.apply(&create(2, &two)).unwrap();
-    let shares = quota::shares(&state, state.projects.get(&p()).unwrap());
+    let shares = quota::limits_and_use(&state, state.projects.get(&p()).unwrap());
     let used = |resource| (shares[&resource].limit, shares[&resource].used);
     assert_eq!(used(Resource::Memory), (Some(2 << 30), 2 << 30));
     assert_eq!(used(Resource::Cpu), (Some(3), 3));
@@ -158,7 +158,7 @@ fn disks_are_summed_by_pool() {
     state.apply(&bound(&[("limits.disk", "5GiB"), ("limits.disk.pool.default", "4GiB")])).unwrap();
     refused(&mut state, &create(2, &[]), "limits.disk", &["5120MiB", "6144MiB"]);
     refused(&mut state, &root("default", "4097MiB"), "limits.disk.pool.default", &["4096MiB", "4097MiB"]);
-    let shares = quota::shares(&state, state.projects.get(&p()).unwrap());
+    let shares = quota::limits_and_use(&state, state.projects.get(&p()).unwrap());
     assert_eq!(shares[&Resource::DiskIn(PoolName::new("default").unwrap())].used, 3 << 30);
 }
 

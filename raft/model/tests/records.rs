@@ -101,7 +101,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         let is_undone = level == LEVEL_9 && why.is_some();
         assert_eq!(after.spec, if is_undone { before } else { wanted }, "level {level}: {why:?}");
         assert_eq!(after.pending.restore_failed.as_deref(), why.filter(|_| is_undone));
-        assert!(after.pending.former_spec.is_none() && !after.settled(), "it has to start again");
+        assert!(after.pending.former_spec.is_none() && !after.is_settled(), "it has to start again");
     }
 }
 
@@ -206,7 +206,7 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
         let at = Timestamp(9);
         let report = Report { epoch, generation, phase, made: true, request, reason, at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
-        let causes = decision::warning::causes(&world.0, &[], Timestamp(10));
+        let causes = decision::warning::find_problems(&world.0, &[], Timestamp(10));
         causes.into_iter().filter(|(cause, _)| cause.kind == warning::Kind::InstanceFailure).count()
     };
     assert_eq!(warnings(Phase::Failed, Intent::Running), 1);
@@ -248,7 +248,7 @@ fn a_change_that_waits_for_a_restart_is_no_failure() {
         let at = Timestamp(9);
         let report = Report { epoch, generation, phase, made: true, request: 1, reason: Some(reason), at };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
-        let causes = decision::warning::causes(&world.0, &[], Timestamp(10));
+        let causes = decision::warning::find_problems(&world.0, &[], Timestamp(10));
         assert_eq!(causes.keys().map(|cause| cause.kind).collect::<Vec<_>>(), [expected]);
     }
 }
@@ -321,6 +321,6 @@ fn an_instance_is_created_on_a_member_or_waits_for_one() {
 fn too_few_voters_are_reported_with_the_consequence() {
     let mut world = World::new();
     world.0.members.insert(NodeId(3), testing::member(NodeId(3), "third"));
-    let causes = decision::warning::causes(&world.0, &[NodeId(1), B], Timestamp(10));
+    let causes = decision::warning::find_problems(&world.0, &[NodeId(1), B], Timestamp(10));
     assert!(causes.values().any(|why| why.contains("one more failure stops the cluster")), "{causes:?}");
 }

@@ -449,7 +449,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     assert!(world.refused(update(1, &[("size", "6GiB")])).to_string().contains("would use 6144MiB"));
     assert!(world.refused(update(1, &[("size", "6GB")])).to_string().contains("5120MiB, and would use 5722.1MiB"));
     world.refused(sized(2, "3GiB"));
-    let shares = quota::shares(&world.0, world.0.projects.get(&own).unwrap());
+    let shares = quota::limits_and_use(&world.0, world.0.projects.get(&own).unwrap());
     assert_eq!(shares[&quota::Resource::Disk].used, 3 << 30);
     // What moves counts once.
     let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
@@ -509,12 +509,12 @@ fn what_went_with_its_member_can_come_back() {
     let lost = world.get("b").clone();
     let root = VolumeId::from(lost.id);
     for volume in [root, id(1)] {
-        assert!(world.0.may_remove(volume, Epoch(1)), "another member has {volume} by mistake");
-        assert!(!world.0.may_remove(volume, Epoch(2)), "that of the cluster is older");
+        assert!(world.0.may_remove_volume_data(volume, Epoch(1)), "another member has {volume} by mistake");
+        assert!(!world.0.may_remove_volume_data(volume, Epoch(2)), "that of the cluster is older");
     }
     world.ok(Command::Member(MemberCommand::Remove { id: B, force: true }));
     for volume in [root, id(1), id(9)] {
-        assert!(!world.0.may_remove(volume, Epoch(1)), "nobody has deleted {volume}");
+        assert!(!world.0.may_remove_volume_data(volume, Epoch(1)), "nobody has deleted {volume}");
     }
     let again = Command::Instance(InstanceCommand::Create(Box::new(testing::instance("b"))));
     assert!(matches!(world.refused(again), Rejected::Stale(_)), "a late repetition does not bring it back");
@@ -526,7 +526,7 @@ fn what_went_with_its_member_can_come_back() {
     assert!(world.0.volumes.get(&id(1)).unwrap().is_ready(), "a disk that is slow to appear must not make it fail");
     world.ok(delete(1));
     world.ok(report(1, Report::Gone));
-    assert!(world.0.may_remove(id(1), Epoch(1)), "now it is deleted");
+    assert!(world.0.may_remove_volume_data(id(1), Epoch(1)), "now it is deleted");
     assert!(matches!(world.refused(create(volume(1, "data"), &[])), Rejected::Stale(_)));
 }
 

@@ -76,24 +76,24 @@ pub const KEYS: [&str; 5] = [
 ];
 
 /// Reads [`KEYS`] from the configuration of a network or an interface.
-pub fn assigned(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defaults), InvalidKey> {
+pub fn parse_assignment(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defaults), InvalidKey> {
     let text = |key: &str| config.get(key).map(String::as_str).unwrap_or_default();
     let mut names = Vec::new();
     for name in text(KEYS[0]).split(',').map(str::trim).filter(|name| !name.is_empty()) {
-        let name = AclName::new(name).map_err(|e| bad(KEYS[0], e.to_string()))?;
+        let name = AclName::new(name).map_err(|e| key_error(KEYS[0], e.to_string()))?;
         if !names.contains(&name) {
             names.push(name);
         }
     }
     let action = |key: &str| match text(key) {
         "" => Ok(None),
-        word => word.parse::<Action>().map(Some).map_err(|why| bad(key, why)),
+        word => word.parse::<Action>().map(Some).map_err(|why| key_error(key, why)),
     };
     let logged = |key: &str| match text(key) {
         "" => Ok(None),
         word if is_true(word) => Ok(Some(true)),
         word if is_false(word) => Ok(Some(false)),
-        word => Err(bad(key, format!("{word:?} is neither true nor false"))),
+        word => Err(key_error(key, format!("{word:?} is neither true nor false"))),
     };
     let defaults = Defaults {
         ingress: action(KEYS[1])?,
@@ -104,6 +104,6 @@ pub fn assigned(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defa
     Ok((names, defaults))
 }
 
-fn bad(key: &str, why: String) -> InvalidKey {
+fn key_error(key: &str, why: String) -> InvalidKey {
     InvalidKey { key: key.into(), why }
 }

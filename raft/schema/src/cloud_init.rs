@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use self::listed::Listed;
+use self::listed::UserList;
 use crate::keys::OptionalKey;
 use crate::keys::instance::{
     CLOUD_INIT_NETWORK_CONFIG, CLOUD_INIT_SSH_KEYS, CLOUD_INIT_USER_DATA, CLOUD_INIT_VENDOR_DATA, USER,
@@ -23,11 +23,11 @@ use crate::keys::parse::parse_ssh_key;
 type Config = BTreeMap<String, String>;
 
 /// The `merge_how` value that appends a list to an earlier list with the same key.
-const MERGE: &str = "dict(recurse_array)+list(append)";
+const MERGE_APPEND: &str = "dict(recurse_array)+list(append)";
 /// The `merge_how` value that replaces an earlier value, for values that cloud-init cannot append to.
-const REPLACE: &str = "dict(replace)";
+const MERGE_REPLACE: &str = "dict(replace)";
 /// A user's public keys, and the accounts to import keys from.
-const FIELDS: [&str; 2] = ["ssh_authorized_keys", "ssh_import_id"];
+const SSH_FIELDS: [&str; 2] = ["ssh_authorized_keys", "ssh_import_id"];
 
 /// Headers of formats that can be one part of a multi-part archive.
 const PART_HEADERS: [&str; 4] = ["#cloud-config", "#!", "#cloud-boothook", "## template: jinja"];
@@ -46,23 +46,23 @@ impl Data {
     /// Reads the expanded configuration of an instance.
     pub fn of(config: &Config) -> Self {
         let set = |name: &str| config.get(name).filter(|text| !text.is_empty()).cloned();
-        let either = |key: &OptionalKey<String>| set(key.name()).or_else(|| set(&former_name(key)));
+        let either = |key: &OptionalKey<String>| set(key.name()).or_else(|| set(&legacy_key_name(key)));
         let mut data = Data {
             user: either(&CLOUD_INIT_USER_DATA),
             vendor: either(&CLOUD_INIT_VENDOR_DATA),
             network: either(&CLOUD_INIT_NETWORK_CONFIG),
         };
-        data.add(users(config));
+        data.add_users(users_with_ssh_keys(config));
         data
     }
 
     /// Adds users to the user data, or to the vendor data if only that lists users: cloud-init uses only one list.
-    fn add(&mut self, users: Vec<Value>) {
+    fn add_users(&mut self, users: Vec<Value>) {
         if users.is_empty() {
             return;
         }
         let [user, vendor] = [&self.user, &self.vendor].map(|text| text.as_deref().unwrap_or_default());
-        let only_vendor_has = Listed::of(vendor).is_some() && Listed::of(user).is_none();
+        let only_vendor_has = UserList::of(vendor).is_some() && UserList::of(user).is_none();
         let place = match (can_be_part(user), can_be_part(vendor)) {
             (false, false) => return,
             (true, true) if !only_vendor_has => &mut self.user,
@@ -80,7 +80,7 @@ pub fn for_templates(mut config: Config) -> Config {
     for (key, text) in all {
         let Some(text) = text else { continue };
         config.insert(key.name().to_owned(), text.clone());
-        config.insert(former_name(&key), text);
+        config.insert(legacy_key_name(&key), text);
     }
     config
 }
@@ -88,7 +88,7 @@ pub fn for_templates(mut config: Config) -> Config {
 /// Whether a guest may read this key of its instance.
 pub fn is_for_guest(name: &str) -> bool {
     let own = [CLOUD_INIT_NETWORK_CONFIG.name(), CLOUD_INIT_USER_DATA.name(), CLOUD_INIT_VENDOR_DATA.name()];
-    USER.rest(name).is_some() || own.contains(&name)
+    USER.wildcard_part(name).is_some() || own.contains(&name)
 }
 
 /// Returns the part of the configuration that the guest itself may read.
@@ -104,27 +104,27 @@ pub fn for_guest(config: &Config) -> Config {
 }
 
 /// Returns all keys of the configuration that are data for cloud-init, with their values.
-pub fn given(config: &Config) -> BTreeMap<&str, &str> {
+pub fn configured_data(config: &Config) -> BTreeMap<&str, &str> {
     let keys = [CLOUD_INIT_NETWORK_CONFIG, CLOUD_INIT_USER_DATA, CLOUD_INIT_VENDOR_DATA];
-    let names: Vec<String> = keys.iter().flat_map(|key| [key.name().to_owned(), former_name(key)]).collect();
-    let is_data = |name: &String| names.contains(name) || CLOUD_INIT_SSH_KEYS.rest(name).is_some();
+    let names: Vec<String> = keys.iter().flat_map(|key| [key.name().to_owned(), legacy_key_name(key)]).collect();
+    let is_data = |name: &String| names.contains(name) || CLOUD_INIT_SSH_KEYS.wildcard_part(name).is_some();
     let given = config.iter().filter(|(name, text)| is_data(name) && !text.is_empty());
     given.map(|(name, text)| (name.as_str(), text.as_str())).collect()
 }
 
 /// Returns the metadata of an instance. Users may add to it.
 pub fn metadata(config: &Config, id: &str, name: &str) -> String {
-    let more = config.get(&USER.with("meta-data")).map(String::as_str).unwrap_or_default();
+    let more = config.get(&USER.key_for("meta-data")).map(String::as_str).unwrap_or_default();
     format!("instance-id: {id}\nlocal-hostname: {name}\n{more}")
 }
 
 /// Returns the name that a key had in earlier releases of LXD: `user.user-data`.
-fn former_name(key: &OptionalKey<String>) -> String {
-    USER.with(key.name().rsplit('.').next().unwrap_or_default())
+fn legacy_key_name(key: &OptionalKey<String>) -> String {
+    USER.key_for(key.name().rsplit('.').next().unwrap_or_default())
 }
 
 /// Returns the users that get SSH keys, as entries for cloud-init's `users`.
-fn users(config: &Config) -> Vec<Value> {
+fn users_with_ssh_keys(config: &Config) -> Vec<Value> {
     let mut users: BTreeMap<&str, [Vec<&str>; 2]> = BTreeMap::new();
     for (_, text) in CLOUD_INIT_SSH_KEYS.of(config) {
         let Ok((user, key)) = parse_ssh_key(text) else { continue };
@@ -133,7 +133,7 @@ fn users(config: &Config) -> Vec<Value> {
     }
     let entry = |(name, [keys, accounts]): (&str, [Vec<&str>; 2])| {
         let mut user = json!({ "name": name });
-        for (field, list) in FIELDS.into_iter().zip([keys, accounts]) {
+        for (field, list) in SSH_FIELDS.into_iter().zip([keys, accounts]) {
             if !list.is_empty() {
                 user[field] = json!(list);
             }
@@ -152,13 +152,13 @@ fn can_be_part(text: &str) -> bool {
 
 /// Returns the data with additional users. They are written as JSON, which is valid YAML.
 fn with_users(text: &str, mut users: Vec<Value>) -> String {
-    let mut merge = MERGE;
-    match Listed::of(text) {
-        Some(Listed { entries, is_list }) => {
-            users.iter_mut().for_each(|user| join(user, &entries));
+    let mut merge = MERGE_APPEND;
+    match UserList::of(text) {
+        Some(UserList { entries, is_list }) => {
+            users.iter_mut().for_each(|user| merge_user_keys(user, &entries));
             if !is_list {
                 users = [entries, users].concat();
-                merge = REPLACE;
+                merge = MERGE_REPLACE;
             }
         }
         // Keep the default user, which the image would create if there were no list.
@@ -173,15 +173,15 @@ fn with_users(text: &str, mut users: Vec<Value>) -> String {
 
 /// Makes cloud-init add the keys of a user to those that the same user has in `entries`. cloud-init merges entries
 /// before it converts `-` in field names to `_`, so the spelling of the fields must match.
-fn join(user: &mut Value, entries: &[Value]) {
+fn merge_user_keys(user: &mut Value, entries: &[Value]) {
     let own: Vec<&Value> = entries.iter().filter(|entry| entry["name"] == user["name"]).collect();
-    let present = FIELDS.map(|field| {
+    let present = SSH_FIELDS.map(|field| {
         let mut fields = own.iter().filter_map(|entry| entry.as_object()).flatten();
         fields.find(|(name, _)| name.replace('-', "_") == field)
     });
     let appends = present.iter().flatten().all(|(_, old)| old.is_array());
     let Some(user) = user.as_object_mut() else { return };
-    for (field, present) in FIELDS.into_iter().zip(present) {
+    for (field, present) in SSH_FIELDS.into_iter().zip(present) {
         let Some((spelling, old)) = present else { continue };
         let Some(Value::Array(new)) = user.remove(field) else { continue };
         let kept = match old {
@@ -192,7 +192,7 @@ fn join(user: &mut Value, entries: &[Value]) {
         };
         user.insert(spelling.clone(), [kept, new].concat().into());
     }
-    user.insert("merge_how".to_owned(), if appends { MERGE } else { REPLACE }.into());
+    user.insert("merge_how".to_owned(), if appends { MERGE_APPEND } else { MERGE_REPLACE }.into());
 }
 
 #[cfg(test)]
@@ -266,7 +266,7 @@ mod tests {
             assert_eq!((user.is_some(), vendor.is_some()), (in_user, !in_user), "{key}");
             let parts = parts(&user.or(vendor).unwrap());
             let users = &config_of(&parts[1])["users"];
-            assert_eq!((users[0]["name"].as_str(), users[0]["merge_how"].as_str()), (Some("root"), Some(MERGE)));
+            assert_eq!((users[0]["name"].as_str(), users[0]["merge_how"].as_str()), (Some("root"), Some(MERGE_APPEND)));
         }
     }
 
@@ -274,32 +274,36 @@ mod tests {
     fn user_data_is_parsed() {
         let key = "ssh-ed25519 AAAA me";
         let root = |field: &str, keys: &[&str], how: &str| json!({"name": "root", field: keys, "merge_how": how});
-        let added = root("ssh_authorized_keys", &[key], MERGE);
+        let added = root("ssh_authorized_keys", &[key], MERGE_APPEND);
         let with_default = json!(["default", {"name": "root", "ssh_authorized_keys": [key]}]);
         for (text, how, users) in [
-            ("#cloud-config\n\"users\":\n- \"name\": \"root\"\n", MERGE, json!([added])),
-            ("#Cloud-Config\r\n{users : [ops]}", MERGE, json!([added])),
-            ("#cloud-config\nusers: [a]\nb: !!binary /w==\nusers: []\n", MERGE, json!([added])),
-            ("#!/bin/sh\ncat <<E\nusers:\nE\n", MERGE, with_default.clone()),
-            ("#cloud-config\na: \"b\n  users: c\"\n", MERGE, with_default.clone()),
-            ("#cloud-config\n", MERGE, with_default.clone()),
-            ("## template: jinja\n#!/bin/sh\nusers:\n", MERGE, with_default),
-            ("## template: jinja\n#cloud-config\n{% if a %}\n'users': [{{ b }}]\n{% endif %}", MERGE, json!([added])),
+            ("#cloud-config\n\"users\":\n- \"name\": \"root\"\n", MERGE_APPEND, json!([added])),
+            ("#Cloud-Config\r\n{users : [ops]}", MERGE_APPEND, json!([added])),
+            ("#cloud-config\nusers: [a]\nb: !!binary /w==\nusers: []\n", MERGE_APPEND, json!([added])),
+            ("#!/bin/sh\ncat <<E\nusers:\nE\n", MERGE_APPEND, with_default.clone()),
+            ("#cloud-config\na: \"b\n  users: c\"\n", MERGE_APPEND, with_default.clone()),
+            ("#cloud-config\n", MERGE_APPEND, with_default.clone()),
+            ("## template: jinja\n#!/bin/sh\nusers:\n", MERGE_APPEND, with_default),
+            (
+                "## template: jinja\n#cloud-config\n{% if a %}\n'users': [{{ b }}]\n{% endif %}",
+                MERGE_APPEND,
+                json!([added]),
+            ),
             (
                 "#cloud-config\nusers: [{name: root, ssh-authorized-keys: [old]}]",
-                MERGE,
-                json!([root("ssh-authorized-keys", &[key], MERGE)]),
+                MERGE_APPEND,
+                json!([root("ssh-authorized-keys", &[key], MERGE_APPEND)]),
             ),
             (
                 "#cloud-config\nusers: [{name: root, ssh_authorized_keys: old}]",
-                MERGE,
-                json!([root("ssh_authorized_keys", &["old", key], REPLACE)]),
+                MERGE_APPEND,
+                json!([root("ssh_authorized_keys", &["old", key], MERGE_REPLACE)]),
             ),
-            ("#cloud-config\nusers:\n", REPLACE, json!([added])),
-            ("#cloud-config\nusers: a,b\n", REPLACE, json!(["a,b", added])),
+            ("#cloud-config\nusers:\n", MERGE_REPLACE, json!([added])),
+            ("#cloud-config\nusers: a,b\n", MERGE_REPLACE, json!(["a,b", added])),
             (
                 "#cloud-config\nusers: {a: true, b: no, c: {uid: 7}}",
-                REPLACE,
+                MERGE_REPLACE,
                 json!(["a", {"name": "c", "uid": 7}, added]),
             ),
         ] {
@@ -328,7 +332,7 @@ mod tests {
     #[test]
     fn data_is_distinguished_from_other_keys() {
         let config = map(&[KEY, ("user.user-data", "a"), ("user.a", "b"), ("cloud-init.vendor-data", "")]);
-        assert_eq!(given(&config).into_iter().collect::<Vec<_>>(), [KEY, ("user.user-data", "a")]);
+        assert_eq!(configured_data(&config).into_iter().collect::<Vec<_>>(), [KEY, ("user.user-data", "a")]);
     }
 
     #[test]

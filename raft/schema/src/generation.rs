@@ -51,11 +51,11 @@ pub enum Expect {
 
 impl Version {
     /// A forced recovery of the state skips at least this many versions.
-    pub const LEAP: u64 = 10_000_000;
+    pub const RECOVERY_GAP: u64 = 10_000_000;
 
     /// Whether the state may have been recovered by force since it had the version `earlier`.
-    pub fn has_leapt_since(self, earlier: Version) -> bool {
-        self.0.saturating_sub(earlier.0) >= Self::LEAP
+    pub fn may_be_recovered_since(self, earlier: Version) -> bool {
+        self.0.saturating_sub(earlier.0) >= Self::RECOVERY_GAP
     }
 }
 

@@ -35,8 +35,8 @@ impl FromStr for PciAddress {
                 [bus, slot] => ("0", bus, slot),
                 _ => return None,
             };
-            let below = |digits, end| u8::try_from(hexadecimal(digits, 2).filter(|number| *number < end)?).ok();
-            let domain = hexadecimal(domain, 8)?;
+            let below = |digits, end| u8::try_from(parse_hexadecimal(digits, 2).filter(|number| *number < end)?).ok();
+            let domain = parse_hexadecimal(domain, 8)?;
             let bus = below(bus, 256)?;
             Some(PciAddress { domain, bus, slot: below(slot, 32)?, function: below(function, 8)? })
         };
@@ -61,7 +61,7 @@ impl FromStr for HardwareId {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let digits = Some(text.trim_prefix("0x")).filter(|digits| digits.len() == 4);
-        let id = digits.and_then(|digits| u16::try_from(hexadecimal(digits, 4)?).ok());
+        let id = digits.and_then(|digits| u16::try_from(parse_hexadecimal(digits, 4)?).ok());
         id.map(HardwareId).ok_or_else(|| format!("{text:?} is not an ID of four hexadecimal digits, such as 10de"))
     }
 }
@@ -73,28 +73,28 @@ impl fmt::Display for HardwareId {
 }
 
 /// Parses a hexadecimal number of at most `max_digits` digits, without a sign.
-fn hexadecimal(digits: &str, max_digits: usize) -> Option<u32> {
+fn parse_hexadecimal(digits: &str, max_digits: usize) -> Option<u32> {
     let is_plain = digits.len() <= max_digits && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if is_plain { u32::from_str_radix(digits, 16).ok() } else { None }
 }
 
 /// `limits.cpu.nodes`: the NUMA nodes of its member that a virtual machine runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Nodes {
+pub enum NumaNodes {
     /// The node that other VMs use least.
     Balanced,
     /// Sorted numbers.
     Set(Vec<u32>),
 }
 
-impl FromStr for Nodes {
+impl FromStr for NumaNodes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
-            "balanced" => Ok(Nodes::Balanced),
+            "balanced" => Ok(NumaNodes::Balanced),
             _ => parse_set(text)
-                .map(Nodes::Set)
+                .map(NumaNodes::Set)
                 .ok_or_else(|| format!("{text:?} is neither balanced nor a set of NUMA nodes such as 0 or 0-1")),
         }
     }
@@ -127,7 +127,10 @@ mod tests {
 
     #[test]
     fn a_single_number_is_a_node() {
-        assert_eq!(["0", "0-1,3"].map(|text| text.parse()), [Ok(Nodes::Set(vec![0])), Ok(Nodes::Set(vec![0, 1, 3]))]);
+        assert_eq!(
+            ["0", "0-1,3"].map(|text| text.parse()),
+            [Ok(NumaNodes::Set(vec![0])), Ok(NumaNodes::Set(vec![0, 1, 3]))]
+        );
         assert_eq!(parse_set(""), None);
     }
 }

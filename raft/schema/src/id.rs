@@ -263,14 +263,14 @@ fn zone(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
     }
-    if s.split('.').all(dns_label) && !s.contains('_') {
+    if s.split('.').all(is_dns_label) && !s.contains('_') {
         Ok(())
     } else {
         Err("must be a DNS domain in lower case, without a dot at its end")
     }
 }
 
-fn dns_label(s: &str) -> bool {
+fn is_dns_label(s: &str) -> bool {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
     !s.is_empty() && s.len() < 64 && s.bytes().all(plain)
 }
@@ -281,7 +281,7 @@ fn in_zone(s: &str) -> Result<(), &'static str> {
         return Err("must be 1 to 189 characters long");
     }
     let labels = s.trim_prefix("*.");
-    if matches!(s, "@" | "*") || labels.split('.').all(dns_label) {
+    if matches!(s, "@" | "*") || labels.split('.').all(is_dns_label) {
         Ok(())
     } else {
         Err("must be @, or DNS labels in lower case with dots between, the first of which may be *")
@@ -442,7 +442,7 @@ impl ProjectName {
     }
 
     /// Returns the query string that follows the URL of an object in the project; empty for the default project.
-    pub fn suffix(&self) -> String {
+    pub fn query_suffix(&self) -> String {
         if self.is_default() { String::new() } else { format!("?project={self}") }
     }
 }
@@ -456,7 +456,7 @@ impl InstanceName {
 
 impl VolumeName {
     /// Returns the name, percent-encoded for a URL.
-    pub fn in_url(&self) -> String {
+    pub fn url_encoded(&self) -> String {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
         utf8_percent_encode(&self.0, ESCAPED).to_string()
     }
@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn volumes_have_names_for_people() {
         for (good, in_url) in [("data", "data"), ("old backups", "old%20backups"), ("Bücher?", "B%C3%BCcher%3F")] {
-            assert_eq!(VolumeName::new(good).unwrap().in_url(), in_url);
+            assert_eq!(VolumeName::new(good).unwrap().url_encoded(), in_url);
         }
         assert!(VolumeName::new("ü".repeat(128)).is_ok());
         for bad in ["", ".", "..", "a/b", "a\nb", "a\0", &"x".repeat(129)] {

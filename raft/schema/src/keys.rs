@@ -183,19 +183,19 @@ impl Family {
     }
 
     /// Returns the part of `name` that matches the `*`, or `None` if `name` is not in the family.
-    pub fn rest<'a>(&self, name: &'a str) -> Option<&'a str> {
-        self.entry.rest(name)
+    pub fn wildcard_part<'a>(&self, name: &'a str) -> Option<&'a str> {
+        self.entry.wildcard_part(name)
     }
 
     /// Returns the key of the family with `rest` in place of the `*`.
-    pub fn with(&self, rest: impl fmt::Display) -> String {
+    pub fn key_for(&self, rest: impl fmt::Display) -> String {
         self.entry.name.replacen('*', &rest.to_string(), 1)
     }
 
     /// Returns the keys of the family that are set: the part of each that matches the `*`, and its value.
     pub fn of<'a>(&self, config: &'a Config) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let entry = self.entry;
-        config.iter().filter_map(move |(name, value)| Some((entry.rest(name)?, value.as_str())))
+        config.iter().filter_map(move |(name, value)| Some((entry.wildcard_part(name)?, value.as_str())))
     }
 }
 
@@ -207,7 +207,7 @@ pub struct Object {
     /// Human-readable title.
     pub title: &'static str,
     /// Sentence that says how the keys are set.
-    pub how: &'static str,
+    pub how_to_set: &'static str,
     pub keys: &'static [Entry],
 }
 
@@ -228,7 +228,7 @@ macro_rules! table {
         pub const TABLE: &[super::Entry] = &[$($name.entry),*];
 
         pub(super) const OBJECT: super::Object =
-            super::Object { name: $object, title: $title, how: $how, keys: TABLE };
+            super::Object { name: $object, title: $title, how_to_set: $how, keys: TABLE };
 
         #[cfg(test)]
         pub(super) fn read_defaults() {
@@ -266,7 +266,7 @@ pub struct InvalidKey {
 
 /// Returns the row that `name` belongs to.
 pub fn find(table: &'static [Entry], name: &str) -> Option<&'static Entry> {
-    table.iter().find(|entry| entry.covers(name))
+    table.iter().find(|entry| entry.matches_key(name))
 }
 
 /// Validates every key of `config` by the rules of this feature level. Returns all unknown and invalid keys together.

@@ -53,7 +53,7 @@ struct Fields {
     months: BTreeSet<u8>,
     weekdays: BTreeSet<u8>,
     /// Whether both the day of the month and the day of the week are given. As in cron, either of them then matches.
-    either: bool,
+    matches_day_or_weekday: bool,
 }
 
 impl Schedule {
@@ -63,20 +63,20 @@ impl Schedule {
         let mut schedule = Schedule { parts: Vec::new(), at_start: false };
         for one in text.split(", ").map(str::trim) {
             if one.starts_with('@') {
-                one.split(',').try_for_each(|alias| schedule.add(alias.trim()))?
+                one.split(',').try_for_each(|alias| schedule.add_alias(alias.trim()))?
             } else {
-                schedule.parts.push(fields(one)?)
+                schedule.parts.push(parse_fields(one)?)
             }
         }
         Ok(schedule)
     }
 
-    fn add(&mut self, alias: &str) -> Result<(), String> {
+    fn add_alias(&mut self, alias: &str) -> Result<(), String> {
         match alias.to_ascii_lowercase().as_str() {
             STARTUP => self.at_start = true,
             NEVER => {}
             word => match ALIASES.iter().find(|(known, _)| *known == word) {
-                Some((_, cron)) => self.parts.push(fields(cron)?),
+                Some((_, cron)) => self.parts.push(parse_fields(cron)?),
                 None => {
                     let known: Vec<&str> = ALIASES.iter().map(|(known, _)| *known).collect();
                     return Err(format!(
@@ -107,21 +107,21 @@ impl Schedule {
     }
 
     /// Whether the schedule matches this minute.
-    pub fn names(&self, at: Minute) -> bool {
-        self.parts.iter().any(|fields| fields.name(at))
+    pub fn matches(&self, at: Minute) -> bool {
+        self.parts.iter().any(|fields| fields.matches(at))
     }
 }
 
 impl Fields {
-    fn name(&self, at: Minute) -> bool {
+    fn matches(&self, at: Minute) -> bool {
         let day = self.days.contains(&at.day);
         let weekday = self.weekdays.contains(&at.weekday);
-        let date = if self.either { day || weekday } else { day && weekday };
+        let date = if self.matches_day_or_weekday { day || weekday } else { day && weekday };
         date && self.minutes.contains(&at.minute) && self.hours.contains(&at.hour) && self.months.contains(&at.month)
     }
 }
 
-fn fields(text: &str) -> Result<Fields, String> {
+fn parse_fields(text: &str) -> Result<Fields, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = words[..] else {
         return Err(format!(
@@ -130,20 +130,20 @@ fn fields(text: &str) -> Result<Fields, String> {
         ));
     };
     // Sunday is both 0 and 7.
-    let weekdays = field(weekday, 0, 7, WEEKDAYS)?.into_iter().map(|day| day % 7).collect();
+    let weekdays = parse_field(weekday, 0, 7, WEEKDAYS)?.into_iter().map(|day| day % 7).collect();
     Ok(Fields {
-        minutes: field(minute, 0, 59, &[])?,
-        hours: field(hour, 0, 23, &[])?,
-        days: field(day, 1, 31, &[])?,
-        months: field(month, 1, 12, MONTHS)?,
+        minutes: parse_field(minute, 0, 59, &[])?,
+        hours: parse_field(hour, 0, 23, &[])?,
+        days: parse_field(day, 1, 31, &[])?,
+        months: parse_field(month, 1, 12, MONTHS)?,
         weekdays,
-        either: !day.starts_with(['*', '?']) && !weekday.starts_with(['*', '?']),
+        matches_day_or_weekday: !day.starts_with(['*', '?']) && !weekday.starts_with(['*', '?']),
     })
 }
 
 /// Parses one cron field: a list of `*`, `?` (the same), `7` or `1-5`, each with an optional step such as `/2`. `names`
 /// are the names of the numbers from `first` on.
-fn field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
+fn parse_field(text: &str, first: u8, last: u8, names: &[&str]) -> Result<BTreeSet<u8>, String> {
     let bad = || format!("{text:?} is not a list of numbers or ranges between {first} and {last}, nor *");
     let mut all = BTreeSet::new();
     for part in text.split(',') {
@@ -200,7 +200,7 @@ mod tests {
             ("0 6 * * 1,3, @daily", at(0, 0, 9, 9, 2), at(0, 6, 9, 9, 2)),
         ] {
             let schedule = Schedule::parse(text).unwrap();
-            assert!(schedule.names(yes) && !schedule.names(no), "{text}");
+            assert!(schedule.matches(yes) && !schedule.matches(no), "{text}");
         }
     }
 
@@ -213,7 +213,7 @@ mod tests {
             ("@never", false, false),
         ] {
             let schedule = Schedule::parse(text).unwrap();
-            assert_eq!((schedule.at_start, schedule.names(at(0, 0, 9, 9, 2))), (at_start, at_midnight), "{text}");
+            assert_eq!((schedule.at_start, schedule.matches(at(0, 0, 9, 9, 2))), (at_start, at_midnight), "{text}");
         }
     }
 

@@ -42,7 +42,7 @@ impl Batcher {
     pub(super) fn start(thread: &EngineThread, raft: Raft) -> Self {
         let (queue, queued) = mpsc::channel(QUEUE_CAPACITY);
         // Runs on the engine's thread, so that the engine cannot run before the whole batch is submitted.
-        Batcher { queue, _task: thread.spawn("raft-batches", submit(raft, queued)) }
+        Batcher { queue, _task: thread.spawn("raft-batches", submit_batches(raft, queued)) }
     }
 
     /// Commits and applies a command, if this member is still that `leader`. If the future is dropped, it is unknown
@@ -54,11 +54,11 @@ impl Batcher {
     }
 }
 
-async fn submit(raft: Raft, mut queued: mpsc::Receiver<QueuedCommand>) {
+async fn submit_batches(raft: Raft, mut queued: mpsc::Receiver<QueuedCommand>) {
     let mut batch = Vec::new();
     let mut running = FuturesUnordered::new();
     let mut callers = 0;
-    let mut committed = Instant::now();
+    let mut last_commit_at = Instant::now();
     loop {
         // Both arms are cancel-safe.
         tokio::select! {
@@ -68,20 +68,20 @@ async fn submit(raft: Raft, mut queued: mpsc::Receiver<QueuedCommand>) {
             Some(()) = running.next() => continue,
         }
         if running.is_empty() {
-            gather(&mut queued, &mut batch, callers, committed + GATHER_TIMEOUT).await;
+            wait_for_callers(&mut queued, &mut batch, callers, last_commit_at + GATHER_TIMEOUT).await;
         }
         let size = batch.len();
         running.extend(batch.drain(..).map(|(request, leader, reply)| write(&raft, request, leader, reply)));
         // Writes that take longer continue concurrently with the next batch.
         let _ = timeout(COMMIT_WAIT, async { while running.next().await.is_some() {} }).await;
         callers = size + queued.len();
-        committed = Instant::now();
+        last_commit_at = Instant::now();
     }
 }
 
 /// Adds commands to `batch` until it has one for each of the `callers`. With a fast disk, a commit ends before most of them
 /// have sent their next command, and batches would stay small.
-async fn gather<T>(queued: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, callers: usize, deadline: Instant) {
+async fn wait_for_callers<T>(queued: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, callers: usize, deadline: Instant) {
     if callers >= MIN_CONCURRENT_CALLERS && Instant::now() < deadline {
         let filled = async {
             while batch.len() < callers.min(QUEUE_CAPACITY) && queued.recv_many(batch, QUEUE_CAPACITY).await > 0 {}
@@ -119,7 +119,7 @@ mod tests {
             let mut batch = vec![()];
             let begun = Instant::now();
             (0..more).for_each(|_| queue.try_send(()).unwrap());
-            gather(&mut queued, &mut batch, callers, begun + GATHER_TIMEOUT).await;
+            wait_for_callers(&mut queued, &mut batch, callers, begun + GATHER_TIMEOUT).await;
             assert_eq!((batch.len(), begun.elapsed()), (size, waited), "{callers} callers");
         }
     }

@@ -20,23 +20,23 @@ const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 impl Core {
     /// Runs until it is dropped.
     pub(super) async fn campaign(&self) {
-        let mut tried = None;
+        let mut handled_contact = None;
         loop {
             let contact = self.leader_contact();
-            let new_contact = if contact == tried { None } else { contact };
-            let (Some(heard), Some(rank)) = (new_contact, self.rank()) else {
+            let new_contact = if contact == handled_contact { None } else { contact };
+            let (Some(contact_at), Some(rank)) = (new_contact, self.campaign_rank()) else {
                 sleep(self.election_max).await;
                 continue;
             };
-            let due = Instant::from_std(heard) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
+            let due = Instant::from_std(contact_at) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
             sleep_until(due).await;
             if due.elapsed() > DELAY_PER_RANK {
                 // The timer fired late, so this member itself was paused. The leader's messages may be waiting to be
                 // read.
                 sleep(self.election_max / 2).await;
             }
-            if self.leader_contact() == contact && self.rank().is_some() {
-                tried = contact;
+            if self.leader_contact() == contact && self.campaign_rank().is_some() {
+                handled_contact = contact;
                 // An engine that has stopped is reported by `watch`.
                 let _ = self.raft.trigger().elect(true).await;
             }
@@ -45,7 +45,7 @@ impl Core {
 
     /// How many voters campaign before this one. `None` if it does not campaign: it is the leader, is not a voter, or
     /// has already voted for a successor.
-    fn rank(&self) -> Option<u32> {
+    fn campaign_rank(&self) -> Option<u32> {
         if *self.published.removed.borrow() {
             return None;
         }

@@ -17,7 +17,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use basalt_model::level::FEATURE_LEVEL;
-use basalt_model::member::voting::{MAX_LEARNERS, is_heard};
+use basalt_model::member::voting::{MAX_LEARNERS, is_confirmed_online};
 use basalt_model::{ClusterState, NodeId, Version};
 use tokio::time::sleep;
 use tonic::{Code, Status};
@@ -28,7 +28,7 @@ use crate::transport::proto::FollowRequest;
 use crate::types::Metrics;
 
 /// Most entries that a member fetches from the leader. More would cost the leader as much as a learner does.
-pub(crate) const MAX_FETCH: u64 = 32;
+pub(crate) const MAX_FETCHED_ENTRIES: u64 = 32;
 /// Delay between attempts in a cluster that is too small for spare members, as far as this member knows.
 const SMALL_CLUSTER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether it could use the relay that it prefers.
@@ -38,7 +38,7 @@ const RELAY_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 /// over the relays, and a new learner takes over only its own share of them.
 pub(crate) fn relays(me: u64, raft_metrics: &Metrics, state: &ClusterState) -> Vec<u64> {
     let group = raft_metrics.membership_config.membership();
-    let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_heard);
+    let is_healthy = |id: &u64| state.members.get(&NodeId(*id)).is_some_and(is_confirmed_online);
     let mut relays: Vec<u64> = group.non_write_voter_ids().filter(is_healthy).chain(group.voter_ids()).collect();
     // A member that is far behind may have heard of a leader that is not in its group.
     relays.extend(raft_metrics.current_leader.filter(|leader| !relays.contains(leader)));
@@ -54,19 +54,22 @@ pub(crate) fn relays(me: u64, raft_metrics: &Metrics, state: &ClusterState) -> V
 impl Core {
     /// Follows a relay whenever the leader sends nothing. Runs until it is dropped.
     pub(super) async fn follow_relays(&self) {
-        let mut asked = Instant::now();
+        let mut last_attempt = Instant::now();
         loop {
             sleep(self.election_max / 4).await;
             let is_small = self.published.state.view.borrow().members.len() <= MAX_LEARNERS;
             if is_small
                 && !self.is_relayed()
-                && self.leader_contact().max(Some(asked)).is_some_and(|at| at.elapsed() < SMALL_CLUSTER_RETRY_INTERVAL)
+                && self
+                    .leader_contact()
+                    .max(Some(last_attempt))
+                    .is_some_and(|at| at.elapsed() < SMALL_CLUSTER_RETRY_INTERVAL)
             {
                 continue;
             }
             if self.needs_relay() {
-                self.follow_any().await;
-                asked = Instant::now();
+                self.follow_relays_in_turn().await;
+                last_attempt = Instant::now();
             }
         }
     }
@@ -79,7 +82,7 @@ impl Core {
     }
 
     /// Follows one relay after the other, each until it fails.
-    async fn follow_any(&self) {
+    async fn follow_relays_in_turn(&self) {
         let mut relays = self.relays().into_iter();
         while let Some(relay) = relays.next()
             && self.needs_relay()
@@ -119,10 +122,10 @@ impl Core {
     }
 
     /// On a spare member: gets the entries up to `version` from the leader, for a caller who should not wait for the relay.
-    pub(crate) async fn fetch(&self, version: Version) {
+    pub(crate) async fn fetch_from_leader(&self, version: Version) {
         let missing = version.0.saturating_sub(self.applied().0);
         if self.is_relayed()
-            && (1..=MAX_FETCH).contains(&missing)
+            && (1..=MAX_FETCHED_ENTRIES).contains(&missing)
             && let Some(leader) = self.leader()
             && let Err(status) = self.follow(leader, Purpose::Proposal, Some(version.0)).await
         {
@@ -132,16 +135,16 @@ impl Core {
 
     /// Appends what `relay` sends, up to the entry `until`.
     async fn follow(&self, relay: u64, purpose: Purpose, until: Option<u64>) -> Result<(), Status> {
-        let asked = FollowRequest {
+        let follow_request = FollowRequest {
             from: self.identity.node_id.0,
             after: self.applied().0,
             until,
             sender_level: FEATURE_LEVEL,
         };
         let mut client = self.dialer.client(relay, &self.address(relay), purpose)?;
-        let mut replies = client.follow(asked).await?.into_inner();
+        let mut replies = client.follow(follow_request).await?.into_inner();
         while let Some(reply) = replies.message().await? {
-            match self.raft.append_entries(self.append_request(&reply.body)?).await {
+            match self.raft.append_entries(self.decode_append_request(&reply.body)?).await {
                 Ok(Ok(_)) => self.record_contact(true),
                 refused => return Err(Status::aborted(format!("the relayed entries were refused: {refused:?}"))),
             }

@@ -19,10 +19,10 @@ pub(crate) struct Followers(Mutex<BTreeMap<u64, Observation>>);
 #[derive(Debug, Clone, Copy, Default)]
 struct Observation {
     /// Index of the last entry that the follower has stored.
-    stored: u64,
+    stored_index: u64,
     /// Index of the leader's last entry.
-    wanted: u64,
-    answers: bool,
+    leader_index: u64,
+    is_responding: bool,
     /// How long the follower has been unresponsive.
     silence: Duration,
 }
@@ -30,9 +30,9 @@ struct Observation {
 impl Observation {
     /// Returns this observation with its `silence` continued from the `earlier` one, or reset if the follower has
     /// recovered.
-    fn after(self, earlier: Observation) -> Observation {
-        let is_stuck = self.stored == earlier.stored && self.stored < earlier.wanted;
-        let silence = if is_stuck || !self.answers { earlier.silence + TICK } else { Duration::ZERO };
+    fn with_silence_from(self, earlier: Observation) -> Observation {
+        let is_stuck = self.stored_index == earlier.stored_index && self.stored_index < earlier.leader_index;
+        let silence = if is_stuck || !self.is_responding { earlier.silence + TICK } else { Duration::ZERO };
         Observation { silence, ..self }
     }
 }
@@ -48,12 +48,12 @@ impl Followers {
             }
             let answered = raft_metrics.heartbeat.as_ref().and_then(|all| all.get(id)?.as_ref());
             let observation = Observation {
-                stored: matched.as_ref().map_or(0, |entry| entry.index()),
-                wanted: raft_metrics.last_log_index.unwrap_or(0),
-                answers: answered.is_some_and(|at| at.into_inner().elapsed() <= timeout),
+                stored_index: matched.as_ref().map_or(0, |entry| entry.index()),
+                leader_index: raft_metrics.last_log_index.unwrap_or(0),
+                is_responding: answered.is_some_and(|at| at.into_inner().elapsed() <= timeout),
                 silence: Duration::ZERO,
             };
-            observations.insert(*id, observation.after(earlier.get(id).copied().unwrap_or_default()));
+            observations.insert(*id, observation.with_silence_from(earlier.get(id).copied().unwrap_or_default()));
         }
     }
 
@@ -70,7 +70,8 @@ mod tests {
     /// The silence after observations of the stored entry, the leader's last entry, and whether the follower answers.
     fn silence(observations: &[(u64, u64, bool)]) -> Duration {
         let observe = |earlier, &(stored, wanted, answers): &(u64, u64, bool)| {
-            Observation { stored, wanted, answers, silence: Duration::ZERO }.after(earlier)
+            Observation { stored_index: stored, leader_index: wanted, is_responding: answers, silence: Duration::ZERO }
+                .with_silence_from(earlier)
         };
         observations.iter().fold(Observation::default(), observe).silence
     }

@@ -43,19 +43,19 @@ impl Core {
     }
 
     /// On any member: gets the read index from the leader.
-    pub(crate) async fn ask_read_index(&self, limit: Duration) -> Result<u64, String> {
+    pub(crate) async fn request_read_index(&self, limit: Duration) -> Result<u64, String> {
         let leader = self.leader().ok_or("no leader is known")?;
         if leader == self.identity.node_id.0 {
             return self.read_index().await;
         }
-        self.call_while_leader(leader, limit, self.read_index_of(leader)).await?
+        self.call_while_leader(leader, limit, self.request_read_index_from(leader)).await?
     }
 
     /// Waits until another voter leads, and returns it. The voters are asked, because a new leader cannot announce itself to
     /// a member whose cluster port is closed.
-    pub(crate) async fn successor(&self) -> u64 {
+    pub(crate) async fn wait_for_successor(&self) -> u64 {
         let wait_until_leads = |voter: u64| async move {
-            while self.read_index_of(voter).await.is_err() {
+            while self.request_read_index_from(voter).await.is_err() {
                 tokio::time::sleep(SUCCESSOR_POLL_INTERVAL).await;
             }
             voter
@@ -70,7 +70,7 @@ impl Core {
     }
 
     /// Gets the read index from another member, which succeeds only if that member leads a quorum.
-    async fn read_index_of(&self, member: u64) -> Result<u64, String> {
+    async fn request_read_index_from(&self, member: u64) -> Result<u64, String> {
         let call = async {
             let mut client = self.dialer.client(member, &self.address(member), Purpose::Proposal)?;
             client.read_index(self.dialer.read_index_request()).await
@@ -101,15 +101,15 @@ impl Core {
     /// be used: they may have been delayed by its backoff, or in the buffers of a broken link. Runs until it is
     /// dropped.
     pub(super) async fn track_catch_up_index(&self) {
-        let mut silences = self.catch_up_index.subscribe();
-        while silences.wait_for(Option::is_none).await.is_ok() {
-            match self.ask_read_index(READ_TIMEOUT).await {
+        let mut index_changes = self.catch_up_index.subscribe();
+        while index_changes.wait_for(Option::is_none).await.is_ok() {
+            match self.request_read_index(READ_TIMEOUT).await {
                 Ok(index) => self.catch_up_index.send_modify(|catch_up_index| {
                     // Discard the answer if contact was lost again since the request.
-                    *catch_up_index = matches!(silences.has_changed(), Ok(false)).then_some(Version(index));
+                    *catch_up_index = matches!(index_changes.has_changed(), Ok(false)).then_some(Version(index));
                 }),
-                Err(_) if self.leader_is_silent() => drop(silences.changed().await),
-                Err(_) => drop(tokio::time::timeout(self.election_max / 4, silences.changed()).await),
+                Err(_) if self.leader_is_silent() => drop(index_changes.changed().await),
+                Err(_) => drop(tokio::time::timeout(self.election_max / 4, index_changes.changed()).await),
             }
         }
     }

@@ -17,7 +17,7 @@ impl Core {
     pub(crate) async fn announce_shutdown(&self) {
         let raft_metrics = self.engine_metrics();
         let membership = raft_metrics.membership_config.membership();
-        if membership.non_write_voter_ids().next().is_none() || !self.in_group(raft_metrics.id) {
+        if membership.non_write_voter_ids().next().is_none() || !self.is_in_group(raft_metrics.id) {
             return;
         }
         let others: Vec<u64> = membership.voter_ids().filter(|id| *id != raft_metrics.id).collect();

@@ -17,8 +17,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Limits {
     /// A snapshot is due after this number of entries, or when they have this many bytes.
-    entries: u64,
-    bytes: u64,
+    snapshot_entries: u64,
+    snapshot_bytes: u64,
     /// Bytes of entries that are kept after a snapshot covers them, for members that lag.
     keep_bytes: u64,
     /// Beyond this number of bytes, commands are refused.
@@ -26,10 +26,10 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn of(options: &Options) -> Self {
+    pub(super) fn from_options(options: &Options) -> Self {
         Limits {
-            entries: options.snapshot_every,
-            bytes: options.snapshot_bytes,
+            snapshot_entries: options.snapshot_entries,
+            snapshot_bytes: options.snapshot_bytes,
             keep_bytes: options.keep_bytes,
             max_bytes: options.snapshot_bytes * 4,
         }
@@ -69,15 +69,18 @@ impl Core {
     }
 
     fn snapshot_is_due(&self) -> bool {
-        let behind = self.snapshots.behind();
-        let bytes = || self.log.bytes_after(self.snapshots.saved());
-        behind >= self.limits.entries || behind > 0 && bytes() >= self.limits.bytes || self.snapshots.lacks_level_rise()
+        let behind = self.snapshots.unsaved_entries();
+        let bytes = || self.log.bytes_after(self.snapshots.saved_index());
+        behind >= self.limits.snapshot_entries
+            || behind > 0 && bytes() >= self.limits.snapshot_bytes
+            || self.snapshots.lacks_level_rise()
     }
 
     /// Purges entries beyond the limit in bytes. The engine itself keeps a fixed number of them, whatever their size.
     async fn purge_large_entries(&self) -> Result<(), BoxError> {
-        let purged = self.log.purged().map_or(0, |id| id.index());
-        let last = self.log.last_beyond(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved());
+        let purged = self.log.last_purged().map_or(0, |id| id.index());
+        let last =
+            self.log.purge_index_for_limit(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved_index());
         if last > purged {
             self.raft.trigger().purge_log(last).await?;
         }
@@ -86,14 +89,14 @@ impl Core {
 
     /// Whether a command may enter the log now. Commands that free space may use part of the log's reserve: they are
     /// the way out of a full disk.
-    pub(crate) fn admit(&self, request: &Request) -> Result<(), Refusal> {
-        let refusal = match self.log.admit() {
+    pub(crate) fn check_admission(&self, request: &Request) -> Result<(), Refusal> {
+        let refusal = match self.log.check_space() {
             Ok(()) if self.log.bytes() <= self.limits.max_bytes => return Ok(()),
             Ok(()) => Refusal::Backlog,
             Err(why) => Refusal::NoSpace(why),
         };
         if request.decode().is_ok_and(|command| command.frees_space()) {
-            self.log.admit_reserved().map_err(Refusal::NoSpace)
+            self.log.check_reserved_space().map_err(Refusal::NoSpace)
         } else {
             Err(refusal)
         }

@@ -35,8 +35,8 @@ struct StallTimer {
 }
 
 impl StallTimer {
-    fn tick(&mut self, count: u64, is_due: bool) -> Duration {
-        self.duration = if is_due && count == self.count { self.duration + TICK } else { Duration::ZERO };
+    fn tick(&mut self, count: u64, should_advance: bool) -> Duration {
+        self.duration = if should_advance && count == self.count { self.duration + TICK } else { Duration::ZERO };
         self.count = count;
         self.duration
     }
@@ -44,24 +44,24 @@ impl StallTimer {
 
 impl Core {
     /// Advances `pulses`, which shows that the calling runtime is not blocked. Runs until it is dropped.
-    pub(super) async fn pulse(&self) {
+    pub(super) async fn count_worker_ticks(&self) {
         loop {
             sleep(TICK).await;
-            self.pulses.fetch_add(1, Ordering::Relaxed);
+            self.worker_ticks.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Watches this member and, while it leads, its followers. Runs until it is dropped.
     pub(super) async fn watch_stalls(&self) {
-        let mut workers = StallTimer::default();
-        let mut disk = StallTimer::default();
+        let mut worker_timer = StallTimer::default();
+        let mut disk_timer = StallTimer::default();
         let mut has_resigned = false;
         loop {
             sleep(TICK).await;
             self.followers.tick(&self.engine_metrics(), self.election_max);
-            let blocked = workers.tick(self.pulses.load(Ordering::Relaxed), true);
-            let writes = self.log.writes();
-            let hanging = disk.tick(writes.ended, writes.is_writing);
+            let blocked = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), true);
+            let writes = self.log.write_progress();
+            let hanging = disk_timer.tick(writes.completed, writes.is_writing);
             let view = self.published.state.view.borrow().clone();
             let lease = Duration::from_secs(OFFLINE_THRESHOLD.of(&view.config));
             if blocked.max(hanging) < stall_limit(lease, self.election_max) {
@@ -91,7 +91,7 @@ impl Core {
     fn others_can_elect(&self) -> bool {
         let raft_metrics = self.engine_metrics();
         let voters = || raft_metrics.membership_config.membership().voter_ids();
-        voters().filter(|id| *id != raft_metrics.id && self.caught_up(*id)).count() * 2 > voters().count()
+        voters().filter(|id| *id != raft_metrics.id && self.is_caught_up(*id)).count() * 2 > voters().count()
     }
 }
 

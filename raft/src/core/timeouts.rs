@@ -16,29 +16,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct ContactTimeout {
     limit: Duration,
-    begun: Instant,
+    started_at: Instant,
     last_contact: Instant,
 }
 
 impl ContactTimeout {
     pub(crate) fn new(limit: Duration) -> Self {
         let now = Instant::now();
-        ContactTimeout { limit, begun: now, last_contact: now }
+        ContactTimeout { limit, started_at: now, last_contact: now }
     }
 
     /// Whether the time is up. Must be called at short intervals.
-    pub(crate) fn has_ended(&mut self, has_contact: bool) -> bool {
+    pub(crate) fn has_expired(&mut self, has_contact: bool) -> bool {
         if has_contact {
             self.last_contact = Instant::now();
         }
-        self.last_contact.elapsed() >= self.limit || self.begun.elapsed() >= LONGEST_WAIT.max(self.limit)
+        self.last_contact.elapsed() >= self.limit || self.started_at.elapsed() >= LONGEST_WAIT.max(self.limit)
     }
 }
 
 impl Core {
     /// Whether waiting may help: there is a leader with a quorum, and this member can store its entries.
     pub(crate) fn expects_progress(&self) -> bool {
-        self.is_current() && !self.stopping.is_cancelled() && self.log.admit_reserved().is_ok()
+        self.has_working_leader() && !self.stopping.is_cancelled() && self.log.check_reserved_space().is_ok()
     }
 
     /// Waits for `work`. Returns `None` after `limit` without a working leader.
@@ -49,7 +49,7 @@ impl Core {
             if let Ok(done) = timeout(POLL_INTERVAL, &mut work).await {
                 return Some(done);
             }
-            if time_limit.has_ended(self.expects_progress()) {
+            if time_limit.has_expired(self.expects_progress()) {
                 return None;
             }
         }
@@ -65,7 +65,7 @@ mod tests {
         for (contact_seconds, waited_seconds) in [(0, 3), (6, 9), (60, LONGEST_WAIT.as_secs())] {
             let begun = Instant::now();
             let mut time_limit = ContactTimeout::new(Duration::from_secs(3));
-            while !time_limit.has_ended(begun.elapsed() <= Duration::from_secs(contact_seconds)) {
+            while !time_limit.has_expired(begun.elapsed() <= Duration::from_secs(contact_seconds)) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             assert_eq!(begun.elapsed().as_secs(), waited_seconds);

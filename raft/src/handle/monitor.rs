@@ -14,14 +14,14 @@ impl RaftCluster {
     /// Publishes the core's status, and handles its failure.
     pub(super) async fn monitor(self: Arc<Self>) {
         let stopping = self.supervisor.shutdown().token();
-        let mut running = self.running.subscribe();
+        let mut running = self.running_core.subscribe();
         loop {
             let core = running.borrow_and_update().clone();
             if let Some(core) = core
                 && let Some(why) = core.watch().await
             {
-                self.core_failed(&core, why).await;
-                if core.log.out_of_space() {
+                self.handle_core_failure(&core, why).await;
+                if core.log.is_out_of_space() {
                     self.restart_when_space().await;
                     continue;
                 }
@@ -35,12 +35,12 @@ impl RaftCluster {
     }
 
     /// Handles a core whose engine has stopped by itself.
-    async fn core_failed(&self, core: &Arc<Core>, why: String) {
-        let _lock = self.changing.lock().await;
+    async fn handle_core_failure(&self, core: &Arc<Core>, why: String) {
+        let _lock = self.state_change_lock.lock().await;
         let current = matches!(&*self.state.lock(), State::Running(running) if Arc::ptr_eq(running, core));
         if current {
             error!(why, "this member no longer participates in the Raft group");
-            let refusal = match core.log.broken() {
+            let refusal = match core.log.write_failure() {
                 Some(why) => ProposeError::Storage(why),
                 None => ProposeError::NoLeader(why),
             };
@@ -57,13 +57,13 @@ impl RaftCluster {
                 () = stopping.cancelled() => return,
                 () = tokio::time::sleep(Duration::from_secs(1)) => {}
             }
-            let _lock = self.changing.lock().await;
+            let _lock = self.state_change_lock.lock().await;
             let identity = match &*self.state.lock() {
                 State::Stopped(identity, _) => NodeIdentity::clone(identity),
                 State::Fresh | State::Running(_) => return,
             };
             match self.start(identity).await {
-                Ok(core) if core.log.admit().is_ok() => {
+                Ok(core) if core.log.check_space().is_ok() => {
                     info!("this member has rejoined the Raft group");
                     return;
                 }

@@ -10,7 +10,7 @@ use basalt_model::{Applied, ClusterState, Command, NodeId, ProposeError, Rejecte
 use tokio::sync::MutexGuard;
 
 use super::RaftCluster;
-use super::propose::{Attempt, RETRY_INTERVAL};
+use super::propose::{AttemptOutcome, RETRY_INTERVAL};
 use crate::core::{Core, PendingRemovals};
 use crate::membership;
 use crate::types::Request;
@@ -24,7 +24,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REMOVAL_SIZE: usize = 128;
 
 /// The member that a command removes.
-pub(super) fn removed_by(command: &Command) -> Option<NodeId> {
+pub(super) fn removed_member(command: &Command) -> Option<NodeId> {
     if let Command::Member(MemberCommand::Remove { id, .. }) = command { Some(*id) } else { None }
 }
 
@@ -34,7 +34,7 @@ impl RaftCluster {
         let mut sent_before = false;
         loop {
             let answer = self.propose_command(command.clone()).await;
-            let done = || Ok(Applied { version: self.current().version });
+            let done = || Ok(Applied { version: self.current_view().version });
             match answer {
                 // A member that removes itself may be cut off before its own state shows the removal.
                 Err(_) if *self.removed().borrow() && self.identity().is_some_and(|me| me.node_id == id) => {
@@ -56,17 +56,17 @@ impl RaftCluster {
         &self,
         core: &'a Core,
         request: &Request,
-    ) -> Result<Option<MutexGuard<'a, PendingRemovals>>, Attempt> {
+    ) -> Result<Option<MutexGuard<'a, PendingRemovals>>, AttemptOutcome> {
         let command = if request.as_bytes().len() > MAX_REMOVAL_SIZE { None } else { request.decode().ok() };
-        let Some((id, command)) = command.and_then(|command| Some((removed_by(&command)?, command))) else {
+        let Some((id, command)) = command.and_then(|command| Some((removed_member(&command)?, command))) else {
             return Ok(None);
         };
         let deadline = Instant::now() + DEMOTE_TIMEOUT;
         loop {
-            if !self.leadership().borrow().mine {
-                return Err(Attempt::NotExecuted("the leader is changing".into()));
+            if !self.leadership().borrow().is_mine {
+                return Err(AttemptOutcome::NotExecuted("the leader is changing".into()));
             }
-            let view = self.current();
+            let view = self.current_view();
             // A removal that apply will refuse must not cost the member its vote.
             if ClusterState::clone(&view).apply(&command).is_err() {
                 return Ok(None);
@@ -75,14 +75,14 @@ impl RaftCluster {
                 return Ok(Some(guard));
             }
             if Instant::now() > deadline {
-                return Err(Attempt::Answered(0, Err(no_replacement(&view, id))));
+                return Err(AttemptOutcome::Answered(0, Err(no_replacement_error(&view, id))));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-fn no_replacement(state: &ClusterState, id: NodeId) -> Rejected {
+fn no_replacement_error(state: &ClusterState, id: NodeId) -> Rejected {
     let name = state.members.get(&id).map(|member| member.name.to_string()).unwrap_or_default();
     Rejected::Busy(format!(
         "{name} cannot be removed now: no other member that is online and up to date could take over its vote. Start \

@@ -56,7 +56,7 @@ impl Drop for SmallDisk {
 async fn open(dir: &Path) -> Arc<RaftCluster> {
     let options = Options {
         segment_bytes: SEGMENT,
-        snapshot_every: 100_000,
+        snapshot_entries: 100_000,
         ..Options::new(dir.join("raft"), dir.join("identity"))
     };
     let supervisor = Supervisor::new(Shutdown::new());
@@ -125,7 +125,7 @@ async fn a_full_disk_refuses_writes_with_the_reason_and_recovers() {
     let (acknowledged, refused) = write_until_refused(&cluster, 1).await;
     assert!(matches!(&refused, ProposeError::Storage(why) if why.contains("No space")), "{refused}");
     assert!(cluster.linearizable().await.is_ok(), "reads still work");
-    assert!(cluster.leadership().borrow().mine, "and it still leads");
+    assert!(cluster.leadership().borrow().is_mine, "and it still leads");
     for i in 0..10 {
         let delete = Command::Project(ProjectCommand::Remove(name(i)));
         cluster.propose(delete).await.expect("what frees space is accepted");

@@ -117,7 +117,7 @@ fn a_voter_that_shuts_down_is_replaced_but_the_voters_never_become_fewer() {
     // Member 2 is the only one in its failure domain.
     let five = state(&[(1, "a", false), (2, "b", false), (3, "c", false), (4, "a", false), (5, "a", false)]);
     let after = |group: &Group, departed: &[u64], silent: u64| {
-        after_shutdowns(&five, group, 1, &departed.iter().copied().collect(), |id| id != silent)
+        next_change_after_shutdowns(&five, group, 1, &departed.iter().copied().collect(), |id| id != silent)
     };
     let before = group(&[1, 2, 3], &[4, 5]);
     assert_eq!(after(&before, &[2], 0), set(&[1, 3, 4]));

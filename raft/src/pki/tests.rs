@@ -19,7 +19,7 @@ fn identity(secrets: &Secrets, id: u64, days: (i64, i64)) -> NodeIdentity {
     let now = OffsetDateTime::now_utc();
     let from = now + Duration::days(days.0);
     let until = now + Duration::days(days.1);
-    let certificate = sign_node_for(secrets, &request.csr, NodeId(id), &name("a"), from, until).unwrap();
+    let certificate = sign_node_with_validity(secrets, &request.csr, NodeId(id), &name("a"), from, until).unwrap();
     NodeIdentity {
         node_id: NodeId(id),
         cluster_id: uuid::Uuid::nil(),
@@ -100,7 +100,7 @@ async fn no_certificate_and_old_tls_are_refused() {
     let secrets = secrets();
     let a = good(&secrets, 1);
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(certificate(&secrets.ca_certificate, "ca").unwrap()).unwrap();
+    roots.add(parse_certificate(&secrets.ca_certificate, "ca").unwrap()).unwrap();
     let roots = Arc::new(roots);
     let builder = |versions: &[&'static rustls::SupportedProtocolVersion]| {
         rustls::ClientConfig::builder_with_provider(basalt_tls::provider())
@@ -111,7 +111,7 @@ async fn no_certificate_and_old_tls_are_refused() {
     let anonymous = builder(&[&rustls::version::TLS13]).with_no_client_auth();
     handshake(&a, Arc::new(anonymous), 1).await.unwrap_err();
     let b = good(&secrets, 2);
-    let chain = vec![certificate(&b.certificate, "b").unwrap()];
+    let chain = vec![parse_certificate(&b.certificate, "b").unwrap()];
     let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(b.key.as_bytes()).unwrap();
     let old = builder(&[&rustls::version::TLS12]).with_client_auth_cert(chain, key).unwrap();
     handshake(&a, Arc::new(old), 1).await.unwrap_err();
@@ -120,7 +120,7 @@ async fn no_certificate_and_old_tls_are_refused() {
 #[test]
 fn the_api_certificate_has_names_and_one_use() {
     let secrets = make_secrets(uuid::Uuid::new_v4(), &["10.0.0.1".into()]).unwrap();
-    let der = certificate(&secrets.api_certificate, "api").unwrap();
+    let der = parse_certificate(&secrets.api_certificate, "api").unwrap();
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
     let names = &parsed.subject_alternative_name().unwrap().unwrap().value.general_names;
     let dns = names.iter().filter(|n| matches!(n, x509_parser::extensions::GeneralName::DNSName(_))).count();
@@ -137,10 +137,10 @@ fn the_api_certificate_has_names_and_one_use() {
 fn a_request_cannot_choose_its_names() {
     let secrets = secrets();
     let key = new_key("test").unwrap();
-    let wanted = params(vec![node_dns(NodeId(1)), "evil.example".into()], "root").unwrap();
+    let wanted = certificate_params(vec![node_dns_name(NodeId(1)), "evil.example".into()], "root").unwrap();
     let csr = wanted.serialize_request(&key).unwrap().pem().unwrap();
     let signed = sign_node(&secrets, &csr, NodeId(7), &name("g")).unwrap();
-    let der = certificate(&signed, "signed").unwrap();
+    let der = parse_certificate(&signed, "signed").unwrap();
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
     let names = &parsed.subject_alternative_name().unwrap().unwrap().value.general_names;
     assert_eq!(names.len(), 1);

@@ -15,20 +15,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tracing::debug;
 
-use super::{Service, stopped};
+use super::{Service, engine_stopped_error};
 use crate::core::Core;
 use crate::handle::RaftCluster;
 use crate::tls::peer_fingerprint;
 use crate::transport::convert::encode;
 use crate::transport::frames::Frames;
 use crate::transport::proto::{FrameReply, Message, Refusal, frame_reply::Outcome};
-use crate::transport::{PeerCertificate, Progress, WINDOW, removed};
+use crate::transport::{MAX_UNANSWERED_MESSAGES, PeerCertificate, Progress, removed};
 
 /// How long the caller has to read its last answer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RaftCluster {
-    /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES`], until it ends or this member
+    /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES_PROTOCOL`], until it ends or this member
     /// stops.
     pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
         let core = match self.core() {
@@ -56,20 +56,20 @@ async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStrea
     // A socket wakes the runtime that registered it. A duplicate is registered with this thread's.
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     let mut frames = Frames::new(stream.into())?;
-    let refusal = answer(&service, &core, certificate.as_ref(), &mut frames).await.err();
+    let refusal = process_frames(&service, &core, certificate.as_ref(), &mut frames).await.err();
     close(frames, refusal).await;
     Ok(())
 }
 
 /// Passes messages to the engine and sends its answers, until it rejects one. The error is the refusal of the first
 /// message that was not passed on.
-async fn answer(
+async fn process_frames(
     service: &Service,
     core: &Core,
     certificate: Option<&PeerCertificate>,
     frames: &mut Frames,
 ) -> Result<(), Status> {
-    let (requests, queue) = mpsc::channel(WINDOW);
+    let (requests, queue) = mpsc::channel(MAX_UNANSWERED_MESSAGES);
     let mut answers = pin!(core.raft.stream_append(ReceiverStream::new(queue)));
     // A refusal replaces the sender. That closes the channel, so the engine's answers end after the outstanding ones.
     let mut requests = Ok(requests);
@@ -79,7 +79,7 @@ async fn answer(
             biased;
             answer = answers.next() => {
                 let Some(answer) = answer else { return requests.map(drop) };
-                let progress: Progress = answer.map_err(stopped)?.map_err(Into::into);
+                let progress: Progress = answer.map_err(engine_stopped_error)?.map_err(Into::into);
                 if !matches!(progress, Err(openraft::raft::StreamAppendError::HigherVote(_))) {
                     core.record_leader_contact();
                 }
@@ -87,9 +87,9 @@ async fn answer(
             }
             message = frames.receive::<Message>(), if requests.is_ok() => {
                 requests = requests.and_then(|requests| {
-                    let (_, message) = service.checked(certificate, message?)?;
-                    let too_many = |_| Status::resource_exhausted(format!("more than {WINDOW} messages are unanswered"));
-                    requests.try_send(core.append_request(message.content())?).map_err(too_many)?;
+                    let (_, message) = service.authorize_message(certificate, message?)?;
+                    let too_many = |_| Status::resource_exhausted(format!("more than {MAX_UNANSWERED_MESSAGES} messages are unanswered"));
+                    requests.try_send(core.decode_append_request(message.content())?).map_err(too_many)?;
                     Ok(requests)
                 });
             }
@@ -101,7 +101,7 @@ async fn close(mut frames: Frames, refusal: Option<Status>) {
     if let Some(status) = refusal {
         let code = status.code().into();
         let message = status.message().to_owned();
-        let refusal = Refusal { code, message, removed: removed::is_refusal(&status) };
+        let refusal = Refusal { code, message, removed: removed::is_removal_error(&status) };
         // If that fails, the caller sees the connection end.
         let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });
     }

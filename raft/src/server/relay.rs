@@ -20,12 +20,13 @@ const INTERVAL_PER_MEMBER: Duration = Duration::from_micros(1500);
 const MAX_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The replies to one request. `admit` is asked before each of them, as the member may be removed meanwhile.
-pub(super) fn entries(
+pub(super) fn entry_stream(
     core: Arc<Core>,
     follow_request: FollowRequest,
     admit: impl Fn() -> Result<(), Status> + Send + Sync,
 ) -> impl Stream<Item = Result<FollowReply, Status>> + Send {
-    let subscription = Subscription { relayable: core.relayable.subscribe(), core, follow_request, admit, due: None };
+    let subscription =
+        Subscription { relayable: core.relay_position.subscribe(), core, follow_request, admit, reply_times: None };
     stream::unfold(Some(subscription), async |subscription| {
         let mut subscription = subscription?;
         let reply = subscription.next().await;
@@ -42,12 +43,12 @@ struct Subscription<F> {
     follow_request: FollowRequest,
     admit: F,
     /// When the last reply was sent, and when the next entries may be; `None` if a reply is due at once.
-    due: Option<(Instant, Instant)>,
+    reply_times: Option<(Instant, Instant)>,
 }
 
 impl<F: Fn() -> Result<(), Status>> Subscription<F> {
     async fn next(&mut self) -> Result<FollowReply, Status> {
-        if let Some((sent, due)) = self.due {
+        if let Some((sent, due)) = self.reply_times {
             // A member counts its state as stale after an election timeout without a message.
             let heartbeat = sent + self.core.election_max * 2 / 5;
             if self.follow_request.until.is_none() {
@@ -61,9 +62,9 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         loop {
             // Read before the check, so that no entry after a member's removal is sent to it.
             let relayable = *self.relayable.borrow();
-            self.check()?;
+            self.check_may_relay()?;
             match relayable {
-                Some((vote, last)) if self.core.is_current() => return self.reply(vote, last.index()),
+                Some((vote, last)) if self.core.has_working_leader() => return self.build_reply(vote, last.index()),
                 // Wait briefly for a leader: otherwise all spare members would reconnect during each election.
                 _ if begun.elapsed() < self.core.election_max * 2 => sleep(MIN_INTERVAL).await,
                 _ => return Err(Status::unavailable("this member has no contact with a leader")),
@@ -71,11 +72,11 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         }
     }
 
-    fn check(&self) -> Result<(), Status> {
+    fn check_may_relay(&self) -> Result<(), Status> {
         (self.admit)()?;
         let why = if self.core.stopping.is_cancelled() {
             "this member is stopping"
-        } else if self.core.in_group(self.follow_request.from) {
+        } else if self.core.is_in_group(self.follow_request.from) {
             // A voter that followed a relay would not notice that it has lost its leader.
             "the caller is in the group: the leader sends it the entries"
         } else if self.core.is_relayed() && self.core.leader() != Some(self.core.identity.node_id.0) {
@@ -87,14 +88,16 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
         Err(Status::failed_precondition(why))
     }
 
-    fn reply(&mut self, vote: Vote, committed: u64) -> Result<FollowReply, Status> {
-        let Some((previous, entries)) = self.core.log.after(self.follow_request.after.min(committed), committed) else {
-            self.core.lagging.add(self.follow_request.from);
+    fn build_reply(&mut self, vote: Vote, committed: u64) -> Result<FollowReply, Status> {
+        let Some((previous, entries)) =
+            self.core.log.entries_after(self.follow_request.after.min(committed), committed)
+        else {
+            self.core.lag_notices.add(self.follow_request.from);
             return Err(Status::out_of_range("the entries were purged"));
         };
         let last = entries.last().map_or(previous, |entry| entry.log_id);
         self.follow_request.after = self.follow_request.after.max(last.index());
-        let served = u32::try_from(self.core.relayable.receiver_count()).unwrap_or(u32::MAX);
+        let served = u32::try_from(self.core.relay_position.receiver_count()).unwrap_or(u32::MAX);
         // An empty heartbeat must not delay the next entries.
         let pause = if entries.is_empty() {
             Duration::ZERO
@@ -102,7 +105,7 @@ impl<F: Fn() -> Result<(), Status>> Subscription<F> {
             (INTERVAL_PER_MEMBER * served).clamp(MIN_INTERVAL, MAX_INTERVAL)
         };
         let now = Instant::now();
-        self.due = (last.index() == committed).then_some((now, now + pause));
+        self.reply_times = (last.index() == committed).then_some((now, now + pause));
         let request = AppendRequest { vote, prev_log_id: Some(previous), entries, leader_commit: Some(last) };
         Ok(FollowReply { body: encode(&request)?, last: self.follow_request.after })
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::{Bound, Range, RangeBounds};
 
 use super::writer::HardState;
-use crate::types::{Entry, LogId, MAX_BYTES, entry_bytes};
+use crate::types::{Entry, LogId, MAX_BATCH_BYTES, entry_bytes};
 
 /// Content of the log.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ impl Content {
     }
 
     /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
-    pub(super) fn last_beyond(&self, limit: u64) -> Option<u64> {
+    pub(super) fn purge_index_for_limit(&self, limit: u64) -> Option<u64> {
         let mut kept = 0;
         let beyond = self.entries.iter().rev().find(|entry| {
             kept += entry_bytes(entry);
@@ -68,12 +68,12 @@ impl Content {
     }
 
     /// Returns as many entries of `range` as fit into one message.
-    pub(super) fn message(&self, range: Range<u64>) -> Vec<Entry> {
+    pub(super) fn entries_for_message(&self, range: Range<u64>) -> Vec<Entry> {
         let mut entries = self.range(&range);
         let mut bytes = 0;
         let last = entries.iter().position(|entry| {
             bytes += entry_bytes(entry);
-            bytes >= MAX_BYTES
+            bytes >= MAX_BATCH_BYTES
         });
         entries.truncate(last.map_or(usize::MAX, |last| last + 1));
         entries

@@ -17,26 +17,26 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns the snapshot with all later entries applied.
 pub(crate) fn read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
     for _ in 1..ATTEMPTS {
-        match attempt(dir) {
+        match try_read(dir) {
             Ok(read) => return Ok(read),
             Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }
-    attempt(dir)
+    try_read(dir)
 }
 
-fn attempt(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
+fn try_read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
     // The log first: entries leave it only after the snapshot has them.
-    let log = replay::content(dir)?;
+    let log = replay::read_content(dir)?;
     let (mut meta, mut state) = snapshot::load(dir)?.unwrap_or_default();
     let saved = meta.last_log_id;
-    let gap = || Error::damaged(dir, "the snapshot is missing or older than the log");
+    let gap_error = || Error::damaged(dir, "the snapshot is missing or older than the log");
     if log.hard_state.purged > saved {
-        return Err(gap());
+        return Err(gap_error());
     }
     for entry in log.entries().iter().filter(|entry| Some(entry.log_id) > saved) {
         if entry.log_id.index() != meta.last_log_id.map_or(0, |last| last.index() + 1) {
-            return Err(gap());
+            return Err(gap_error());
         }
         match &entry.payload {
             EntryPayload::Blank => {}

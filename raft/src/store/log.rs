@@ -19,11 +19,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::content::Content;
-use super::queue::{Op, Queue, Reply, Writes};
-use super::replay::{Replayed, replay, segment_numbers};
+use super::queue::{Op, Queue, Reply, WriteProgress};
+use super::replay::{ReplayedLog, replay, segment_numbers};
 use super::reserve;
 use super::segment::{self, Head, Kind};
-use super::spare::{self, Spare};
+use super::spare::{self, SpareSegment};
 use super::writer::{Writer, open_segment, segment_path};
 use crate::Error;
 use crate::metrics::Metrics;
@@ -37,7 +37,7 @@ pub(crate) struct Log(Arc<Shared>);
 struct Shared {
     content: Mutex<Content>,
     queue: Arc<Queue>,
-    spare: Arc<Spare>,
+    spare: Arc<SpareSegment>,
     metrics: Metrics,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -50,20 +50,20 @@ impl Drop for Shared {
 }
 
 /// Largest encoded command that may enter the log.
-pub(crate) const MAX_COMMAND: usize = 1 << 20;
+pub(crate) const MAX_COMMAND_BYTES: usize = 1 << 20;
 
 impl Log {
     /// Creates an empty log, in place of an existing one.
-    pub(crate) fn create(dir: &Path, length: u64) -> Result<(), Error> {
+    pub(crate) fn create(dir: &Path, segment_bytes: u64) -> Result<(), Error> {
         block_in_place(|| {
             DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
             for number in segment_numbers(dir)? {
                 let path = segment_path(dir, number);
                 fs::remove_file(&path).map_err(Error::io("remove", &path))?;
             }
-            reserve::write_in_place(dir);
+            reserve::disable_copy_on_write(dir);
             let path = segment_path(dir, 1);
-            spare::make(dir, &path, length).map_err(Error::io("create", &path))?;
+            spare::create_zeroed_file(dir, &path, segment_bytes).map_err(Error::io("create", &path))?;
             let head = Head { number: 1, salt: rand::random(), first_sequence: 1 };
             let file = open_segment(&path).map_err(Error::io("open", &path))?;
             file.write_all_at(&head.encode(), 0).and_then(|()| file.sync_all()).map_err(Error::io("write", &path))
@@ -71,19 +71,19 @@ impl Log {
     }
 
     /// Reads the log and starts its writer thread.
-    pub(crate) fn open(dir: &Path, length: u64, metrics: Metrics) -> Result<Self, Error> {
+    pub(crate) fn open(dir: &Path, segment_bytes: u64, metrics: Metrics) -> Result<Self, Error> {
         block_in_place(|| {
-            let Replayed { content, current, old, next_sequence } = replay(dir)?;
-            reserve::write_in_place(dir);
-            reserve::advise(dir);
-            let (spare, maker) = Spare::start(dir, length, current.length.saturating_sub(current.offset))
+            let ReplayedLog { content, current, full_segments: old, next_sequence } = replay(dir)?;
+            reserve::disable_copy_on_write(dir);
+            reserve::warn_if_on_zfs(dir);
+            let (spare, maker) = SpareSegment::start(dir, segment_bytes, current.length.saturating_sub(current.offset))
                 .map_err(Error::io("start the writer of", dir))?;
             let queue = Arc::<Queue>::default();
             let ops = Arc::clone(&queue);
             let writer = Writer {
                 dir: dir.to_owned(),
                 current,
-                old: old.into(),
+                full_segments: old.into(),
                 next_sequence,
                 hard_state: content.hard_state.clone(),
                 spare: Arc::clone(&spare),
@@ -101,31 +101,31 @@ impl Log {
     }
 
     /// Whether users' commands may enter the log; if not, why.
-    pub(crate) fn admit(&self) -> Result<(), String> {
-        self.0.spare.admit()
+    pub(crate) fn check_space(&self) -> Result<(), String> {
+        self.0.spare.check_space()
     }
 
     /// Whether commands that free space, and a leader's entries, may enter the log; if not, why.
-    pub(crate) fn admit_reserved(&self) -> Result<(), String> {
-        self.0.spare.admit_reserved()
+    pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
+        self.0.spare.check_reserved_space()
     }
 
     /// Why the log can no longer be written, if so.
-    pub(crate) fn broken(&self) -> Option<String> {
-        self.0.spare.broken()
+    pub(crate) fn write_failure(&self) -> Option<String> {
+        self.0.spare.write_failure()
     }
 
     /// Whether the log can no longer be written because the disk is full.
-    pub(crate) fn out_of_space(&self) -> bool {
-        self.0.spare.out_of_space()
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.0.spare.is_out_of_space()
     }
 
     /// Progress of the writer. Never waits for it.
-    pub(crate) fn writes(&self) -> Writes {
-        self.0.queue.writes()
+    pub(crate) fn write_progress(&self) -> WriteProgress {
+        self.0.queue.write_progress()
     }
 
-    pub(crate) fn purged(&self) -> Option<LogId> {
+    pub(crate) fn last_purged(&self) -> Option<LogId> {
         self.0.content.lock().hard_state.purged
     }
 
@@ -140,17 +140,17 @@ impl Log {
     }
 
     /// The index of the last entry to purge so that at most `limit` bytes remain; `None` if none has to be purged.
-    pub(crate) fn last_beyond(&self, limit: u64) -> Option<u64> {
-        self.0.content.lock().last_beyond(limit)
+    pub(crate) fn purge_index_for_limit(&self, limit: u64) -> Option<u64> {
+        self.0.content.lock().purge_index_for_limit(limit)
     }
 
     /// The id of the entry at `index`, and the entries for one message that follow it, up to `last`. `None` if the next
     /// entry was purged.
-    pub(crate) fn after(&self, index: u64, last: u64) -> Option<(LogId, Vec<Entry>)> {
+    pub(crate) fn entries_after(&self, index: u64, last: u64) -> Option<(LogId, Vec<Entry>)> {
         let content = self.0.content.lock();
         let kept = content.range(&(index..=index)).pop().map(|entry| entry.log_id);
         let previous = kept.or(content.hard_state.purged.filter(|purged| purged.index() == index))?;
-        Some((previous, content.message(index + 1..last + 1)))
+        Some((previous, content.entries_for_message(index + 1..last + 1)))
     }
 
     /// Writes the queued operations and ends the threads, so that the directory can be opened again.
@@ -189,7 +189,7 @@ impl RaftLogReader<TypeConfig> for Log {
 
     /// Entries for one message.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.0.content.lock().message(start..end))
+        Ok(self.0.content.lock().entries_for_message(start..end))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -41,14 +41,14 @@ pub(crate) struct Search<'a> {
 
 impl Proposals {
     /// Begins to look for a proposal. Must be called before it is sent to `leader`.
-    pub(crate) fn search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
+    pub(crate) fn begin_search(&self, id: ProposalId, leader: LeaderId) -> Search<'_> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(id, Waiter { leader, outcome: sender });
         Search { proposals: self, id, outcome: receiver }
     }
 
     /// Records that a proposal of any member was applied.
-    pub(super) fn applied(&self, id: ProposalId, index: u64, answer: &Result<Applied, Rejected>) {
+    pub(super) fn record_applied(&self, id: ProposalId, index: u64, answer: &Result<Applied, Rejected>) {
         if let Some(waiter) = self.0.lock().remove(&id) {
             // The receiver may just have been dropped.
             let _ = waiter.outcome.send(ProposalOutcome::Applied(index, answer.clone().map(drop)));
@@ -56,14 +56,14 @@ impl Proposals {
     }
 
     /// Records that the log was applied up to an entry of `leader`.
-    pub(super) fn reached(&self, leader: LeaderId) {
+    pub(super) fn record_leader_reached(&self, leader: LeaderId) {
         for (_, waiter) in self.0.lock().extract_if(.., |_, waiter| waiter.leader < leader) {
             let _ = waiter.outcome.send(ProposalOutcome::Lost);
         }
     }
 
     /// Records that a snapshot has replaced entries, among which any of the proposals may have been.
-    pub(super) fn skipped(&self) {
+    pub(super) fn abandon_all(&self) {
         self.0.lock().clear();
     }
 }
@@ -93,19 +93,19 @@ mod tests {
         let former = LeaderId { term: 3, node_id: 2 };
         let next = LeaderId { term: 4, node_id: 1 };
         let proposals = Proposals::default();
-        let mut found = proposals.search([1; 8], former);
-        let mut lost = proposals.search([2; 8], former);
-        let mut skipped = proposals.search([3; 8], next);
+        let mut found = proposals.begin_search([1; 8], former);
+        let mut lost = proposals.begin_search([2; 8], former);
+        let mut skipped = proposals.begin_search([3; 8], next);
 
-        proposals.reached(former);
+        proposals.record_leader_reached(former);
         assert_eq!(lost.outcome().now_or_never(), None, "its leader may still append it");
-        proposals.applied([1; 8], 7, &Ok(Applied { version: Version(7) }));
-        proposals.reached(next);
+        proposals.record_applied([1; 8], 7, &Ok(Applied { version: Version(7) }));
+        proposals.record_leader_reached(next);
         assert_eq!(found.outcome().now_or_never(), Some(Some(ProposalOutcome::Applied(7, Ok(())))));
         assert_eq!(lost.outcome().now_or_never(), Some(Some(ProposalOutcome::Lost)));
 
-        proposals.skipped();
-        proposals.reached(LeaderId { term: 5, node_id: 1 });
+        proposals.abandon_all();
+        proposals.record_leader_reached(LeaderId { term: 5, node_id: 1 });
         assert_eq!(skipped.outcome().now_or_never(), Some(None));
     }
 }

@@ -45,9 +45,9 @@ pub(crate) struct Queue {
 
 /// Progress of the writer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Writes {
+pub(crate) struct WriteProgress {
     /// Number of writes that have ended.
-    pub(crate) ended: u64,
+    pub(crate) completed: u64,
     pub(crate) is_writing: bool,
 }
 
@@ -57,14 +57,14 @@ struct State {
     /// The newest committed index, which is written after all of `ops`.
     committed: Option<LogId>,
     /// The writer waits without a timer.
-    asleep: bool,
-    closed: bool,
+    is_writer_asleep: bool,
+    is_closed: bool,
 }
 
 impl Queue {
     pub(crate) fn push(&self, op: Op) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.closed {
+        if state.is_closed {
             return Err(io::Error::other("the log is closed"));
         }
         let committed = state.committed.take();
@@ -74,30 +74,30 @@ impl Queue {
         Ok(())
     }
 
-    /// Runs `write`, and reports it as in progress through [`Queue::writes`].
-    pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
+    /// Runs `write`, and reports it as in progress through [`Queue::write_progress`].
+    pub(crate) fn track_write<T>(&self, write: impl FnOnce() -> T) -> T {
         self.write_events.fetch_add(1, Ordering::Relaxed);
         let written = write();
         self.write_events.fetch_add(1, Ordering::Relaxed);
         written
     }
 
-    pub(crate) fn writes(&self) -> Writes {
+    pub(crate) fn write_progress(&self) -> WriteProgress {
         let events = self.write_events.load(Ordering::Relaxed);
-        Writes { ended: events / 2, is_writing: events % 2 == 1 }
+        WriteProgress { completed: events / 2, is_writing: events % 2 == 1 }
     }
 
     pub(crate) fn set_committed(&self, committed: LogId) {
         let mut state = self.state.lock();
         state.committed = Some(committed);
-        if state.asleep {
+        if state.is_writer_asleep {
             self.wake.notify_one();
         }
     }
 
     /// Refuses further operations; those that are queued can still be taken.
     pub(crate) fn close(&self) {
-        self.state.lock().closed = true;
+        self.state.lock().is_closed = true;
         self.wake.notify_one();
     }
 
@@ -110,16 +110,16 @@ impl Queue {
     pub(crate) fn pop(&self) -> Option<Op> {
         let mut state = self.state.lock();
         loop {
-            let idle = |state: &mut State| state.ops.is_empty() && !state.closed;
-            self.wake.wait_while_for(&mut state, idle, COMMITTED_DELAY);
+            let is_idle = |state: &mut State| state.ops.is_empty() && !state.is_closed;
+            self.wake.wait_while_for(&mut state, is_idle, COMMITTED_DELAY);
             let next = state.ops.pop_front().or_else(|| state.committed.take().map(Op::Committed));
-            if next.is_some() || state.closed {
+            if next.is_some() || state.is_closed {
                 return next;
             }
-            state.asleep = true;
-            let nothing = |state: &mut State| idle(state) && state.committed.is_none();
-            self.wake.wait_while(&mut state, nothing);
-            state.asleep = false;
+            state.is_writer_asleep = true;
+            let has_no_work = |state: &mut State| is_idle(state) && state.committed.is_none();
+            self.wake.wait_while(&mut state, has_no_work);
+            state.is_writer_asleep = false;
         }
     }
 }

@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 
 use super::content::Content;
 use super::replay::{apply_records, erase, segment_numbers};
-use super::segment::{self, HEAD, HeadError, Kind};
+use super::segment::{self, HEAD_BYTES, HeadError, Kind};
 use super::writer::{open_segment, segment_path};
 use super::{Log, snapshot};
 use crate::identity::sync_dir;
@@ -31,18 +31,18 @@ use crate::{Error, Options};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     /// The log ends with this entry now.
-    pub last: u64,
+    pub last_index: u64,
     /// The greatest entry that was still readable behind the damage.
-    pub lost: Option<u64>,
+    pub last_lost_index: Option<u64>,
     /// Directory with a copy of the damaged part.
     pub backup: PathBuf,
 }
 
 impl fmt::Display for Recovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "The log now ends with entry {}. ", self.last)?;
-        match self.lost {
-            Some(lost) => write!(f, "Entries {} to {lost} are lost", self.last + 1)?,
+        write!(f, "The log now ends with entry {}. ", self.last_index)?;
+        match self.last_lost_index {
+            Some(lost) => write!(f, "Entries {} to {lost} are lost", self.last_index + 1)?,
             None => write!(f, "All later entries are lost")?,
         }
         write!(f, ": check the most recent changes. A copy of the damaged part is in {}.", self.backup.display())
@@ -55,11 +55,11 @@ struct Damage {
     segment: u64,
     offset: usize,
     path: PathBuf,
-    what: String,
+    description: String,
     /// The last good entry, in the log or in the snapshot.
-    last: Option<LogId>,
+    last_good: Option<LogId>,
     vote: Option<Vote>,
-    lost: Option<u64>,
+    last_lost_index: Option<u64>,
     /// The latest known members of the group, from entries behind the damage as well.
     group: BTreeSet<u64>,
 }
@@ -75,27 +75,31 @@ impl Damage {
 pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error> {
     let refused = |why: &str| Err(Error::NotRecovered(why.into()));
     let dir = &options.raft_dir;
-    let Some(damage) = examine(dir)? else { return refused("it is not damaged") };
+    let Some(damage) = find_damage(dir)? else { return refused("it is not damaged") };
     if !damage.is_only_member(me) {
         return refused(
             "other members may have a copy of it. To rejoin: on another member run `basalt cluster remove --force \
              NAME`, here delete only `raft` and `identity` in the state directory, then join again with a new token",
         );
     }
-    let Some(last) = damage.last else { return refused("it has no valid entry, and there is no snapshot") };
+    let Some(last) = damage.last_good else { return refused("it has no valid entry, and there is no snapshot") };
     let backup = back_up(dir, &damage)?;
     let vote = Vote::new(last.committed_leader_id().term, me.0);
     let vote = damage.vote.filter(|held| *held >= vote).unwrap_or(vote);
     truncate(dir, &damage, vote, options.segment_bytes)?;
-    Ok(Recovered { last: last.index(), lost: damage.lost.filter(|lost| *lost > last.index()), backup })
+    Ok(Recovered {
+        last_index: last.index(),
+        last_lost_index: damage.last_lost_index.filter(|lost| *lost > last.index()),
+        backup,
+    })
 }
 
 /// Replaces the advice of a damaged log for the only member, which cannot rejoin through another one.
-pub(crate) fn advise(error: Error, dir: &Path, me: NodeId) -> Error {
+pub(crate) fn with_recovery_advice(error: Error, dir: &Path, me: NodeId) -> Error {
     let Error::Damaged { .. } = error else { return error };
-    match examine(dir) {
+    match find_damage(dir) {
         Ok(Some(damage)) if damage.is_only_member(me) => {
-            let Damage { path, what, last, .. } = damage;
+            let Damage { path, description: what, last_good: last, .. } = damage;
             match last {
                 Some(last) => Error::DamagedOnlyMember { path, what, last: last.index() },
                 None => Error::DamagedFromStart { path, what },
@@ -106,35 +110,38 @@ pub(crate) fn advise(error: Error, dir: &Path, me: NodeId) -> Error {
 }
 
 /// Reads the log up to the first damage, then salvages what is known of the rest.
-fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
-    let mut scan = Scan { content: Content::default(), next_sequence: None, saved: None, group: BTreeSet::new() };
+fn find_damage(dir: &Path) -> Result<Option<Damage>, Error> {
+    let mut scan =
+        Scan { content: Content::default(), next_sequence: None, snapshot_last: None, group: BTreeSet::new() };
     if let Some((meta, _)) = snapshot::load(dir)? {
-        scan.saved = meta.last_log_id;
+        scan.snapshot_last = meta.last_log_id;
         scan.group = meta.last_membership.nodes().map(|(id, _)| *id).collect();
     }
     let numbers = segment_numbers(dir)?;
-    let Some(first) = numbers.first() else { return scan.damage(dir, 1, 0, "the log is missing".into()).map(Some) };
+    let Some(first) = numbers.first() else {
+        return scan.into_damage(dir, 1, 0, "the log is missing".into()).map(Some);
+    };
     for (number, next) in numbers.iter().zip(*first..) {
         let path = segment_path(dir, *number);
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
         let damage_found = if *number == next {
-            scan.segment(&path, &bytes, numbers.last() == Some(number))?
+            scan.add_segment(&path, &bytes, numbers.last() == Some(number))?
         } else {
             Some((0, "a segment of the log is missing before this one".into()))
         };
         if let Some((offset, what)) = damage_found {
-            return scan.damage(dir, *number, offset, what).map(Some);
+            return scan.into_damage(dir, *number, offset, what).map(Some);
         }
     }
     let begin = scan.content.hard_state.purged.map_or(0, |purged| purged.index() + 1);
     if scan.content.entries().front().is_some_and(|entry| entry.log_id.index() != begin) {
         // Entries after a gap cannot be applied.
         scan.content.clear();
-        return scan.damage(dir, *first, 0, "the beginning of the log is missing".into()).map(Some);
+        return scan.into_damage(dir, *first, 0, "the beginning of the log is missing".into()).map(Some);
     }
-    match (scan.saved, scan.content.hard_state.vote) {
+    match (scan.snapshot_last, scan.content.hard_state.vote) {
         // An interrupted recovery has just created the log again.
-        (Some(_), None) => scan.damage(dir, *first, 0, "the vote is missing".into()).map(Some),
+        (Some(_), None) => scan.into_damage(dir, *first, 0, "the vote is missing".into()).map(Some),
         (Some(_) | None, _) => Ok(None),
     }
 }
@@ -144,18 +151,18 @@ struct Scan {
     content: Content,
     next_sequence: Option<u64>,
     /// The last entry in the snapshot.
-    saved: Option<LogId>,
+    snapshot_last: Option<LogId>,
     group: BTreeSet<u64>,
 }
 
 impl Scan {
     /// Adds a segment; returns the offset and description of its first damage. An intact segment that cannot be read
     /// was written by a newer version: that is an error, not damage.
-    fn segment(&mut self, path: &Path, bytes: &[u8], last: bool) -> Result<Option<(usize, String)>, Error> {
-        if last && self.next_sequence.is_some_and(|next| segment::never_used(bytes, next)) {
+    fn add_segment(&mut self, path: &Path, bytes: &[u8], is_last: bool) -> Result<Option<(usize, String)>, Error> {
+        if is_last && self.next_sequence.is_some_and(|next| segment::is_unused(bytes, next)) {
             return Ok(None);
         }
-        let (found, damage_found) = match segment::read(bytes, last) {
+        let (found, damage_found) = match segment::read(bytes, is_last) {
             Ok(read) => read,
             Err(newer @ HeadError::Newer) => return Err(Error::damaged(path, newer.to_string())),
             Err(HeadError::Damaged(what)) => return Ok(Some((0, what.into()))),
@@ -174,27 +181,27 @@ impl Scan {
     fn update_group(&mut self, entry: &Entry) {
         // An older membership is outdated by the snapshot.
         if let EntryPayload::Membership(membership) = &entry.payload
-            && Some(entry.log_id) >= self.saved
+            && Some(entry.log_id) >= self.snapshot_last
         {
             self.group = membership.nodes().map(|(id, _)| *id).collect();
         }
     }
 
     /// The last good entry, if the cluster was initialised by then.
-    fn last(&self) -> Option<LogId> {
+    fn last_good_entry(&self) -> Option<LogId> {
         let is_init = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(request) => {
                 matches!(request.decode(), Ok(Command::Cluster(ClusterCommand::Init(_))))
             }
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         };
-        let initialised = self.saved.is_some() || self.content.entries().iter().any(is_init);
-        let last = self.saved.max(self.content.entries().back().map(|entry| entry.log_id));
+        let initialised = self.snapshot_last.is_some() || self.content.entries().iter().any(is_init);
+        let last = self.snapshot_last.max(self.content.entries().back().map(|entry| entry.log_id));
         if initialised { last } else { None }
     }
 
-    fn damage(mut self, dir: &Path, segment: u64, offset: usize, what: String) -> Result<Damage, Error> {
-        let last = self.last();
+    fn into_damage(mut self, dir: &Path, segment: u64, offset: usize, what: String) -> Result<Damage, Error> {
+        let last = self.last_good_entry();
         let vote = self.content.hard_state.vote;
         let mut lost = None;
         for number in segment_numbers(dir)?.into_iter().filter(|number| *number >= segment) {
@@ -206,7 +213,16 @@ impl Scan {
             }
         }
         let path = segment_path(dir, segment);
-        Ok(Damage { segment, offset, path, what, last, vote, lost, group: self.group })
+        Ok(Damage {
+            segment,
+            offset,
+            path,
+            description: what,
+            last_good: last,
+            vote,
+            last_lost_index: lost,
+            group: self.group,
+        })
     }
 }
 
@@ -245,16 +261,16 @@ fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), 
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
     }
     let path = &damage.path;
-    if damage.offset > HEAD {
-        let (file, end) = append(path, vote)?;
+    if damage.offset > HEAD_BYTES {
+        let (file, end) = append_vote(path, vote)?;
         let size = file.metadata().map_err(Error::io("read", path))?.len();
         return erase(&file, end, usize::try_from(size).unwrap_or(usize::MAX)).map_err(Error::io("write", path));
     }
     let Some(before) = numbers.iter().rev().find(|number| **number < damage.segment) else {
         Log::create(dir, length)?;
-        return append(&segment_path(dir, 1), vote).map(drop);
+        return append_vote(&segment_path(dir, 1), vote).map(drop);
     };
-    append(&segment_path(dir, *before), vote)?;
+    append_vote(&segment_path(dir, *before), vote)?;
     if path.exists() {
         fs::remove_file(path).map_err(Error::io("remove", path))?;
     }
@@ -262,7 +278,7 @@ fn truncate(dir: &Path, damage: &Damage, vote: Vote, length: u64) -> Result<(), 
 }
 
 /// Appends a vote to the good part of a segment; returns the new end.
-pub(super) fn append(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
+pub(super) fn append_vote(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
     let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what.to_string()))?;
     let mut payload = Vec::new();

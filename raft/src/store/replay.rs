@@ -32,26 +32,26 @@ pub(super) fn segment_numbers(dir: &Path) -> Result<Vec<u64>, Error> {
 }
 
 /// A log as read from disk.
-pub(super) struct Replayed {
+pub(super) struct ReplayedLog {
     pub(super) content: Content,
     pub(super) current: ActiveSegment,
-    pub(super) old: Vec<FullSegment>,
+    pub(super) full_segments: Vec<FullSegment>,
     pub(super) next_sequence: u64,
 }
 
 /// Reads the log, and removes what a crash has left unfinished at its end.
-pub(super) fn replay(dir: &Path) -> Result<Replayed, Error> {
+pub(super) fn replay(dir: &Path) -> Result<ReplayedLog, Error> {
     let Segments { content, full, active, unused } = read(dir)?;
     if let Some(path) = unused {
         fs::remove_file(&path).map_err(Error::io("remove", &path))?;
     }
     let next_sequence = active.next_sequence;
-    let old = full.into_iter().map(|t| FullSegment { path: t.path, last: t.greatest }).collect();
-    Ok(Replayed { content, current: active.open()?, old, next_sequence })
+    let old = full.into_iter().map(|t| FullSegment { path: t.path, last_index: t.greatest_index }).collect();
+    Ok(ReplayedLog { content, current: active.open()?, full_segments: old, next_sequence })
 }
 
 /// Reads the log, and changes nothing.
-pub(super) fn content(dir: &Path) -> Result<Content, Error> {
+pub(super) fn read_content(dir: &Path) -> Result<Content, Error> {
     read(dir).map(|segments| segments.content)
 }
 
@@ -71,17 +71,17 @@ fn read(dir: &Path) -> Result<Segments, Error> {
     let mut unused = None;
     for (at, number) in numbers.iter().enumerate() {
         let path = segment_path(dir, *number);
-        let last = at + 1 == numbers.len();
+        let is_last = at + 1 == numbers.len();
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
         let expected = segments.last().map(|t| t.next_sequence);
-        if let (true, Some(expected)) = (last, expected)
-            && segment::never_used(&bytes, expected)
+        if let (true, Some(expected)) = (is_last, expected)
+            && segment::is_unused(&bytes, expected)
         {
             // A crash came between the rename of a spare segment and the end of the first write to it.
             unused = Some(path);
             break;
         }
-        let found = segment::scan(&path, &bytes, last)?;
+        let found = segment::scan(&path, &bytes, is_last)?;
         let in_order = found.head.number == *number && numbers[0] + at as u64 == *number;
         if !in_order || expected.is_some_and(|e| e != found.head.first_sequence) {
             return Err(Error::damaged(&path, "a segment of the log is missing or truncated before this one"));
@@ -94,9 +94,9 @@ fn read(dir: &Path) -> Result<Segments, Error> {
             head: found.head,
             next_sequence: found.next_sequence,
             end: found.end.min(bytes.len()),
-            torn: found.torn,
+            is_torn: found.is_torn,
             length: bytes.len(),
-            greatest,
+            greatest_index: greatest,
             path,
         });
     }
@@ -115,15 +115,15 @@ struct ReplayedSegment {
     head: Head,
     next_sequence: u64,
     end: usize,
-    torn: bool,
+    is_torn: bool,
     length: usize,
-    greatest: Option<u64>,
+    greatest_index: Option<u64>,
 }
 
 impl ReplayedSegment {
     fn open(self) -> Result<ActiveSegment, Error> {
         let file = open_segment(&self.path).map_err(Error::io("open", &self.path))?;
-        if self.torn {
+        if self.is_torn {
             warn!(
                 path = %self.path.display(),
                 offset = self.end,
@@ -131,8 +131,8 @@ impl ReplayedSegment {
             );
             erase(&file, self.end, self.length).map_err(Error::io("repair", &self.path))?;
         }
-        let ReplayedSegment { path, head, end, length, greatest, .. } = self;
-        Ok(ActiveSegment { file, path, head, offset: end as u64, length: length as u64, last: greatest })
+        let ReplayedSegment { path, head, end, length, greatest_index: greatest, .. } = self;
+        Ok(ActiveSegment { file, path, head, offset: end as u64, length: length as u64, last_index: greatest })
     }
 }
 

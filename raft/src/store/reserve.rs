@@ -8,16 +8,16 @@ use std::path::Path;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, statfs};
 use tracing::warn;
 
-const BTRFS: i64 = 0x9123_683E;
-const ZFS: i64 = 0x2FC1_2FC1;
+const BTRFS_MAGIC: i64 = 0x9123_683E;
+const ZFS_MAGIC: i64 = 0x2FC1_2FC1;
 
 /// On btrfs, disables copy-on-write for the files that are created in `dir` from now on.
-pub(super) fn write_in_place(dir: &Path) {
+pub(super) fn disable_copy_on_write(dir: &Path) {
     let set = || -> io::Result<()> {
         let dir = File::open(dir)?;
         Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?)
     };
-    if is_on(dir, BTRFS)
+    if is_on_file_system(dir, BTRFS_MAGIC)
         && let Err(error) = set()
     {
         warn!(%error, dir = %dir.display(), "btrfs reserves no space for the replicated log: a full disk prevents voting");
@@ -26,8 +26,8 @@ pub(super) fn write_in_place(dir: &Path) {
 
 /// On ZFS, only its administrator can reserve space: this logs how. A reservation includes what the dataset already
 /// holds, so the log needs a dataset of its own.
-pub(super) fn advise(dir: &Path) {
-    if is_on(dir, ZFS) {
+pub(super) fn warn_if_on_zfs(dir: &Path) {
+    if is_on_file_system(dir, ZFS_MAGIC) {
         warn!(
             "ZFS reserves no space for the replicated log: when its pool is full, this member cannot vote, \
              unless {} is a separate dataset with refreservation=1G",
@@ -36,7 +36,7 @@ pub(super) fn advise(dir: &Path) {
     }
 }
 
-fn is_on(dir: &Path, kind: i64) -> bool {
+fn is_on_file_system(dir: &Path, kind: i64) -> bool {
     statfs(dir).is_ok_and(|found| found.f_type == kind)
 }
 

@@ -26,13 +26,13 @@ pub(crate) fn make_only_voter(
 ) -> Result<(), Error> {
     let log = replay(dir)?;
     let term = log.content.hard_state.vote.map_or(term, |vote| vote.leader_id.term.max(term));
-    let vote = Vote::new(history::leap(term), me.0);
-    let last = Some(LogId::new(vote.leader_id.to_committed(), history::leap(index)));
+    let vote = Vote::new(history::leap_past_old_group(term), me.0);
+    let last = Some(LogId::new(vote.leader_id.to_committed(), history::leap_past_old_group(index)));
     let addr = state.members.get(&me).map(|member| member.announced.cluster_address.clone()).unwrap_or_default();
     let group = Membership::new(vec![BTreeSet::from([me.0])], BTreeMap::from([(me.0, BasicNode { addr })]));
     let group = group.map_err(|error| Error::Engine(error.to_string()))?;
     // The vote first: a member's term must never be below that of its last entry.
-    recovery::append(&log.current.path, vote)?;
+    recovery::append_vote(&log.current.path, vote)?;
     let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, group) };
     snapshot::write(dir, &meta, state).map(drop).map_err(Error::io("write the snapshot in", dir))
 }

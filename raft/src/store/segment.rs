@@ -18,8 +18,8 @@
 use crate::Error;
 use std::path::Path;
 
-pub(crate) const HEAD: usize = 64;
-const FRAME_HEADER: usize = 32;
+pub(crate) const HEAD_BYTES: usize = 64;
+const FRAME_HEADER_BYTES: usize = 32;
 const ALIGN: usize = 64;
 const SECTOR: usize = 512;
 /// Never zero, so that a sector at the end of a frame is never zero either.
@@ -85,8 +85,8 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) fn encode(&self) -> [u8; HEAD] {
-        let mut head = [0; HEAD];
+    pub(crate) fn encode(&self) -> [u8; HEAD_BYTES] {
+        let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(SEGMENT_MAGIC);
         head[8..12].copy_from_slice(&VERSION.to_le_bytes());
         head[12..20].copy_from_slice(&self.number.to_le_bytes());
@@ -98,7 +98,7 @@ impl Head {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, HeadError> {
-        let head = bytes.get(..HEAD).ok_or(HeadError::Damaged("it is too short"))?;
+        let head = bytes.get(..HEAD_BYTES).ok_or(HeadError::Damaged("it is too short"))?;
         if &head[..8] != SEGMENT_MAGIC {
             return Err(HeadError::Damaged("it is not a log segment"));
         }
@@ -114,7 +114,7 @@ impl Head {
 
 /// Size in bytes of a frame with this payload.
 pub(crate) fn frame_size(payload: usize) -> usize {
-    (FRAME_HEADER + payload + TRAILER.len()).next_multiple_of(ALIGN)
+    (FRAME_HEADER_BYTES + payload + TRAILER.len()).next_multiple_of(ALIGN)
 }
 
 /// Appends a frame to `out`.
@@ -134,19 +134,19 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, payload: &[u8], sequence: u64, salt: 
 
 /// Content of a segment.
 #[derive(Debug)]
-pub(crate) struct Scanned<'a> {
+pub(crate) struct ScannedSegment<'a> {
     pub(crate) head: Head,
     pub(crate) payloads: Vec<&'a [u8]>,
     pub(crate) next_sequence: u64,
     /// Offset of the next frame.
     pub(crate) end: usize,
     /// Whether a crash left an incomplete frame behind `end`; it was never acknowledged.
-    pub(crate) torn: bool,
+    pub(crate) is_torn: bool,
 }
 
 /// Reads a segment. Only the last one may end in a torn frame.
-pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], last: bool) -> Result<Scanned<'a>, Error> {
-    match read(bytes, last).map_err(|what| Error::damaged(path, what.to_string()))? {
+pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], is_last: bool) -> Result<ScannedSegment<'a>, Error> {
+    match read(bytes, is_last).map_err(|what| Error::damaged(path, what.to_string()))? {
         (found, None) => Ok(found),
         (_, Some(what)) => Err(Error::damaged(path, what)),
     }
@@ -154,9 +154,15 @@ pub(crate) fn scan<'a>(path: &Path, bytes: &'a [u8], last: bool) -> Result<Scann
 
 /// Reads a segment up to its end or to the first damage, which is described. An error means that not even the segment's
 /// head is good.
-pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<String>), HeadError> {
+pub(crate) fn read(bytes: &[u8], is_last: bool) -> Result<(ScannedSegment<'_>, Option<String>), HeadError> {
     let head = Head::decode(bytes)?;
-    let mut found = Scanned { head, payloads: Vec::new(), next_sequence: head.first_sequence, end: HEAD, torn: false };
+    let mut found = ScannedSegment {
+        head,
+        payloads: Vec::new(),
+        next_sequence: head.first_sequence,
+        end: HEAD_BYTES,
+        is_torn: false,
+    };
     loop {
         let rest = &bytes[found.end.min(bytes.len())..];
         let wrong = match next_frame(rest, found.end, &head, found.next_sequence) {
@@ -168,8 +174,8 @@ pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<Stri
             }
             NextFrame::End => break,
             NextFrame::Damaged(what) => what,
-            NextFrame::Torn if last => {
-                found.torn = true;
+            NextFrame::Torn if is_last => {
+                found.is_torn = true;
                 break;
             }
             NextFrame::Torn => "a record is incomplete",
@@ -178,7 +184,7 @@ pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<Stri
         return Ok((found, Some(what)));
     }
     // After a clean end as after a torn frame, no good frame may follow.
-    let later = later_frame(bytes, found.end, &head, found.next_sequence);
+    let later = find_later_frame(bytes, found.end, &head, found.next_sequence);
     let what =
         later.map(|at| format!("a record is missing or corrupt at offset {}, before the one at {at}", found.end));
     Ok((found, what))
@@ -186,13 +192,16 @@ pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<Stri
 
 /// Payloads of all intact frames from an offset on, whatever lies between them: to report what is lost, not to use it.
 pub(crate) fn salvage(bytes: &[u8], from: usize) -> impl Iterator<Item = &[u8]> {
-    (from.next_multiple_of(ALIGN)..bytes.len().saturating_sub(FRAME_HEADER)).step_by(ALIGN).filter_map(move |at| {
-        let header = &bytes[at..at + FRAME_HEADER];
-        // The segment's head may be lost, and its salt with it: each frame repeats the salt.
-        let (_, length) = header_at(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 })?;
-        let payload = bytes.get(at + FRAME_HEADER..at + FRAME_HEADER + length)?;
-        (u32_at(header, 24) == crc32fast::hash(payload)).then_some(payload)
-    })
+    (from.next_multiple_of(ALIGN)..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(
+        move |at| {
+            let header = &bytes[at..at + FRAME_HEADER_BYTES];
+            // The segment's head may be lost, and its salt with it: each frame repeats the salt.
+            let (_, length) =
+                parse_frame_header(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 })?;
+            let payload = bytes.get(at + FRAME_HEADER_BYTES..at + FRAME_HEADER_BYTES + length)?;
+            (u32_at(header, 24) == crc32fast::hash(payload)).then_some(payload)
+        },
+    )
 }
 
 enum NextFrame<'a> {
@@ -205,53 +214,58 @@ enum NextFrame<'a> {
 /// Classifies what should be the next frame: `rest` begins at `offset` in the file.
 fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> NextFrame<'a> {
     // Slices are compared with `memcmp`, which matters for the megabytes of zeros at the end of a segment.
-    let zero = |bytes: &[u8]| bytes.chunks(SECTOR).all(|chunk| *chunk == [0; SECTOR][..chunk.len()]);
-    if rest.len() < FRAME_HEADER {
-        return if zero(rest) { NextFrame::End } else { NextFrame::Torn };
+    let is_zero = |bytes: &[u8]| bytes.chunks(SECTOR).all(|chunk| *chunk == [0; SECTOR][..chunk.len()]);
+    if rest.len() < FRAME_HEADER_BYTES {
+        return if is_zero(rest) { NextFrame::End } else { NextFrame::Torn };
     }
-    let header = &rest[..FRAME_HEADER];
-    if zero(header) {
+    let header = &rest[..FRAME_HEADER_BYTES];
+    if is_zero(header) {
         // The first sector of a torn frame may be missing while later ones are there.
-        return if zero(rest) { NextFrame::End } else { NextFrame::Torn };
+        return if is_zero(rest) { NextFrame::End } else { NextFrame::Torn };
     }
-    let Some((found, length)) = header_at(header, head) else { return NextFrame::Damaged("a record has a bad header") };
+    let Some((found, length)) = parse_frame_header(header, head) else {
+        return NextFrame::Damaged("a record has a bad header");
+    };
     if found != sequence {
         return NextFrame::Damaged("a record is out of sequence");
     }
-    let Some(payload) = rest.get(FRAME_HEADER..FRAME_HEADER + length + TRAILER.len()) else { return NextFrame::Torn };
+    let Some(payload) = rest.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length + TRAILER.len()) else {
+        return NextFrame::Torn;
+    };
     let (payload, trailer) = payload.split_at(length);
     if trailer == TRAILER && u32_at(header, 24) == crc32fast::hash(payload) {
         return NextFrame::Frame { payload, size: frame_size(length) };
     }
-    let end = offset + FRAME_HEADER + length + TRAILER.len();
+    let end = offset + FRAME_HEADER_BYTES + length + TRAILER.len();
     let first = (offset + 1).next_multiple_of(SECTOR);
-    let unwritten = (first..end).step_by(SECTOR).any(|s| zero(&rest[s - offset..(s + SECTOR).min(end) - offset]));
+    let unwritten = (first..end).step_by(SECTOR).any(|s| is_zero(&rest[s - offset..(s + SECTOR).min(end) - offset]));
     if unwritten { NextFrame::Torn } else { NextFrame::Damaged("a record checksum does not match") }
 }
 
 /// Sequence and payload length in a frame header, if it belongs to this segment.
-fn header_at(header: &[u8], head: &Head) -> Option<(u64, usize)> {
+fn parse_frame_header(header: &[u8], head: &Head) -> Option<(u64, usize)> {
     let good = u32_at(header, 0) == FRAME_MAGIC
         && u64_at(header, 16) == head.salt
         && u32_at(header, 28) == crc32fast::hash(&header[..28]);
     good.then(|| (u64_at(header, 8), u32_at(header, 4) as usize))
 }
 
-fn later_frame(bytes: &[u8], from: usize, head: &Head, sequence: u64) -> Option<usize> {
-    let candidates = (from + ALIGN..bytes.len().saturating_sub(FRAME_HEADER)).step_by(ALIGN);
+fn find_later_frame(bytes: &[u8], from: usize, head: &Head, sequence: u64) -> Option<usize> {
+    let candidates = (from + ALIGN..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN);
     candidates.into_iter().find(|at| {
-        let header = &bytes[*at..*at + FRAME_HEADER];
-        header[0] != 0 && header_at(header, head).is_some_and(|(found, _)| found > sequence)
+        let header = &bytes[*at..*at + FRAME_HEADER_BYTES];
+        header[0] != 0 && parse_frame_header(header, head).is_some_and(|(found, _)| found > sequence)
     })
 }
 
 /// Whether a segment was created but its first write, the head with two frames, never ended: the head is still zeros,
 /// and no frame belongs to a later write.
-pub(crate) fn never_used(bytes: &[u8], first_sequence: u64) -> bool {
-    let head = &bytes[..HEAD.min(bytes.len())];
-    let frames = (0..bytes.len().saturating_sub(FRAME_HEADER)).step_by(ALIGN).filter_map(|at| {
-        let header = &bytes[at..at + FRAME_HEADER];
-        (header[0] != 0).then(|| header_at(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 }))?
+pub(crate) fn is_unused(bytes: &[u8], first_sequence: u64) -> bool {
+    let head = &bytes[..HEAD_BYTES.min(bytes.len())];
+    let frames = (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(|at| {
+        let header = &bytes[at..at + FRAME_HEADER_BYTES];
+        (header[0] != 0)
+            .then(|| parse_frame_header(header, &Head { number: 0, salt: u64_at(header, 16), first_sequence: 0 }))?
     });
     head.iter().all(|b| *b == 0) && frames.into_iter().all(|(sequence, _)| sequence <= first_sequence + 1)
 }

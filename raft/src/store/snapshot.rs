@@ -21,9 +21,9 @@ use crate::types::{SnapshotMeta, TypeConfig};
 
 const MAGIC: &[u8; 8] = b"BASALTSN";
 const VERSION: u32 = 1;
-const HEAD: usize = 64;
+const HEAD_BYTES: usize = 64;
 /// Bytes that are written at once. A buffer for the whole state would add its size to the agent's memory.
-const BUFFER: usize = 64 << 10;
+const WRITE_BUFFER_BYTES: usize = 64 << 10;
 
 /// A snapshot as the consensus engine passes it on.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -48,7 +48,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-fn current(dir: &Path) -> PathBuf {
+fn snapshot_path(dir: &Path) -> PathBuf {
     dir.join("snapshot")
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), Error> {
 
 /// Removes the snapshot, for a member that starts over.
 pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
-    let path = current(dir);
+    let path = snapshot_path(dir);
     match fs::remove_file(&path) {
         Ok(()) => Ok(()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -76,7 +76,7 @@ pub(crate) fn remove(dir: &Path) -> Result<(), Error> {
 
 /// Reads the snapshot; `None` when there is none yet.
 pub(crate) fn load(dir: &Path) -> Result<Option<(SnapshotMeta, ClusterState)>, Error> {
-    let path = current(dir);
+    let path = snapshot_path(dir);
     match fs::read(&path) {
         Ok(bytes) => decode(&bytes).map(Some).map_err(|what| Error::damaged(&path, what)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -86,25 +86,25 @@ pub(crate) fn load(dir: &Path) -> Result<Option<(SnapshotMeta, ClusterState)>, E
 
 /// Opens the snapshot for sending.
 pub(crate) fn open(dir: &Path) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
-    let file = match File::open(current(dir)) {
+    let file = match File::open(snapshot_path(dir)) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(e),
     };
     let file = SnapshotFile::new(file, None)?;
-    Ok(Some((file.meta()?, file)))
+    Ok(Some((file.read_meta()?, file)))
 }
 
 /// Replaces the snapshot; the new one is on disk when this returns.
 pub(crate) fn write(dir: &Path, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<SnapshotFile> {
     let temporary = dir.join("snapshot.new");
-    let file = private(&temporary)?;
+    let file = create_private_file(&temporary)?;
     let written = encode(&file, meta, state).and_then(|()| file.sync_all());
     if written.is_err() {
         let _ = fs::remove_file(&temporary);
     }
     written?;
-    fs::rename(&temporary, current(dir))?;
+    fs::rename(&temporary, snapshot_path(dir))?;
     sync_dir(dir).map_err(io::Error::other)?;
     SnapshotFile::new(file, None)
 }
@@ -119,7 +119,7 @@ pub(crate) struct Receiver {
 impl Receiver {
     pub(crate) fn begin(dir: &Path, name: u64) -> io::Result<Self> {
         let path = dir.join(format!("snapshot.received-{name}"));
-        Ok(Receiver { file: private(&path)?, path: TemporaryFile(path) })
+        Ok(Receiver { file: create_private_file(&path)?, path: TemporaryFile(path) })
     }
 
     pub(crate) fn write(&mut self, data: &[u8]) -> io::Result<()> {
@@ -143,7 +143,7 @@ pub(crate) fn install(dir: &Path, file: &SnapshotFile, announced: &SnapshotMeta)
         return Err(invalid("the snapshot is not the one that was announced".into()));
     }
     match &file.received {
-        Some(received) => fs::rename(&received.0, current(dir))?,
+        Some(received) => fs::rename(&received.0, snapshot_path(dir))?,
         None => drop(write(dir, &meta, &state)?),
     }
     sync_dir(dir).map_err(io::Error::other)?;
@@ -157,7 +157,7 @@ impl SnapshotFile {
     }
 
     /// Reads a chunk; empty at the end.
-    pub(crate) fn chunk(&self, offset: u64, size: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_chunk(&self, offset: u64, size: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut chunk = vec![0; size.min(left)];
         self.file.read_exact_at(&mut chunk, offset)?;
@@ -165,19 +165,19 @@ impl SnapshotFile {
     }
 
     fn read_all(&self) -> io::Result<Vec<u8>> {
-        self.chunk(0, usize::MAX)
+        self.read_chunk(0, usize::MAX)
     }
 
-    fn meta(&self) -> io::Result<SnapshotMeta> {
+    fn read_meta(&self) -> io::Result<SnapshotMeta> {
         let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-        let head = self.chunk(0, HEAD)?;
-        let (length, _) = lengths(&head).map_err(invalid)?;
-        let meta = self.chunk(HEAD as u64, length)?;
+        let head = self.read_chunk(0, HEAD_BYTES)?;
+        let (length, _) = parse_lengths(&head).map_err(invalid)?;
+        let meta = self.read_chunk(HEAD_BYTES as u64, length)?;
         codec::decode(&meta).map_err(|e| invalid(e.to_string()))
     }
 }
 
-fn private(path: &Path) -> io::Result<File> {
+fn create_private_file(path: &Path) -> io::Result<File> {
     block_in_place(|| OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path))
 }
 
@@ -196,9 +196,9 @@ impl Write for Checksummed<'_> {
 
 fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Result<()> {
     let meta = rmp_serde::to_vec_named(meta).map_err(io::Error::other)?;
-    let mut bytes = [0; HEAD];
+    let mut bytes = [0; HEAD_BYTES];
     file.write_all(&bytes)?;
-    let mut body = BufWriter::with_capacity(BUFFER, Checksummed(file, crc32fast::Hasher::new()));
+    let mut body = BufWriter::with_capacity(WRITE_BUFFER_BYTES, Checksummed(file, crc32fast::Hasher::new()));
     body.write_all(&meta)?;
     rmp_serde::encode::write_named(&mut body, state).map_err(|error| match error {
         // The encoder's own error message would not say that the disk is full.
@@ -218,13 +218,13 @@ fn encode(mut file: &File, meta: &SnapshotMeta, state: &ClusterState) -> io::Res
 }
 
 /// Length of the metadata and of the whole file.
-fn lengths(head: &[u8]) -> Result<(usize, usize), String> {
+fn parse_lengths(head: &[u8]) -> Result<(usize, usize), String> {
     let field = |at: usize, n: usize| {
         let mut value = [0; 8];
         value[..n].copy_from_slice(&head[at..at + n]);
         u64::from_le_bytes(value)
     };
-    if head.len() < HEAD || &head[..8] != MAGIC {
+    if head.len() < HEAD_BYTES || &head[..8] != MAGIC {
         return Err("it is not a snapshot".into());
     }
     if field(32, 4) != u64::from(crc32fast::hash(&head[..32])) {
@@ -238,15 +238,15 @@ fn lengths(head: &[u8]) -> Result<(usize, usize), String> {
 }
 
 fn decode(bytes: &[u8]) -> Result<(SnapshotMeta, ClusterState), String> {
-    let (meta, whole) = lengths(bytes)?;
+    let (meta, whole) = parse_lengths(bytes)?;
     if bytes.len() != whole {
         return Err(format!("it has {} bytes instead of {whole}", bytes.len()));
     }
     let crc = u32::from_le_bytes(bytes[28..32].try_into().expect("four bytes"));
-    if crc != crc32fast::hash(&bytes[HEAD..]) {
+    if crc != crc32fast::hash(&bytes[HEAD_BYTES..]) {
         return Err("its checksum does not match".into());
     }
-    let (meta, state) = bytes[HEAD..].split_at_checked(meta).ok_or("its metadata is cut off")?;
+    let (meta, state) = bytes[HEAD_BYTES..].split_at_checked(meta).ok_or("its metadata is cut off")?;
     let read = |e: codec::DecodeError| format!("it cannot be read: {e}");
     Ok((codec::decode(meta).map_err(read)?, ClusterState::decode(state).map_err(read)?))
 }

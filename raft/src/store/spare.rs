@@ -1,7 +1,7 @@
 //! The spare segment, allocated ahead of need, and the space that is left in the log.
 //!
 //! A thread fills the spare with zeros and syncs it, so that using it takes only a rename, and writing to it cannot
-//! fail on a full disk. While it cannot be created, commands are refused (`admit`) long before the current segment is
+//! fail on a full disk. While it cannot be created, commands are refused (`check_space`) long before the current segment is
 //! full: the rest is reserved, first for commands that free space, then for votes, for the entries that a new leader
 //! must write, and for entries already in flight.
 
@@ -22,7 +22,7 @@ use crate::identity::sync_dir;
 
 /// How often the creation of a spare is retried while there is no space.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const BLOCK: usize = 256 << 10;
+const ZERO_BLOCK_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 enum State {
@@ -34,36 +34,36 @@ enum State {
 }
 
 #[derive(Debug)]
-pub(crate) struct Spare {
+pub(crate) struct SpareSegment {
     dir: PathBuf,
     length: u64,
     state: Mutex<State>,
     changed: Condvar,
-    space: AtomicU64,
+    free_bytes: AtomicU64,
     /// Set permanently when a write fails: whether the disk was full, and the error.
-    broken: Mutex<Option<(bool, String)>>,
+    write_failure: Mutex<Option<(bool, String)>>,
 }
 
-impl Spare {
+impl SpareSegment {
     /// Starts the thread that creates spares.
     pub(crate) fn start(dir: &Path, length: u64, space: u64) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
-        let spare = Arc::new(Spare {
+        let spare = Arc::new(SpareSegment {
             dir: dir.to_owned(),
             length,
             state: Mutex::new(State::Creating),
             changed: Condvar::new(),
-            space: AtomicU64::new(space),
-            broken: Mutex::new(None),
+            free_bytes: AtomicU64::new(space),
+            write_failure: Mutex::new(None),
         });
         let maker = Arc::clone(&spare);
-        let thread = std::thread::Builder::new().name("raft-spare".into()).spawn(move || maker.work());
+        let thread = std::thread::Builder::new().name("raft-spare".into()).spawn(move || maker.create_spares());
         Ok((spare, thread?))
     }
 
-    fn work(&self) {
+    fn create_spares(&self) {
         let path = self.dir.join("spare");
         loop {
-            let created = make(&self.dir, &path, self.length);
+            let created = create_zeroed_file(&self.dir, &path, self.length);
             let mut state = self.state.lock();
             if matches!(*state, State::Stopped) {
                 return;
@@ -124,7 +124,7 @@ impl Spare {
             // A commit larger than a segment is rare, and its segment is created on the spot.
             State::Ready(_) => {
                 drop(state);
-                make(&self.dir, path, needed)?;
+                create_zeroed_file(&self.dir, path, needed)?;
                 Ok(needed)
             }
             State::Failed(kind, why) => Err(io::Error::new(*kind, why.clone())),
@@ -132,41 +132,41 @@ impl Spare {
         }
     }
 
-    pub(crate) fn set_space(&self, space: u64) {
-        self.space.store(space, Ordering::Relaxed);
+    pub(crate) fn set_free_bytes(&self, space: u64) {
+        self.free_bytes.store(space, Ordering::Relaxed);
     }
 
-    pub(crate) fn fail(&self, error: &io::Error) {
-        *self.broken.lock() = Some((Error::is_full(error), error.to_string()));
+    pub(crate) fn record_write_failure(&self, error: &io::Error) {
+        *self.write_failure.lock() = Some((Error::is_full(error), error.to_string()));
     }
 
     /// Why the log can no longer be written, if so.
-    pub(crate) fn broken(&self) -> Option<String> {
-        self.broken.lock().as_ref().map(|(_, why)| why.clone())
+    pub(crate) fn write_failure(&self) -> Option<String> {
+        self.write_failure.lock().as_ref().map(|(_, why)| why.clone())
     }
 
     /// Whether the log can no longer be written because the disk is full.
-    pub(crate) fn out_of_space(&self) -> bool {
-        self.broken.lock().as_ref().is_some_and(|(full, _)| *full)
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.write_failure.lock().as_ref().is_some_and(|(full, _)| *full)
     }
 
     /// Whether users' commands may still enter the log; if not, why.
-    pub(crate) fn admit(&self) -> Result<(), String> {
-        self.space_for(self.length / 2)
+    pub(crate) fn check_space(&self) -> Result<(), String> {
+        self.check_free_bytes(self.length / 2)
     }
 
     /// Whether entries that may use part of the reserve can still enter the log: commands that free space, and
     /// whatever a leader sends.
-    pub(crate) fn admit_reserved(&self) -> Result<(), String> {
-        self.space_for(self.length / 4)
+    pub(crate) fn check_reserved_space(&self) -> Result<(), String> {
+        self.check_free_bytes(self.length / 4)
     }
 
-    fn space_for(&self, reserve: u64) -> Result<(), String> {
-        if let Some(why) = self.broken() {
+    fn check_free_bytes(&self, reserve: u64) -> Result<(), String> {
+        if let Some(why) = self.write_failure() {
             return Err(why);
         }
         match &*self.state.lock() {
-            State::Failed(_, why) if self.space.load(Ordering::Relaxed) < reserve => Err(why.clone()),
+            State::Failed(_, why) if self.free_bytes.load(Ordering::Relaxed) < reserve => Err(why.clone()),
             State::Failed(..) | State::Creating | State::Ready(_) => Ok(()),
             State::Stopped => Err("the log is closed".into()),
         }
@@ -187,14 +187,14 @@ fn into_io(error: Error) -> io::Error {
 }
 
 /// Creates a file of zeros that is completely on disk, or none.
-pub(crate) fn make(dir: &Path, path: &Path, length: u64) -> io::Result<()> {
+pub(crate) fn create_zeroed_file(dir: &Path, path: &Path, length: u64) -> io::Result<()> {
     let temporary = dir.join("spare.new");
     let created = (|| {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        let zeros = vec![0; BLOCK];
+        let zeros = vec![0; ZERO_BLOCK_BYTES];
         let mut left = length;
         while left > 0 {
-            let part = left.min(BLOCK as u64);
+            let part = left.min(ZERO_BLOCK_BYTES as u64);
             file.write_all(&zeros[..usize::try_from(part).expect("a block is small")])?;
             left -= part;
         }

@@ -45,11 +45,11 @@ pub(crate) struct Shared {
     metrics: Metrics,
     latest: Mutex<AppliedState>,
     /// Index of the last entry in the snapshot on disk.
-    saved: Mutex<u64>,
+    saved_index: Mutex<u64>,
     /// Whether the snapshot on disk is the one that the engine will ask for next.
-    prepared: AtomicBool,
+    is_prepared: AtomicBool,
     /// Serialises writers of the snapshot file.
-    writing: tokio::sync::Mutex<()>,
+    write_lock: tokio::sync::Mutex<()>,
 }
 
 /// The state machine that openraft drives.
@@ -60,9 +60,9 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     state: ClusterState,
     /// Last entry that was not about a single instance.
-    settings: Version,
+    settings_version: Version,
     /// Whether the batch so far has only changed configurations of instances.
-    only_edits: bool,
+    has_only_edits: bool,
     /// Index of the last entry that has raised the feature level since the start of this program, or 0.
     level_raised_at: u64,
     watchers: Watchers,
@@ -82,17 +82,17 @@ impl StateMachine {
             dir,
             metrics,
             latest: Mutex::default(),
-            saved: Mutex::new(saved),
-            prepared: AtomicBool::new(false),
-            writing: tokio::sync::Mutex::default(),
+            saved_index: Mutex::new(saved),
+            is_prepared: AtomicBool::new(false),
+            write_lock: tokio::sync::Mutex::default(),
         };
         let mut state_machine = StateMachine {
             shared: Arc::new(shared),
             applied: meta.last_log_id,
             membership: meta.last_membership,
             state,
-            settings: Version(saved),
-            only_edits: false,
+            settings_version: Version(saved),
+            has_only_edits: false,
             level_raised_at: 0,
             watchers: Watchers::new(channels),
         };
@@ -114,12 +114,12 @@ impl StateMachine {
             EntryPayload::Blank => None,
             EntryPayload::Normal(request) => Some(self.apply_request(&request, index)?),
             EntryPayload::Membership(membership) => {
-                self.settings = Version(index);
+                self.settings_version = Version(index);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 None
             }
         };
-        self.only_edits &= answer.is_some();
+        self.has_only_edits &= answer.is_some();
         self.applied = Some(entry.log_id);
         Ok(Outcome(answer))
     }
@@ -128,24 +128,24 @@ impl StateMachine {
         // Skipping an unreadable command would make replicas diverge: better to stop.
         let command = request.decode().map_err(io::Error::other)?;
         if !matches!(command, Command::Instance(_)) {
-            self.settings = Version(index);
+            self.settings_version = Version(index);
         }
-        self.only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
+        self.has_only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
         let level = self.state.feature_level;
-        let was_initialised = self.state.initialised();
+        let was_initialised = self.state.is_initialised();
         let answer = self.state.apply(&command).map(|()| Applied { version: Version(index) });
         if was_initialised && self.state.feature_level > level {
             self.level_raised_at = index;
         }
         if let Some(id) = request.id() {
-            self.watchers.channels.proposals.applied(id, index, &answer);
+            self.watchers.channels.proposals.record_applied(id, index, &answer);
         }
         Ok(answer)
     }
 
     fn publish(&mut self) {
         self.store_view();
-        self.watchers.wake(self.settings, false);
+        self.watchers.wake(self.settings_version, false);
     }
 
     /// Makes the state visible to readers without waking those who wait for it.
@@ -169,7 +169,8 @@ impl StateMachine {
         };
         let previous = std::mem::replace(&mut *self.shared.latest.lock(), latest);
         debug_assert!(
-            *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
+            *self.watchers.channels.settings.borrow() != self.settings_version
+                || has_same_settings(&previous.state, &state),
             "a command for an instance changed a setting at {index} without notifying watchers"
         );
         self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
@@ -180,12 +181,12 @@ impl StateMachine {
 /// Whether everything is the same that is watched with [`Cluster::settings_changed_since`].
 ///
 /// [`Cluster::settings_changed_since`]: basalt_model::Cluster::settings_changed_since
-fn same_settings(a: &ClusterState, b: &ClusterState) -> bool {
+fn has_same_settings(a: &ClusterState, b: &ClusterState) -> bool {
     // Only the holders of images are compared: each start from an image changes its time of last use.
-    let held =
+    let image_holders =
         |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
-    let held_before: Vec<_> = held(a);
-    let held_now: Vec<_> = held(b);
+    let held_before: Vec<_> = image_holders(a);
+    let held_now: Vec<_> = image_holders(b);
     a.secrets == b.secrets
         && a.feature_level == b.feature_level
         && a.config == b.config
@@ -210,7 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut answers = Vec::new();
-        self.only_edits = true;
+        self.has_only_edits = true;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let outcome = self.apply_entry(entry)?;
@@ -225,9 +226,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             responder.send(outcome);
         }
         if let Some(applied) = &self.applied {
-            self.watchers.channels.proposals.reached(*applied.committed_leader_id());
+            self.watchers.channels.proposals.record_leader_reached(*applied.committed_leader_id());
         }
-        self.watchers.wake(self.settings, self.only_edits);
+        self.watchers.wake(self.settings_version, self.has_only_edits);
         Ok(())
     }
 
@@ -238,17 +239,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {
         let shared = Arc::clone(&self.shared);
         // Held until the state is published: a waiting writer would otherwise replace the snapshot by an older one.
-        let _lock = shared.writing.lock().await;
+        let _lock = shared.write_lock.lock().await;
         let dir = shared.dir.clone();
         let announced = meta.clone();
         let work =
             basalt_runtime::spawn_blocking("raft-snapshot-install", move || snapshot::install(&dir, &file, &announced));
         self.state = work.await.map_err(io::Error::other)??;
-        self.watchers.channels.proposals.skipped();
+        self.watchers.channels.proposals.abandon_all();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.settings = Version(self.applied.as_ref().map_or(0, |id| id.index()));
-        *self.shared.saved.lock() = self.applied.as_ref().map_or(0, |id| id.index());
+        self.settings_version = Version(self.applied.as_ref().map_or(0, |id| id.index()));
+        *self.shared.saved_index.lock() = self.applied.as_ref().map_or(0, |id| id.index());
         self.publish();
         Ok(())
     }
@@ -272,7 +273,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         // The snapshot is normally prepared already. A full disk is harmless there, whereas a failure here stops the
         // engine.
-        let prepared = self.0.prepared.swap(false, Ordering::AcqRel);
+        let prepared = self.0.is_prepared.swap(false, Ordering::AcqRel);
         if !prepared || open_snapshot(&self.0.dir).await?.is_none() {
             self.write().await?;
         }
@@ -286,32 +287,32 @@ impl Snapshots {
     }
 
     /// Index of the last entry in the snapshot on disk.
-    pub(crate) fn saved(&self) -> u64 {
-        *self.0.saved.lock()
+    pub(crate) fn saved_index(&self) -> u64 {
+        *self.0.saved_index.lock()
     }
 
     /// Number of entries applied since the snapshot on disk.
-    pub(crate) fn behind(&self) -> u64 {
+    pub(crate) fn unsaved_entries(&self) -> u64 {
         let applied = self.latest().applied.as_ref().map_or(0, |id| id.index());
-        applied.saturating_sub(self.saved())
+        applied.saturating_sub(self.saved_index())
     }
 
     /// Whether the snapshot on disk lacks a rise of the feature level, so that a restart would replay entries under the
     /// rules of an earlier level.
     pub(crate) fn lacks_level_rise(&self) -> bool {
-        self.latest().level_raised_at > self.saved()
+        self.latest().level_raised_at > self.saved_index()
     }
 
     /// Writes the snapshot that the engine will ask for next.
     pub(crate) async fn prepare(&self) -> io::Result<()> {
         self.write().await?;
-        self.0.prepared.store(true, Ordering::Release);
+        self.0.is_prepared.store(true, Ordering::Release);
         Ok(())
     }
 
     /// Writes a snapshot of the current state.
     async fn write(&self) -> io::Result<()> {
-        let _lock = self.0.writing.lock().await;
+        let _lock = self.0.write_lock.lock().await;
         let latest = self.latest();
         let dir = self.0.dir.clone();
         let index = latest.applied.as_ref().map_or(0, |id| id.index());
@@ -321,7 +322,7 @@ impl Snapshots {
         let written = written.await.map_err(io::Error::other).and_then(|written| written);
         match &written {
             Ok(()) => {
-                let mut saved = self.0.saved.lock();
+                let mut saved = self.0.saved_index.lock();
                 *saved = index.max(*saved);
                 self.0.metrics.snapshots.inc();
             }

@@ -17,12 +17,12 @@ use tracing::{debug, error};
 
 use super::queue::{Op, Queue, Reply};
 use super::segment::{self, Head, Kind};
-use super::spare::Spare;
+use super::spare::SpareSegment;
 use crate::metrics::Metrics;
 use crate::types::{IoFlushed, LogId, Vote};
 
 /// Waiting operations are not added to a commit beyond this size.
-const MAX_COMMIT: usize = 1 << 20;
+const MAX_COMMIT_BYTES: usize = 1 << 20;
 
 enum Caller {
     Flushed(IoFlushed),
@@ -44,7 +44,7 @@ impl Caller {
 pub(crate) struct FullSegment {
     pub(crate) path: PathBuf,
     /// Greatest index of its entries.
-    pub(crate) last: Option<u64>,
+    pub(crate) last_index: Option<u64>,
 }
 
 /// The segment being written.
@@ -55,7 +55,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) head: Head,
     pub(crate) offset: u64,
     pub(crate) length: u64,
-    pub(crate) last: Option<u64>,
+    pub(crate) last_index: Option<u64>,
 }
 
 /// The log's state other than its entries. It is repeated in each new segment, so that older ones can be deleted.
@@ -69,10 +69,10 @@ pub(crate) struct HardState {
 pub(crate) struct Writer {
     pub(crate) dir: PathBuf,
     pub(crate) current: ActiveSegment,
-    pub(crate) old: std::collections::VecDeque<FullSegment>,
+    pub(crate) full_segments: std::collections::VecDeque<FullSegment>,
     pub(crate) next_sequence: u64,
     pub(crate) hard_state: HardState,
-    pub(crate) spare: Arc<Spare>,
+    pub(crate) spare: Arc<SpareSegment>,
     pub(crate) metrics: Metrics,
 }
 
@@ -90,13 +90,13 @@ impl Writer {
         let _close_queue = CloseQueueOnDrop(queue);
         while let Some(first) = queue.pop() {
             let mut batch = Batch::default();
-            self.take(first, &mut batch);
-            while batch.payload.len() < MAX_COMMIT && !batch.stop {
+            self.add_to_batch(first, &mut batch);
+            while batch.payload.len() < MAX_COMMIT_BYTES && !batch.should_stop {
                 let Some(op) = queue.try_pop() else { break };
-                self.take(op, &mut batch);
+                self.add_to_batch(op, &mut batch);
             }
-            let stop = batch.stop;
-            if let Err(failed) = queue.track(|| self.commit(batch)) {
+            let stop = batch.should_stop;
+            if let Err(failed) = queue.track_write(|| self.commit(batch)) {
                 error!(error = %failed, path = %self.current.path.display(), "the replicated log cannot be written");
                 // Answers all later operations with the error.
                 refuse_all(queue, &failed);
@@ -108,34 +108,34 @@ impl Writer {
         }
     }
 
-    fn take(&mut self, op: Op, batch: &mut Batch) {
+    fn add_to_batch(&mut self, op: Op, batch: &mut Batch) {
         match op {
             Op::Entries { records, last, done } => {
                 batch.payload.extend_from_slice(&records);
-                batch.last = Some(batch.last.map_or(last, |l| l.max(last)));
-                batch.done.push(Caller::Flushed(done));
+                batch.last_index = Some(batch.last_index.map_or(last, |l| l.max(last)));
+                batch.callers.push(Caller::Flushed(done));
             }
             Op::Vote(vote, reply) => {
-                batch.record(Kind::Vote, &vote);
+                batch.add_record(Kind::Vote, &vote);
                 self.hard_state.vote = Some(vote);
-                batch.done.push(Caller::Reply(reply));
+                batch.callers.push(Caller::Reply(reply));
             }
             Op::Truncate(after, reply) => {
-                batch.record(Kind::Truncate, &after);
-                batch.done.push(Caller::Reply(reply));
+                batch.add_record(Kind::Truncate, &after);
+                batch.callers.push(Caller::Reply(reply));
             }
             Op::Purge(upto, reply) => {
-                batch.record(Kind::Purge, &upto);
+                batch.add_record(Kind::Purge, &upto);
                 self.hard_state.purged = Some(upto);
-                batch.done.push(Caller::Reply(reply));
+                batch.callers.push(Caller::Reply(reply));
             }
             Op::Committed(committed) => {
                 self.hard_state.committed = Some(committed);
                 batch.committed = Some(committed);
             }
             Op::Stop(reply) => {
-                batch.stop = true;
-                batch.done.push(Caller::Reply(reply));
+                batch.should_stop = true;
+                batch.callers.push(Caller::Reply(reply));
             }
         }
     }
@@ -143,7 +143,7 @@ impl Writer {
     /// Writes and syncs one frame, then notifies all callers.
     fn commit(&mut self, mut batch: Batch) -> io::Result<()> {
         if let Some(committed) = batch.committed {
-            batch.record(Kind::Committed, &committed);
+            batch.add_record(Kind::Committed, &committed);
         }
         let written = match batch.error.take() {
             Some(error) => Err(error),
@@ -153,9 +153,9 @@ impl Writer {
         match &written {
             Ok(()) => self.remove_purged_segments(),
             // Before the callers are notified: the engine then stops, and the cause decides whether it is restarted.
-            Err(error) => self.spare.fail(error),
+            Err(error) => self.spare.record_write_failure(error),
         }
-        for caller in batch.done {
+        for caller in batch.callers {
             caller.notify(written.as_ref().copied().map_err(clone_error));
         }
         written
@@ -178,8 +178,8 @@ impl Writer {
         self.current.file.write_all_at(&bytes, self.current.offset)?;
         self.current.file.sync_data()?;
         self.current.offset += bytes.len() as u64;
-        self.current.last = self.current.last.max(batch.last);
-        self.spare.set_space(self.current.length - self.current.offset);
+        self.current.last_index = self.current.last_index.max(batch.last_index);
+        self.spare.set_free_bytes(self.current.length - self.current.offset);
         self.metrics.fsync_seconds.observe(began.elapsed().as_secs_f64());
         Ok(())
     }
@@ -202,28 +202,28 @@ impl Writer {
         let number = self.current.head.number + 1;
         let path = segment_path(&self.dir, number);
         let repeated = self.hard_state_payload()?.len();
-        let length = self.spare.take(&path, (segment::HEAD + segment::frame_size(repeated)) as u64 + needed)?;
+        let length = self.spare.take(&path, (segment::HEAD_BYTES + segment::frame_size(repeated)) as u64 + needed)?;
         let file = open_segment(&path)?;
         debug!(number, "a new log segment");
         let head = Head { number, salt: rand::random(), first_sequence: self.next_sequence };
-        let next = ActiveSegment { file, path, head, offset: 0, length, last: None };
+        let next = ActiveSegment { file, path, head, offset: 0, length, last_index: None };
         let full = std::mem::replace(&mut self.current, next);
-        self.old.push_back(FullSegment { path: full.path, last: full.last });
+        self.full_segments.push_back(FullSegment { path: full.path, last_index: full.last_index });
         Ok(())
     }
 
     /// Deletes the oldest segments as long as they hold nothing but purged entries.
     fn remove_purged_segments(&mut self) {
         let purged = self.hard_state.purged.as_ref().map(|id| id.index());
-        while let Some(first) = self.old.front()
-            && (first.last.is_none() || first.last <= purged)
+        while let Some(first) = self.full_segments.front()
+            && (first.last_index.is_none() || first.last_index <= purged)
         {
             if let Err(error) = fs::remove_file(&first.path) {
                 // This only costs space, and is retried after the next commit.
                 error!(%error, path = %first.path.display(), "an old log segment cannot be removed");
                 return;
             }
-            self.old.pop_front();
+            self.full_segments.pop_front();
         }
     }
 }
@@ -241,15 +241,15 @@ impl Drop for CloseQueueOnDrop<'_> {
 #[derive(Default)]
 struct Batch {
     payload: Vec<u8>,
-    last: Option<u64>,
-    done: Vec<Caller>,
+    last_index: Option<u64>,
+    callers: Vec<Caller>,
     error: Option<io::Error>,
     committed: Option<LogId>,
-    stop: bool,
+    should_stop: bool,
 }
 
 impl Batch {
-    fn record(&mut self, kind: Kind, value: &impl serde::Serialize) {
+    fn add_record(&mut self, kind: Kind, value: &impl serde::Serialize) {
         if let Err(error) = segment::put_record(&mut self.payload, kind, value) {
             self.error.get_or_insert(error);
         }

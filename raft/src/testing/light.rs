@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basalt_model::level::FEATURE_LEVEL;
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use openraft::raft::StreamAppendError;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_rustls::server::TlsStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::core::{MAX_FETCH, relays};
+use crate::core::{MAX_FETCHED_ENTRIES, relays};
 use crate::handle::RaftCluster;
 use crate::transport::convert::{decode, encode};
 use crate::transport::dialer::Dialer;
@@ -50,7 +50,7 @@ impl LightMember {
     /// Creates a member that shows the state of `replica`. Fails if the key or a certificate of `identity` is invalid.
     pub fn new(identity: &NodeIdentity, replica: Arc<RaftCluster>) -> Result<Arc<Self>, Error> {
         let me = identity.node_id;
-        let view = replica.views();
+        let view = replica.subscribe_views();
         let dialer = Dialer::new(me, view, &*tls::client_config(identity)?, watch::Sender::default());
         Ok(Arc::new(LightMember { me, replica, dialer, last: AtomicU64::new(0), contact: Mutex::new(Instant::now()) }))
     }
@@ -98,7 +98,7 @@ impl LightMember {
         let meta: SnapshotMeta = decode(&head.meta)?;
         self.last.fetch_max(meta.last_log_id.map_or(0, |id| id.index()), Ordering::Relaxed);
         Ok(tonic::Response::new(Reply {
-            body: encode(&SnapshotResponse::new(decode(level::either(&head.vote, &head.gated_vote))?))?,
+            body: encode(&SnapshotResponse::new(decode(level::used_field(&head.vote, &head.gated_vote))?))?,
         }))
     }
 
@@ -135,7 +135,7 @@ impl LightMember {
 
     /// Makes one attempt, and returns the index of the entry.
     async fn forward(&self, command: &Command) -> Result<u64, Status> {
-        let leader = self.standing().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
+        let leader = self.raft_status().leader.ok_or_else(|| Status::unavailable("no leader is known"))?.0;
         let request = Request::encode(command, None).map_err(|error| Status::internal(error.to_string()))?;
         let feature_level = command.feature_level();
         let command = request.as_bytes().clone();
@@ -146,7 +146,7 @@ impl LightMember {
         if !matches!(reply.outcome, Some(propose_reply::Outcome::Applied(_))) {
             return Err(Status::aborted(format!("{:?}", reply.outcome)));
         }
-        if (1..=MAX_FETCH).contains(&reply.index.saturating_sub(self.received().0)) {
+        if (1..=MAX_FETCHED_ENTRIES).contains(&reply.index.saturating_sub(self.received().0)) {
             // The leader refuses this while the member is a learner.
             let _ = self.follow(leader, Purpose::Proposal, Some(reply.index)).await;
         }
@@ -178,7 +178,7 @@ impl Cluster for LightMember {
         self.replica.settings_changed_since(version).await
     }
 
-    fn standing(&self) -> Standing {
-        Standing { me: self.me, ..self.replica.standing() }
+    fn raft_status(&self) -> RaftStatus {
+        RaftStatus { me: self.me, ..self.replica.raft_status() }
     }
 }

@@ -93,10 +93,10 @@ impl PeerNetwork {
         purpose: Purpose,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Unreachable<TypeConfig>> {
-        let late = || Err(Status::deadline_exceeded(format!("no answer within {limit:?}")));
-        let ended = timeout(limit, call).await.unwrap_or_else(|_| late());
-        self.dialer.record(self.target, purpose, ended.as_ref().map(|_| ()));
-        ended.map_err(|status| unreachable(&status))
+        let timeout_error = || Err(Status::deadline_exceeded(format!("no answer within {limit:?}")));
+        let ended = timeout(limit, call).await.unwrap_or_else(|_| timeout_error());
+        self.dialer.record_outcome(self.target, purpose, ended.as_ref().map(|_| ()));
+        ended.map_err(|status| unreachable_error(&status))
     }
 
     /// Sends `requests`, and returns the stream of answers, which ends after the first rejection or error.
@@ -110,7 +110,7 @@ impl PeerNetwork {
         let target = self.target;
         let purpose = self.purpose;
         let address = self.address.as_str();
-        let opened = self.link.get_mut().open(dialer.generation(), || dialer.frames(target, address)).await;
+        let opened = self.link.get_mut().open(dialer.tls_generation(), || dialer.connect_frames(target, address)).await;
         let pipeline =
             opened.and_then(|connection| Pipeline::start(dialer, target, address, connection, first, requests));
         Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {
@@ -118,19 +118,19 @@ impl PeerNetwork {
                 Ok(mut pipeline) => (pipeline.next().await.transpose()?, Some(Ok(pipeline))),
                 Err(status) => (Err(status), None),
             };
-            dialer.record(target, purpose, answer.as_ref().map(drop));
+            dialer.record_outcome(target, purpose, answer.as_ref().map(drop));
             // After a conflict, a higher vote or a failure, the engine begins a new stream.
             let rest = if matches!(answer, Ok(Ok(_))) { rest } else { None };
             let answer = match answer {
                 Ok(progress) => Ok(progress.map_err(Into::into)),
-                Err(status) => Err(RPCError::Unreachable(unreachable(&status))),
+                Err(status) => Err(RPCError::Unreachable(unreachable_error(&status))),
             };
             Some((answer, rest))
         }))
     }
 }
 
-fn unreachable(status: &Status) -> Unreachable<TypeConfig> {
+fn unreachable_error(status: &Status) -> Unreachable<TypeConfig> {
     Unreachable::from_string(format!("{}: {}", status.code(), status.message()))
 }
 
@@ -219,7 +219,8 @@ fn chunks(head: SnapshotHead, file: SnapshotFile) -> impl Stream<Item = Snapshot
     let head = SnapshotChunk { part: Some(Part::Head(head)) };
     let data = stream::unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();
-        let read = basalt_runtime::spawn_blocking("raft-snapshot-send", move || reader.chunk(offset, CHUNK_SIZE)).await;
+        let read =
+            basalt_runtime::spawn_blocking("raft-snapshot-send", move || reader.read_chunk(offset, CHUNK_SIZE)).await;
         match read {
             Ok(Ok(chunk)) if chunk.is_empty() => None,
             Ok(Ok(chunk)) => {

@@ -31,10 +31,10 @@ use super::link::{Connecting, Connection};
 use super::outage::Outages;
 use super::proto::raft_client::RaftClient;
 use super::proto::{Message, ReadIndexRequest};
-use super::{MAX_MESSAGE, Purpose, removed};
+use super::{MAX_MESSAGE_BYTES, Purpose, removed};
 use crate::{pki, tls};
 
-const GRPC: &[u8] = b"h2";
+const GRPC_PROTOCOL: &[u8] = b"h2";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// How long entries are sent to a member without delay after it has forwarded a request. A commit takes less.
@@ -46,12 +46,12 @@ pub(crate) struct Dialer {
     pub(super) me: NodeId,
     view: watch::Receiver<StateView>,
     /// TLS settings that offer only gRPC, and those that offer only frames.
-    grpc: Arc<Settings>,
-    frames: Arc<Settings>,
+    grpc: Arc<TlsSettings>,
+    frames: Arc<TlsSettings>,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
     outages: Outages,
     /// For each member, the time until which a caller on it is assumed to wait for entries.
-    waiting: Mutex<BTreeMap<u64, watch::Sender<Instant>>>,
+    urgent_until: Mutex<BTreeMap<u64, watch::Sender<Instant>>>,
     /// Members without a vote.
     pub(crate) learners: ArcSwap<BTreeSet<u64>>,
     removed: watch::Sender<bool>,
@@ -59,16 +59,16 @@ pub(crate) struct Dialer {
 
 /// TLS settings that can be replaced, and the handshakes that use them.
 #[derive(Debug)]
-struct Settings {
+struct TlsSettings {
     config: ArcSwap<ClientConfig>,
     /// How often the settings were replaced.
     generation: AtomicU64,
     handshakes: tls::Handshakes,
 }
 
-impl Settings {
+impl TlsSettings {
     fn new(config: Arc<ClientConfig>) -> Arc<Self> {
-        Arc::new(Settings {
+        Arc::new(TlsSettings {
             config: ArcSwap::new(config),
             generation: AtomicU64::new(0),
             handshakes: tls::Handshakes::default(),
@@ -92,11 +92,11 @@ impl Dialer {
         Dialer {
             me,
             view,
-            grpc: Settings::new(offering(tls, GRPC)),
-            frames: Settings::new(offering(tls, tls::FRAMES)),
+            grpc: TlsSettings::new(with_protocol(tls, GRPC_PROTOCOL)),
+            frames: TlsSettings::new(with_protocol(tls, tls::FRAMES_PROTOCOL)),
             channels: Mutex::default(),
             outages: Outages::default(),
-            waiting: Mutex::default(),
+            urgent_until: Mutex::default(),
             learners: ArcSwap::default(),
             removed,
         }
@@ -105,8 +105,8 @@ impl Dialer {
     /// Replaces the TLS settings, and returns once no handshake uses the old ones. Calls that are under way finish on their
     /// connections.
     pub(crate) async fn replace_tls_config(&self, tls: &ClientConfig) {
-        self.grpc.replace(offering(tls, GRPC)).await;
-        self.frames.replace(offering(tls, tls::FRAMES)).await;
+        self.grpc.replace(with_protocol(tls, GRPC_PROTOCOL)).await;
+        self.frames.replace(with_protocol(tls, tls::FRAMES_PROTOCOL)).await;
         self.channels.lock().clear();
     }
 
@@ -117,13 +117,13 @@ impl Dialer {
     }
 
     /// Rises when the TLS settings for frames are replaced. Members will soon refuse connections of an earlier generation.
-    pub(super) fn generation(&self) -> u64 {
+    pub(super) fn tls_generation(&self) -> u64 {
         self.frames.generation.load(Ordering::SeqCst)
     }
 
     /// Opens a connection for frames to member `id`.
-    pub(super) fn frames(&self, id: u64, fallback_address: &str) -> Connecting {
-        let generation = self.generation();
+    pub(super) fn connect_frames(&self, id: u64, fallback_address: &str) -> Connecting {
+        let generation = self.tls_generation();
         let connecting = dial(Arc::clone(&self.frames), id, self.address(id, fallback_address));
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
@@ -134,14 +134,14 @@ impl Dialer {
 
     /// Suspends the batching of entries for member `id` briefly, because a caller on that member waits for them.
     pub(crate) fn mark_urgent(&self, id: u64) {
-        if let Some(waiting) = self.waiting.lock().get(&id) {
+        if let Some(waiting) = self.urgent_until.lock().get(&id) {
             waiting.send_replace(Instant::now() + URGENT_PERIOD);
         }
     }
 
     /// Watches the time until which entries for member `id` are sent without delay.
-    pub(super) fn waiting(&self, id: u64) -> watch::Receiver<Instant> {
-        let mut waiting = self.waiting.lock();
+    pub(super) fn subscribe_urgent_until(&self, id: u64) -> watch::Receiver<Instant> {
+        let mut waiting = self.urgent_until.lock();
         waiting.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
     }
 
@@ -162,7 +162,9 @@ impl Dialer {
                 channel
             }
         };
-        Ok(RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+        Ok(RaftClient::new(channel)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
     /// Closes a connection once its calls have ended.
@@ -199,7 +201,7 @@ impl Dialer {
             let mut client = self.client(id, &address, Purpose::Heartbeat)?;
             // Any call would do; a member that does not lead refuses this one at once.
             let answer = client.read_index(self.read_index_request()).await.map(drop);
-            self.record(id, Purpose::Heartbeat, answer.as_ref().copied());
+            self.record_outcome(id, Purpose::Heartbeat, answer.as_ref().copied());
             answer
         });
         // Members that cannot be reached now are tried again in the next round, and by the vote itself.
@@ -220,7 +222,7 @@ impl Dialer {
     }
 
     /// Records the outcome of a periodic call, such as replication or a heartbeat, for the logging of outages.
-    pub(super) fn record(&self, target: u64, purpose: Purpose, outcome: Result<(), &Status>) {
+    pub(super) fn record_outcome(&self, target: u64, purpose: Purpose, outcome: Result<(), &Status>) {
         if let Err(status) = outcome {
             self.report_failure(target, status);
         }
@@ -229,7 +231,7 @@ impl Dialer {
 
     /// Logs a failed call. If the refusal says that this member was removed from the cluster, publishes that.
     pub(crate) fn report_failure(&self, target: u64, status: &Status) {
-        if removed::is_refusal(status) {
+        if removed::is_removal_error(status) {
             let first = !self.removed.send_replace(true);
             if first {
                 warn!(by = target, "this member was removed from the cluster");
@@ -240,14 +242,14 @@ impl Dialer {
 }
 
 /// Returns settings that offer only one protocol.
-fn offering(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
+fn with_protocol(tls: &ClientConfig, protocol: &[u8]) -> Arc<ClientConfig> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(tls)
 }
 
 /// Opens a TLS connection to member `id`.
-async fn dial(settings: Arc<Settings>, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
+async fn dial(settings: Arc<TlsSettings>, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
     let _handshake = settings.handshakes.begin();
     let tls = TlsConnector::from(settings.config.load_full());
     let connected = timeout(CONNECT_TIMEOUT, async {
@@ -255,6 +257,6 @@ async fn dial(settings: Arc<Settings>, id: u64, address: String) -> io::Result<T
         tcp.set_nodelay(true)?;
         tls.connect(pki::node_server_name(NodeId(id)), tcp).await
     });
-    let late = || format!("no connection to {address} within {CONNECT_TIMEOUT:?}");
-    connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late()))?
+    let timeout_message = || format!("no connection to {address} within {CONNECT_TIMEOUT:?}");
+    connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timeout_message()))?
 }

@@ -15,7 +15,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tonic::Status;
 
-use super::MAX_MESSAGE;
+use super::MAX_MESSAGE_BYTES;
 
 /// After this idle time, and then at this interval, the kernel checks that the remote host is still reachable.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -30,12 +30,14 @@ impl Frames {
         sockopt::set_socket_keepalive(socket, true)?;
         sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
         sockopt::set_tcp_keepintvl(socket, KEEPALIVE)?;
-        Ok(Frames(LengthDelimitedCodec::builder().max_frame_length(MAX_MESSAGE).new_framed(stream)))
+        Ok(Frames(LengthDelimitedCodec::builder().max_frame_length(MAX_MESSAGE_BYTES).new_framed(stream)))
     }
 
     /// Queues a message; it is written while [`Frames::receive`] waits. The caller limits how much it queues.
     pub(crate) fn queue(&mut self, message: &impl prost::Message) -> Result<(), Status> {
-        self.0.start_send_unpin(bytes::Bytes::from(message.encode_to_vec())).map_err(|error| broken(&error))
+        self.0
+            .start_send_unpin(bytes::Bytes::from(message.encode_to_vec()))
+            .map_err(|error| broken_connection_error(&error))
     }
 
     /// Waits for the next message. Cancel-safe.
@@ -45,7 +47,7 @@ impl Frames {
             Poll::Ready(Ok(())) | Poll::Pending => self.0.poll_next_unpin(context),
         });
         let frame = frame.await.ok_or_else(|| Status::unavailable("the connection was closed"))?;
-        let frame = frame.map_err(|error| broken(&error))?.freeze();
+        let frame = frame.map_err(|error| broken_connection_error(&error))?.freeze();
         M::decode(frame).map_err(|error| Status::invalid_argument(format!("a message cannot be read: {error}")))
     }
 
@@ -58,6 +60,6 @@ impl Frames {
     }
 }
 
-fn broken(error: &io::Error) -> Status {
+fn broken_connection_error(error: &io::Error) -> Status {
     Status::unavailable(format!("the connection broke: {error}"))
 }

@@ -27,7 +27,7 @@ impl Content {
 }
 
 /// Returns the field that the sender has used.
-pub(crate) fn either<'a>(plain: &'a [u8], gated: &'a [u8]) -> &'a [u8] {
+pub(crate) fn used_field<'a>(plain: &'a [u8], gated: &'a [u8]) -> &'a [u8] {
     if gated.is_empty() { plain } else { gated }
 }
 
@@ -58,7 +58,7 @@ mod tests {
             let vote = Vote::new(3, 1);
             let content = Content::new(encode(&vote).unwrap(), cluster_level);
             assert_eq!(decode::<Vote>(&content.plain).is_ok(), takes_part);
-            assert_eq!(decode::<Vote>(either(&content.plain, &content.gated)).unwrap(), vote);
+            assert_eq!(decode::<Vote>(used_field(&content.plain, &content.gated)).unwrap(), vote);
         }
     }
 }

@@ -34,7 +34,7 @@ impl Link {
         generation: u64,
         connect: impl Fn() -> Connecting,
     ) -> Result<&mut Connection, Status> {
-        if matches!(self, Link::Open(connection) if !connection.usable || connection.generation < generation) {
+        if matches!(self, Link::Open(connection) if !connection.is_usable || connection.generation < generation) {
             *self = Link::Closed;
         }
         loop {
@@ -59,14 +59,14 @@ pub(super) struct Connection {
     unanswered: VecDeque<usize>,
     /// When the oldest of them times out.
     deadline: Instant,
-    usable: bool,
+    is_usable: bool,
     /// The generation of the TLS settings with which it was opened.
     pub(super) generation: u64,
 }
 
 impl Connection {
     pub(super) fn new(frames: Frames, generation: u64) -> Self {
-        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), usable: true, generation }
+        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), is_usable: true, generation }
     }
 
     /// Number of messages without an answer.
@@ -79,42 +79,42 @@ impl Connection {
         self.unanswered.iter().sum()
     }
 
-    /// Queues a message; it is written while [`Connection::reply`] waits.
+    /// Queues a message; it is written while [`Connection::receive_reply`] waits.
     pub(super) fn send(&mut self, message: &Message) -> Result<(), Status> {
         self.frames.queue(message)?;
         self.unanswered.push_back(message.content().len());
         if self.unanswered.len() == 1 {
-            self.deadline = Instant::now() + self.limit();
+            self.deadline = Instant::now() + self.reply_timeout();
         }
         Ok(())
     }
 
     /// Time limit for the answer to the oldest message.
-    fn limit(&self) -> Duration {
+    fn reply_timeout(&self) -> Duration {
         REPLY_TIMEOUT + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
     }
 
     /// Waits for the answer to the oldest message or, without one, until the connection breaks. Cancel-safe.
-    pub(super) async fn reply(&mut self) -> Result<Progress, Status> {
-        let limit = self.limit();
-        let late = |_| Err(Status::deadline_exceeded(format!("no reply within {limit:.0?}")));
+    pub(super) async fn receive_reply(&mut self) -> Result<Progress, Status> {
+        let limit = self.reply_timeout();
+        let timeout_error = |_| Err(Status::deadline_exceeded(format!("no reply within {limit:.0?}")));
         let reply = if self.unanswered.is_empty() {
             self.frames.receive().await
         } else {
-            timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(late)
+            timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(timeout_error)
         };
         self.unanswered.pop_front();
-        self.deadline = Instant::now() + self.limit();
-        let progress = reply.and_then(progress);
-        self.usable &= matches!(progress, Ok(Ok(_)));
+        self.deadline = Instant::now() + self.reply_timeout();
+        let progress = reply.and_then(decode_progress);
+        self.is_usable &= matches!(progress, Ok(Ok(_)));
         progress
     }
 }
 
-fn progress(reply: FrameReply) -> Result<Progress, Status> {
+fn decode_progress(reply: FrameReply) -> Result<Progress, Status> {
     match reply.outcome {
         Some(Outcome::Progress(body)) => decode(&body),
-        Some(Outcome::Refused(refusal)) if refusal.removed => Err(removed::refusal(refusal.message)),
+        Some(Outcome::Refused(refusal)) if refusal.removed => Err(removed::removal_error(refusal.message)),
         Some(Outcome::Refused(refusal)) => Err(Status::new(Code::from_i32(refusal.code), refusal.message)),
         None => Err(Status::internal("the member's response is empty")),
     }

@@ -30,7 +30,7 @@ struct Outage {
     /// The purpose of the last failed call. Calls for other purposes may keep succeeding.
     purpose: Purpose,
     since: Instant,
-    last: Instant,
+    last_failure: Instant,
     logged: Option<Kind>,
 }
 
@@ -42,10 +42,10 @@ impl Outages {
     /// Records the outcome of a call.
     pub(super) fn record(&self, member: u64, purpose: Purpose, outcome: Result<(), &Status>) {
         match outcome {
-            Ok(()) if self.answered(member, purpose) => info!("member {member} answers again"),
+            Ok(()) if self.record_success(member, purpose) => info!("member {member} answers again"),
             Ok(()) => {}
             Err(status) => {
-                if let Some(what) = self.failed(member, purpose, status, Instant::now()) {
+                if let Some(what) = self.record_failure(member, purpose, status, Instant::now()) {
                     warn!("member {member} {what}");
                 }
             }
@@ -53,22 +53,22 @@ impl Outages {
     }
 
     /// Returns what to log of a failed call, if anything.
-    fn failed(&self, target: u64, purpose: Purpose, status: &Status, now: Instant) -> Option<String> {
+    fn record_failure(&self, target: u64, purpose: Purpose, status: &Status, now: Instant) -> Option<String> {
         let silent =
             [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown].contains(&status.code());
         let kind = if silent { Kind::Silent } else { Kind::Refuses };
         let mut outages = self.0.lock();
-        let begun = || Outage { kind, purpose, since: now, last: now, logged: None };
-        let outage = outages.entry(target).or_insert_with(begun);
-        if now.duration_since(outage.last) > OUTAGE_EXPIRY {
-            *outage = begun();
+        let new_outage = || Outage { kind, purpose, since: now, last_failure: now, logged: None };
+        let outage = outages.entry(target).or_insert_with(new_outage);
+        if now.duration_since(outage.last_failure) > OUTAGE_EXPIRY {
+            *outage = new_outage();
         }
         if outage.kind != kind {
             outage.kind = kind;
             outage.since = now;
         }
         outage.purpose = purpose;
-        outage.last = now;
+        outage.last_failure = now;
         if outage.logged == Some(kind) || now.duration_since(outage.since) < MIN_LOGGED_DURATION {
             return None;
         }
@@ -81,10 +81,10 @@ impl Outages {
     }
 
     /// Returns whether an answered call ends an outage that was logged.
-    fn answered(&self, target: u64, purpose: Purpose) -> bool {
+    fn record_success(&self, target: u64, purpose: Purpose) -> bool {
         let mut outages = self.0.lock();
-        let over = |outage: &Outage| outage.purpose == purpose || purpose == Purpose::Replication;
-        match outages.get(&target).is_some_and(over) {
+        let is_over = |outage: &Outage| outage.purpose == purpose || purpose == Purpose::Replication;
+        match outages.get(&target).is_some_and(is_over) {
             true => outages.remove(&target).is_some_and(|outage| outage.logged.is_some()),
             false => false,
         }
@@ -104,19 +104,24 @@ mod tests {
         let full = Status::resource_exhausted("no space");
         let mut lines = Vec::new();
         for time in (0..5000).step_by(100) {
-            lines.extend(outages.failed(2, Purpose::Heartbeat, &down, at(time)));
-            lines.extend(outages.failed(2, Purpose::Replication, &Status::deadline_exceeded("late"), at(time + 50)));
+            lines.extend(outages.record_failure(2, Purpose::Heartbeat, &down, at(time)));
+            lines.extend(outages.record_failure(
+                2,
+                Purpose::Replication,
+                &Status::deadline_exceeded("late"),
+                at(time + 50),
+            ));
         }
         assert_eq!(lines, ["does not answer: connection refused"]);
         // It is back, but its disk is full: heartbeats succeed, entries do not.
         lines.clear();
         for time in (5000..9000).step_by(100) {
-            lines.extend(outages.failed(2, Purpose::Replication, &full, at(time)));
-            assert!(!outages.answered(2, Purpose::Heartbeat));
+            lines.extend(outages.record_failure(2, Purpose::Replication, &full, at(time)));
+            assert!(!outages.record_success(2, Purpose::Heartbeat));
         }
         assert_eq!(lines, ["refuses calls: no space"]);
-        assert!(outages.answered(2, Purpose::Replication));
-        assert!(!outages.answered(2, Purpose::Replication), "said once");
+        assert!(outages.record_success(2, Purpose::Replication));
+        assert!(!outages.record_success(2, Purpose::Replication), "said once");
     }
 
     #[test]
@@ -125,8 +130,8 @@ mod tests {
         let begun = Instant::now();
         let down = Status::unavailable("connection refused");
         for time in (0..5000).step_by(500) {
-            assert_eq!(outages.failed(2, Purpose::Heartbeat, &down, begun + Duration::from_millis(time)), None);
-            assert!(!outages.answered(2, Purpose::Heartbeat));
+            assert_eq!(outages.record_failure(2, Purpose::Heartbeat, &down, begun + Duration::from_millis(time)), None);
+            assert!(!outages.record_success(2, Purpose::Heartbeat));
         }
     }
 }

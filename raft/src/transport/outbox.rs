@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::MAX_ENTRIES;
-use crate::types::{AppendRequest, MAX_BYTES, entry_bytes};
+use crate::types::{AppendRequest, MAX_BATCH_BYTES, entry_bytes};
 
 /// Maximum number of unanswered messages: one that the follower is syncing, and the next. More would only wait for the
 /// same sync.
@@ -30,7 +30,7 @@ const LEARNER_BURST: u32 = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// It has forwarded a command or a read, whose caller waits until it has applied the result.
-    Waiting,
+    CallerWaiting,
     Voter,
     Learner,
 }
@@ -38,7 +38,7 @@ pub(super) enum Urgency {
 #[derive(Debug)]
 pub(super) struct Outbox {
     /// The message that waits, and since when.
-    held: Option<(AppendRequest, Instant)>,
+    pending: Option<(AppendRequest, Instant)>,
     /// State of the rate limit for learners: the time until which the messages sent so far, at one per `LEARNER_INTERVAL`, use
     /// it up.
     budget_used_until: Instant,
@@ -46,42 +46,43 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn new(now: Instant) -> Self {
-        Outbox { held: None, budget_used_until: now }
+        Outbox { pending: None, budget_used_until: now }
     }
 
     /// Merges a request into the waiting message. Requests must be consecutive, as in one stream of the engine.
     pub(super) fn add(&mut self, request: AppendRequest, now: Instant) {
-        match &mut self.held {
-            Some((held, _)) => {
-                held.entries.extend(request.entries);
-                held.leader_commit = request.leader_commit;
+        match &mut self.pending {
+            Some((message, _)) => {
+                message.entries.extend(request.entries);
+                message.leader_commit = request.leader_commit;
             }
-            None => self.held = Some((request, now)),
+            None => self.pending = Some((request, now)),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.held.is_none()
+        self.pending.is_none()
     }
 
     /// Whether the message is so large that nothing more should be added.
     pub(super) fn is_full(&self) -> bool {
-        self.held.as_ref().is_some_and(|(held, _)| {
-            held.entries.len() as u64 >= MAX_ENTRIES || held.entries.iter().map(entry_bytes).sum::<u64>() >= MAX_BYTES
+        self.pending.as_ref().is_some_and(|(message, _)| {
+            message.entries.len() as u64 >= MAX_ENTRIES
+                || message.entries.iter().map(entry_bytes).sum::<u64>() >= MAX_BATCH_BYTES
         })
     }
 
     /// When to send the message; `None` if there is none, or if it waits for an answer to an earlier one.
-    pub(super) fn due(&self, urgency: Urgency, unanswered: usize) -> Option<Instant> {
-        let (held, since) = self.held.as_ref()?;
-        let last = held.entries.last().map(|entry| entry.log_id);
+    pub(super) fn send_time(&self, urgency: Urgency, unanswered: usize) -> Option<Instant> {
+        let (message, since) = self.pending.as_ref()?;
+        let last = message.entries.last().map(|entry| entry.log_id);
         match urgency {
             _ if self.is_full() => Some(*since),
             _ if unanswered >= MAX_UNANSWERED => None,
-            Urgency::Waiting => Some(*since),
+            Urgency::CallerWaiting => Some(*since),
             Urgency::Voter if last.is_some() => Some(*since),
             Urgency::Voter => Some(*since + COMMIT_INDEX_DELAY),
-            Urgency::Learner if last > held.leader_commit => Some(*since + LEARNER_INTERVAL),
+            Urgency::Learner if last > message.leader_commit => Some(*since + LEARNER_INTERVAL),
             Urgency::Learner => Some(
                 self.budget_used_until
                     .checked_sub(LEARNER_INTERVAL * (LEARNER_BURST - 1))
@@ -92,11 +93,11 @@ impl Outbox {
 
     /// Takes the message, to send it now.
     pub(super) fn take(&mut self, now: Instant) -> Option<AppendRequest> {
-        let (held, _) = self.held.take()?;
+        let (message, _) = self.pending.take()?;
         // Capped, so that the many messages of a catch-up do not delay later ones.
         self.budget_used_until =
             (self.budget_used_until.max(now) + LEARNER_INTERVAL).min(now + LEARNER_INTERVAL * LEARNER_BURST);
-        Some(held)
+        Some(message)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Pipelined replication: the leader sends the next entries before the last ones are answered.
 //!
 //! ```text
-//!   leader:   engine's requests --> outbox --> [at most WINDOW unanswered] --> connection
+//!   leader:   engine's requests --> outbox --> [limit on unanswered ones] --> connection
 //!             engine's progress <-- a reply each ----------------------------- connection
 //!   follower: connection --> check, decode --> engine (syncs its log meanwhile) --> replies, in order
 //! ```
@@ -19,7 +19,7 @@ use super::convert::encode;
 use super::dialer::Dialer;
 use super::link::Connection;
 use super::outbox::{Outbox, Urgency};
-use super::{Progress, WINDOW};
+use super::{MAX_UNANSWERED_MESSAGES, Progress};
 use crate::types::AppendRequest;
 
 /// Sending pauses while this many bytes are unanswered.
@@ -35,9 +35,9 @@ pub(super) struct Pipeline<'a, S> {
     requests: Option<S>,
     outbox: Outbox,
     /// Until when a caller on the member waits.
-    waiting: watch::Receiver<Instant>,
+    urgent_until: watch::Receiver<Instant>,
     /// Number of outstanding answers that belong to an earlier, dropped stream.
-    stale: usize,
+    stale_replies: usize,
     /// The generation of the TLS settings, read once per round so that all its decisions agree.
     generation: u64,
 }
@@ -54,7 +54,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     ) -> Result<Self, Status> {
         let stale = connection.unanswered();
         let generation = connection.generation;
-        let waiting = dialer.waiting(target);
+        let waiting = dialer.subscribe_urgent_until(target);
         let outbox = Outbox::new(Instant::now());
         let mut pipeline = Pipeline {
             dialer,
@@ -63,8 +63,8 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             connection,
             requests: Some(requests),
             outbox,
-            waiting,
-            stale,
+            urgent_until: waiting,
+            stale_replies: stale,
             generation,
         };
         if pipeline.has_space() {
@@ -78,26 +78,26 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     /// The member's next answer; `None` when all requests have been answered.
     pub(super) async fn next(&mut self) -> Result<Option<Progress>, Status> {
         while self.requests.is_some() || !self.outbox.is_empty() || self.connection.unanswered() > 0 {
-            self.generation = self.dialer.generation();
+            self.generation = self.dialer.tls_generation();
             if self.has_outdated_certificate() && self.connection.unanswered() == 0 {
-                *self.connection = self.dialer.frames(self.target, self.address).await?;
+                *self.connection = self.dialer.connect_frames(self.target, self.address).await?;
             }
             let due = self.send_if_due()?;
-            let held = due.is_some();
+            let has_pending_message = due.is_some();
             // All arms are cancel-safe: a stream keeps the items that it has not yielded.
             tokio::select! {
                 biased;
-                reply = self.connection.reply() => match (reply?, self.stale) {
+                reply = self.connection.receive_reply() => match (reply?, self.stale_replies) {
                     (progress, 0) => return Ok(Some(progress)),
-                    (Ok(_), _) => self.stale -= 1,
+                    (Ok(_), _) => self.stale_replies -= 1,
                     (Err(_), _) => return Err(Status::unavailable("an earlier message was rejected")),
                 },
                 request = next_of(&mut self.requests), if !self.outbox.is_full() => match request {
                     Some(request) => self.outbox.add(request, Instant::now()),
                     None => self.requests = None,
                 },
-                () = until(due) => {}
-                Ok(()) = self.waiting.changed(), if held => {}
+                () = sleep_until_if_set(due) => {}
+                Ok(()) = self.urgent_until.changed(), if has_pending_message => {}
             }
         }
         Ok(None)
@@ -109,12 +109,12 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             return Ok(None);
         }
         let now = Instant::now();
-        let urgency = match now < *self.waiting.borrow_and_update() {
-            true => Urgency::Waiting,
+        let urgency = match now < *self.urgent_until.borrow_and_update() {
+            true => Urgency::CallerWaiting,
             false if self.dialer.learners.load().contains(&self.target) => Urgency::Learner,
             false => Urgency::Voter,
         };
-        let due = self.outbox.due(urgency, self.connection.unanswered());
+        let due = self.outbox.send_time(urgency, self.connection.unanswered());
         if due.is_some_and(|due| due <= now)
             && let Some(request) = self.outbox.take(now)
         {
@@ -131,7 +131,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
 
     fn has_space(&self) -> bool {
         !self.has_outdated_certificate()
-            && self.connection.unanswered() < WINDOW
+            && self.connection.unanswered() < MAX_UNANSWERED_MESSAGES
             && self.connection.unanswered_bytes() < WINDOW_BYTES
     }
 
@@ -148,7 +148,7 @@ async fn next_of<S: Stream + Unpin>(stream: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-async fn until(time: Option<Instant>) {
+async fn sleep_until_if_set(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,
         None => pending().await,

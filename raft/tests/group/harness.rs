@@ -34,8 +34,8 @@ pub struct Node {
 pub fn options(dir: &std::path::Path) -> Options {
     Options {
         segment_bytes: 1 << 20,
-        reconcile: Duration::from_millis(100),
-        snapshot_every: 60,
+        reconcile_interval: Duration::from_millis(100),
+        snapshot_entries: 60,
         keep_entries: 10,
         snapshot_bytes: 8 << 20,
         keep_bytes: 1 << 20,
@@ -174,7 +174,7 @@ pub fn serve(
             connections.spawn(async move {
                 stream.set_nodelay(true).unwrap();
                 let Ok(tls) = acceptor.accept(stream).await else { return };
-                if tls.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
+                if tls.get_ref().1.alpn_protocol() == Some(tls::FRAMES_PROTOCOL) {
                     return cluster.serve_frames(tls).await;
                 }
                 let peer = tls::peer_fingerprint(tls.get_ref().1.peer_certificates()).unwrap();
@@ -263,7 +263,7 @@ pub async fn group(n: usize) -> Vec<Node> {
     let voters = if n < 3 { 1 } else { 3 };
     until("the voters are settled", || {
         nodes.iter().all(|node| {
-            let standing = node.cluster.standing();
+            let standing = node.cluster.raft_status();
             standing.voters.len() == voters && standing.voters.len() + standing.learners.len() == n
         })
     })
@@ -301,7 +301,7 @@ pub async fn until(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 pub async fn leader(nodes: &[Node]) -> usize {
-    let leads = || nodes.iter().position(|n| n.cluster.leadership().borrow().mine);
+    let leads = || nodes.iter().position(|n| n.cluster.leadership().borrow().is_mine);
     until("one member leads", || leads().is_some()).await;
     leads().unwrap_or(0)
 }

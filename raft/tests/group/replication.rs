@@ -15,7 +15,7 @@ async fn a_learner_reads_what_others_wrote_and_gets_the_last_of_many_commits() {
     logging();
     let nodes = group(4).await;
     let leading = &nodes[leader(&nodes).await].cluster;
-    let learner = leading.standing().learners[0];
+    let learner = leading.raft_status().learners[0];
     let learner = &nodes.iter().find(|node| node.id() == learner.0).unwrap().cluster;
     for i in 0..40 {
         write_with_retry(leading, &format!("p{i}")).await;
@@ -32,19 +32,19 @@ async fn a_voter_that_alone_misses_the_leader_does_not_depose_it() {
     logging();
     let mut nodes = group(3).await;
     let leading = leader(&nodes).await;
-    let term = nodes[leading].cluster.standing().term;
+    let term = nodes[leading].cluster.raft_status().term;
     let deaf = &mut nodes[(leading + 1) % 3];
     deaf.stop_listening().await;
     // By then its campaign slot has passed, and the engine's own timer has fired too.
-    let campaigned = || deaf.cluster.standing().last_contact.is_some_and(|age| age > Duration::from_millis(1500));
+    let campaigned = || deaf.cluster.raft_status().last_contact.is_some_and(|age| age > Duration::from_millis(1500));
     until("it has campaigned", campaigned).await;
-    assert!(nodes.iter().all(|node| node.cluster.standing().term == term));
+    assert!(nodes.iter().all(|node| node.cluster.raft_status().term == term));
 }
 
 /// Sends `bytes` on a connection for frames, with the certificate of `from`; returns all that comes back.
 async fn exchange(from: &Node, to: &Node, bytes: &[u8]) -> String {
     let mut config = ClientConfig::clone(&tls::client_config(&from.cluster.identity().unwrap()).unwrap());
-    config.alpn_protocols = vec![tls::FRAMES.to_vec()];
+    config.alpn_protocols = vec![tls::FRAMES_PROTOCOL.to_vec()];
     let name = basalt_raft::pki::node_server_name(basalt_model::NodeId(to.id()));
     let tcp = tokio::net::TcpStream::connect(to.address).await.unwrap();
     let mut stream = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config)).connect(name, tcp).await.unwrap();
@@ -103,7 +103,7 @@ async fn a_member_that_returns_is_stale_until_it_has_what_it_missed() {
         tokio::time::sleep(Duration::from_millis(away)).await;
         let member = member.restart().await;
         let current = async {
-            while member.cluster.standing().stale {
+            while member.cluster.raft_status().stale {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

@@ -21,7 +21,7 @@ async fn with_spare_members() -> Vec<Node> {
         let announce = Command::Member(MemberCommand::Announce { id: member.id, announcement });
         while first.propose(announce.clone()).await.is_err() {}
     }
-    until("all know the small group", || nodes.iter().all(|n| n.cluster.standing().learners.len() == MAX_LEARNERS))
+    until("all know the small group", || nodes.iter().all(|n| n.cluster.raft_status().learners.len() == MAX_LEARNERS))
         .await;
     for spare in &mut nodes[3 + MAX_LEARNERS..] {
         assert!(!in_group(spare));
@@ -31,12 +31,12 @@ async fn with_spare_members() -> Vec<Node> {
 }
 
 fn in_group(node: &Node) -> bool {
-    let standing = node.cluster.standing();
+    let standing = node.cluster.raft_status();
     standing.voters.contains(&standing.me) || standing.learners.contains(&standing.me)
 }
 
 async fn receives(spare: &Node, name: &str) {
-    until(&format!("{name} arrives"), || has(&spare.cluster, name) && !spare.cluster.standing().stale).await;
+    until(&format!("{name} arrives"), || has(&spare.cluster, name) && !spare.cluster.raft_status().stale).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,7 +65,7 @@ async fn a_spare_member_reads_and_writes_through_the_loss_of_its_relays_and_the_
     // One voter is left, which must not pretend to have a leader.
     nodes.remove(0).stop().await;
     tokio::time::sleep(Duration::from_secs(2)).await;
-    until("they know that they are cut off", || [&reader, &writer].iter().all(|n| n.cluster.standing().stale)).await;
+    until("they know that they are cut off", || [&reader, &writer].iter().all(|n| n.cluster.raft_status().stale)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,7 +82,7 @@ async fn a_spare_member_gets_a_snapshot_if_it_needs_one_and_nothing_after_its_re
     until("the logs are purged", || nodes.iter().all(is_purged)).await;
     let mut spare = spare.restart().await;
     receives(&spare, "p79").await;
-    until("it is spare again", || first.standing().learners.len() == MAX_LEARNERS && !in_group(&spare)).await;
+    until("it is spare again", || first.raft_status().learners.len() == MAX_LEARNERS && !in_group(&spare)).await;
     spare.stop_listening().await;
     write_with_retry(first, "relayed").await;
     receives(&spare, "relayed").await;

@@ -19,7 +19,7 @@ fn a_leader_whose_workers_are_blocked_gives_up_its_lead() {
     let first = blocked.block_on(bootstrapped());
     let others = healthy.block_on(async { [join(&first.cluster).await, join(&first.cluster).await] });
     healthy.block_on(until("all vote", || others.iter().all(|node| voters(node).len() == 3)));
-    assert!(first.cluster.leadership().borrow().mine);
+    assert!(first.cluster.leadership().borrow().is_mine);
 
     // As a file call does while the disk hangs.
     let (release, released) = std::sync::mpsc::channel::<()>();

@@ -23,7 +23,7 @@ pub(super) enum Action<T> {
 }
 
 /// Returns what happens to the instance. `destination` looks for another member that can take it, if that matters.
-pub(super) fn action<T>(
+pub(super) fn decide_action<T>(
     view: &ClusterState,
     instance: &Instance,
     mode: Mode,
@@ -61,7 +61,7 @@ pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option
         return view.paused_migration_blocker(instance).or_else(|| volume.as_deref().map(paused_refusal));
     }
     let is_paused = |candidate: &&Instance| {
-        if candidate.settled() {
+        if candidate.is_settled() {
             candidate.phase() == Some(Phase::Frozen)
         } else {
             candidate.run.intent == Intent::Frozen
@@ -81,18 +81,23 @@ pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Res
         return Err(format!("its device {name} exists only on this member"));
     }
     let carried = view.volumes_to_move(instance, &instance.project, &instance.spec);
-    if let Some(why) = view.cannot_move(instance, &carried, None)
-        && !view.group_of(instance).is_shared()
+    if let Some(why) = view.volume_move_blocker(instance, &carried, None)
+        && !view.group_of(instance).has_several_instances()
     {
         return Err(why);
     }
     let not = instance.placement.owner().map(|(node, _)| node);
     // Prefer a member with a standby copy, as the move itself does: see `basalt_migration::source::vm`.
     let near = view.standbys_of(instance.id).next();
-    let request = Request { target: target_elsewhere(&instance.target), near, not, ..Request::of(view, instance) }
-        .with_volumes(&carried);
+    let request = Request {
+        target: target_elsewhere(&instance.target),
+        preferred_member: near,
+        excluded_member: not,
+        ..Request::of(view, instance)
+    }
+    .with_volumes(&carried);
     let may_restart = !view.can_move_paused(instance);
-    Ok(if stays_running(view, instance) { request.live(view, instance, may_restart) } else { request })
+    Ok(if stays_running(view, instance) { request.for_live_migration(view, instance, may_restart) } else { request })
 }
 
 /// Returns the target for an instance, or its copy, that cannot be on its own member.
@@ -105,23 +110,24 @@ pub(crate) fn target_elsewhere(target: &Target) -> Target {
 
 /// Whether the guest keeps running, or stays paused, while the instance is moved.
 pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
-    view.can_move_unstopped(instance) && !view.group_of(instance).is_shared()
+    view.can_move_unstopped(instance) && !view.group_of(instance).has_several_instances()
 }
 
 /// Says why an instance cannot return to `origin`.
-pub(super) fn cannot_return(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
+pub(super) fn return_blocker(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
     if let Some(why) = paused_blocker(view, instance) {
         return Some(why);
     }
     if view.can_move_paused(instance)
         && let Some(member) = view.members.get(&origin)
-        && let Err(why) = filter::check_vm_can_resume(member, &Request::of(view, instance).live(view, instance, false))
+        && let Err(why) =
+            filter::check_vm_can_resume(member, &Request::of(view, instance).for_live_migration(view, instance, false))
     {
         return Some(paused_refusal(&format!("{}: {why}", member.name)));
     }
     let group = view.group_of(instance);
-    if !group.is_shared() {
-        return view.cannot_move(instance, &view.volumes_of(instance), Some(origin));
+    if !group.has_several_instances() {
+        return view.volume_move_blocker(instance, &view.volumes_of(instance), Some(origin));
     }
     let stays = |other: &&&Instance| other.pending.evacuation.as_ref().is_none_or(|own| own.origin != origin);
     match group.instances.iter().find(stays) {

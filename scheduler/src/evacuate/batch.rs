@@ -9,14 +9,14 @@ use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
 use basalt_model::member::Member;
 use basalt_model::{Command, NodeId, Timestamp};
 
-use super::action::{Action, action, cannot_return, stays_running};
+use super::action::{Action, decide_action, return_blocker, stays_running};
 use super::capacity::TargetChooser;
 use super::next::{Next, next_for_evacuation, next_for_restore};
-use super::{Planner, command, runs};
+use super::{Planner, evacuate_command, runs_or_will_run};
 
 impl Planner<'_> {
     /// Returns the steps for the instances in the current batch.
-    pub(super) fn execute(&self, member: &Member, order: Order) -> Vec<Command> {
+    pub(super) fn batch_commands(&self, member: &Member, order: Order) -> Vec<Command> {
         let mut under_way = Vec::new();
         let mut waiting = Vec::new();
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
@@ -38,17 +38,17 @@ impl Planner<'_> {
         let due = waiting.iter().take(free).chain(&under_way).flat_map(|i| self.view.group_of(i).instances);
         let due: BTreeSet<_> = due.map(|instance| instance.id).collect();
         waiting.retain(|instance| due.contains(&instance.id));
-        if waiting.is_empty() || !self.view.online(member.id) {
+        if waiting.is_empty() || !self.view.is_online(member.id) {
             // While the member is offline, every move from or to it would fail.
             return Vec::new();
         }
         match order.task {
-            Task::Evacuate(mode) => self.leave_all(member, order.at, mode, &under_way, &waiting),
+            Task::Evacuate(mode) => self.leave_commands(member, order.at, mode, &under_way, &waiting),
             Task::Restore => waiting.into_iter().filter_map(|i| self.begin_return(member, order, i)).collect(),
         }
     }
 
-    fn leave_all(
+    fn leave_commands(
         &self,
         member: &Member,
         order: Timestamp,
@@ -66,17 +66,23 @@ impl Planner<'_> {
         let (mut chooser, requests) = TargetChooser::new(self.view, self.liveness, &all);
         let instance_actions = all.iter().zip(requests).map(|(instance, request)| {
             let chosen = self.destinations.of(member.id, instance.id);
-            action(self.view, instance, mode, || chooser.find(instance, &request?, chosen))
+            decide_action(self.view, instance, mode, || chooser.find(instance, &request?, chosen))
         });
         let instance_actions: Vec<Action<NodeId>> = instance_actions.collect();
         let current_batch = all.into_iter().zip(instance_actions).skip(earlier.len());
         current_batch
-            .map(|(instance, instance_action)| self.leave(member.id, order, instance, &instance_action))
+            .map(|(instance, instance_action)| self.leave_command(member.id, order, instance, &instance_action))
             .collect()
     }
 
-    fn leave(&self, from: NodeId, order: Timestamp, instance: &Instance, instance_action: &Action<NodeId>) -> Command {
-        let runs = runs(instance);
+    fn leave_command(
+        &self,
+        from: NodeId,
+        order: Timestamp,
+        instance: &Instance,
+        instance_action: &Action<NodeId>,
+    ) -> Command {
+        let runs = runs_or_will_run(instance);
         let base = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
             origin: from,
             target: instance.target.clone(),
@@ -100,7 +106,7 @@ impl Planner<'_> {
             }
             Action::Stays { .. } => (evacuation, None),
         };
-        command(instance, Some(evacuation), run, self.now)
+        evacuate_command(instance, Some(evacuation), run, self.now)
     }
 
     fn begin_return(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
@@ -108,17 +114,22 @@ impl Planner<'_> {
         let (owner, _) = instance.placement.owner()?;
         let evacuation = Evacuation { order: order.at, failed: None, ..present.clone() };
         if owner == member.id {
-            return Some(self.arrive(instance, &evacuation, None));
+            return Some(self.arrival_command(instance, &evacuation, None));
         }
-        if !self.view.online(owner) {
+        if !self.view.is_online(owner) {
             return Some(self.leave_behind(instance, &evacuation, owner));
         }
-        if let Some(why) = cannot_return(self.view, instance, member.id) {
+        if let Some(why) = return_blocker(self.view, instance, member.id) {
             return Some(self.set_idle(instance, &evacuation, Some(why)));
         }
-        let runs = runs(instance);
+        let runs = runs_or_will_run(instance);
         let stops = runs && !stays_running(self.view, instance);
         let run = stops.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
-        Some(command(instance, Some(Evacuation { stage: Stage::Returning, starts: runs, ..evacuation }), run, self.now))
+        Some(evacuate_command(
+            instance,
+            Some(Evacuation { stage: Stage::Returning, starts: runs, ..evacuation }),
+            run,
+            self.now,
+        ))
     }
 }

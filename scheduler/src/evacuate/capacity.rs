@@ -13,7 +13,7 @@ use basalt_model::member::Member;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
-use super::action::{Action, action, request_elsewhere};
+use super::action::{Action, decide_action, request_elsewhere};
 use crate::capacity::{Candidate, ClusterCapacity};
 use crate::place::choose;
 use crate::{Request, filter, group};
@@ -72,7 +72,7 @@ pub(super) fn instance_actions<'a>(
     let all = instances.into_iter().zip(requests);
     all.map(|(instance, request)| {
         let planned = view.planned_member(instance);
-        (instance, action(view, instance, mode, || chooser.find(instance, &request?, planned)))
+        (instance, decide_action(view, instance, mode, || chooser.find(instance, &request?, planned)))
     })
     .collect()
 }
@@ -105,8 +105,8 @@ impl<'a> TargetChooser<'a> {
     ) -> Result<NodeId, String> {
         let TargetChooser { capacity, groups } = self;
         let group = capacity.view.group_of(instance);
-        if group.is_shared() {
-            let allocate = || allocate_group(capacity, &group.instances, chosen.or(request.near));
+        if group.has_several_instances() {
+            let allocate = || allocate_group(capacity, &group.instances, chosen.or(request.preferred_member));
             return groups.entry(group.first().id).or_insert_with(allocate).clone();
         }
         let is_free = |candidate: &Candidate<'_>| filter::check(capacity.view, candidate, request).is_ok();

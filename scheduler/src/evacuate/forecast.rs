@@ -6,9 +6,9 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use super::action::{Action, cannot_return, stays_running};
+use super::action::{Action, return_blocker, stays_running};
 use super::capacity::instance_actions;
-use super::{offline_reason, runs};
+use super::{offline_reason, runs_or_will_run};
 use crate::{Request, filter};
 
 /// Whether a VM can be migrated live is only known when source and target try it.
@@ -19,16 +19,16 @@ const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is sta
 const STAYS_PAUSED: &str = "it stays paused, and keeps its memory";
 
 /// The final copy of a shared volume needs all instances that use it to be stopped.
-const TOGETHER: &str = "it moves together with the instances that share its storage volumes";
+const MOVES_WITH_GROUP: &str = "it moves together with the instances that share its storage volumes";
 
 /// For a guest that the evacuation has only stopped on its member.
 const STARTS_AGAIN: &str = "it starts again";
 
 /// What happens to a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Guest {
+pub enum GuestEffect {
     /// The guest keeps running, even if it is moved. A VM may still have to be restarted: see [`Forecast::why`].
-    RunsOn,
+    KeepsRunning,
     /// The guest is stopped. If it is moved, it starts on the target.
     Stops,
     /// The guest is not running.
@@ -41,7 +41,7 @@ pub struct Forecast {
     pub id: InstanceId,
     /// Its target member; `None` if it stays.
     pub to: Option<NodeId>,
-    pub guest: Guest,
+    pub guest: GuestEffect,
     /// Why it stays although it should move, and why its guest does not continue uninterrupted.
     pub why: Option<String>,
 }
@@ -70,13 +70,13 @@ pub fn forecast_return(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
 fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
     let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
     let (owner, _) = instance.placement.owner()?;
-    if owner != node && view.online(owner) {
-        let instance_action = cannot_return(view, instance, node).map_or(Action::Moves(node), Action::CannotMove);
+    if owner != node && view.is_online(owner) {
+        let instance_action = return_blocker(view, instance, node).map_or(Action::Moves(node), Action::CannotMove);
         return Some(forecast_action(view, instance, instance_action));
     }
-    let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
+    let guest = if runs_or_will_run(instance) { GuestEffect::KeepsRunning } else { GuestEffect::Down };
     let why = if owner == node {
-        (evacuation.starts && guest == Guest::Down).then(|| STARTS_AGAIN.to_owned())
+        (evacuation.starts && guest == GuestEffect::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
         Some(offline_reason(view, owner))
     };
@@ -86,35 +86,37 @@ fn forecast_instance_return(view: &ClusterState, instance: &Instance, node: Node
 /// Explains why a running VM cannot continue on the member that it moves to.
 fn target_obstacle(view: &ClusterState, instance: &Instance, instance_action: &Action<NodeId>) -> Option<String> {
     let Action::Moves(to) = instance_action else { return None };
-    if instance.spec.kind != Kind::VirtualMachine || !runs(instance) {
+    if instance.spec.kind != Kind::VirtualMachine || !runs_or_will_run(instance) {
         return None;
     }
     let target = view.members.get(to)?;
-    let why = filter::check_vm_can_resume(target, &Request::of(view, instance).live(view, instance, true)).err()?;
+    let why =
+        filter::check_vm_can_resume(target, &Request::of(view, instance).for_live_migration(view, instance, true))
+            .err()?;
     Some(format!("{}: {why}", target.name))
 }
 
 fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Action<NodeId>) -> Forecast {
     let volume = || view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
-    let blocker = if runs(instance) { view.live_migration_blocker(instance).or_else(volume) } else { None };
-    let blocker = view.group_of(instance).is_shared().then(|| TOGETHER.to_owned()).or(blocker);
+    let blocker = if runs_or_will_run(instance) { view.live_migration_blocker(instance).or_else(volume) } else { None };
+    let blocker = view.group_of(instance).has_several_instances().then(|| MOVES_WITH_GROUP.to_owned()).or(blocker);
     let blocker = blocker.or_else(|| target_obstacle(view, instance, &instance_action));
     let guest = match &instance_action {
-        _ if !runs(instance) => Guest::Down,
-        Action::Moves(_) if stays_running(view, instance) && blocker.is_none() => Guest::RunsOn,
-        Action::Moves(_) | Action::Stays { .. } => Guest::Stops,
-        Action::CannotMove(_) => Guest::RunsOn,
+        _ if !runs_or_will_run(instance) => GuestEffect::Down,
+        Action::Moves(_) if stays_running(view, instance) && blocker.is_none() => GuestEffect::KeepsRunning,
+        Action::Moves(_) | Action::Stays { .. } => GuestEffect::Stops,
+        Action::CannotMove(_) => GuestEffect::KeepsRunning,
     };
     let (to, why) = match instance_action {
         Action::Moves(to) if view.can_move_paused(instance) => (Some(to), Some(STAYS_PAUSED.to_owned())),
         Action::Moves(to) => {
-            let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
+            let may_restart = guest == GuestEffect::KeepsRunning && instance.spec.kind == Kind::VirtualMachine;
             (Some(to), blocker.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
         Action::Stays { why, .. } => (None, why),
         Action::CannotMove(why) => (None, Some(why)),
     };
-    let runs_again = guest == Guest::Stops && instance.phase() == Some(Phase::Frozen);
+    let runs_again = guest == GuestEffect::Stops && instance.phase() == Some(Phase::Frozen);
     let why = if runs_again {
         Some(why.map_or_else(|| RUNS_AGAIN.to_owned(), |why| format!("{why}; {RUNS_AGAIN}")))
     } else {

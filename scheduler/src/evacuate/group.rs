@@ -9,19 +9,19 @@ use super::capacity::TargetChooser;
 use super::{Planner, StopProgress, abandon_move};
 
 impl Planner<'_> {
-    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered` is the member that is being
+    /// Moves a stopped instance once the rest of its group is stopped, too. `ordered_member` is the member that is being
     /// evacuated or restored.
     pub(super) fn depart_stopped(
         &self,
         instance: &Instance,
         evacuation: &Evacuation,
-        ordered: NodeId,
+        ordered_member: NodeId,
     ) -> Option<Command> {
         let group = self.view.group_of(instance);
         let returns = evacuation.stage == Stage::Returning;
         let mut are_down = true;
         for other in group.instances.iter().filter(|other| other.id != instance.id) {
-            match self.is_ready(other, evacuation.stage, ordered) {
+            match self.is_stopped_for_move(other, evacuation.stage, ordered_member) {
                 Ok(is_down) => are_down &= is_down,
                 Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
             }
@@ -30,25 +30,25 @@ impl Planner<'_> {
             return None;
         }
         let to = if returns {
-            Some(ordered)
-        } else if group.is_shared() {
+            Some(ordered_member)
+        } else if group.has_several_instances() {
             let (mut chooser, _) = TargetChooser::new(self.view, self.liveness, &group.instances);
-            let chosen = self.destinations.of(ordered, instance.id);
+            let chosen = self.destinations.of(ordered_member, instance.id);
             match request_elsewhere(self.view, instance).and_then(|request| chooser.find(instance, &request, chosen)) {
                 Ok(to) => Some(to),
                 Err(why) => return Some(abandon_move(instance, evacuation, &why, self.now)),
             }
         } else {
-            self.destination(instance, ordered)
+            self.destination(instance, ordered_member)
         };
-        Some(self.depart(instance, evacuation, to))
+        Some(self.move_command(instance, evacuation, to))
     }
 
     /// Whether another instance of a group is stopped for the same move. The error says that it never will be.
-    fn is_ready(&self, other: &Instance, stage: Stage, ordered: NodeId) -> Result<bool, String> {
+    fn is_stopped_for_move(&self, other: &Instance, stage: Stage, ordered_member: NodeId) -> Result<bool, String> {
         let own = other.pending.evacuation.as_ref();
-        let is_affected = stage != Stage::Returning || own.is_some_and(|own| own.origin == ordered);
-        let order = self.view.members.get(&ordered).and_then(|member| member.order);
+        let is_affected = stage != Stage::Returning || own.is_some_and(|own| own.origin == ordered_member);
+        let order = self.view.members.get(&ordered_member).and_then(|member| member.order);
         let will_begin = order.is_some_and(|order| {
             own.is_none_or(|own| own.order != order.at && matches!(own.stage, Stage::Idle | Stage::Arrived))
         });

@@ -20,7 +20,7 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     }
     let here = instance.placement.owner().is_some_and(|(node, _)| node == member.id);
     match &instance.pending.evacuation {
-        Some(evacuation) if evacuation.under_way() && (here || evacuation.order == order.at) => return Next::Wait,
+        Some(evacuation) if evacuation.is_in_progress() && (here || evacuation.order == order.at) => return Next::Wait,
         Some(evacuation) if evacuation.order == order.at => return Next::Nothing,
         Some(_) | None if !here => return Next::Nothing,
         // A restore is still in progress for this instance, and its callers must first see that the instance has
@@ -31,7 +31,7 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
     match instance.current_report() {
         _ if instance.placement.moving().is_some() => Next::Wait,
         None => Next::Wait,
-        Some(report) if !report.made && !instance.settled() => Next::Wait,
+        Some(report) if !report.made && !instance.is_settled() => Next::Wait,
         Some(_) => Next::Begin,
     }
 }
@@ -39,11 +39,12 @@ pub(super) fn next_for_evacuation(view: &ClusterState, member: &Member, order: O
 /// Returns what a restore of the member has to do for the instance.
 pub(super) fn next_for_restore(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
     // The instance is on another member that is offline. Its evacuation there may never resume, so do not wait for it.
-    let is_stuck = matches!(instance.placement, Placement::On { node, .. } if node != member.id && !view.online(node));
+    let is_stuck =
+        matches!(instance.placement, Placement::On { node, .. } if node != member.id && !view.is_online(node));
     match instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == member.id) {
         None => Next::Nothing,
         Some(evacuation) if is_stuck && evacuation.order != order.at => Next::Begin,
-        Some(evacuation) if evacuation.under_way() || instance.placement.moving().is_some() => Next::Wait,
+        Some(evacuation) if evacuation.is_in_progress() || instance.placement.moving().is_some() => Next::Wait,
         Some(evacuation) if evacuation.order == order.at => Next::Nothing,
         Some(_) => Next::Begin,
     }
@@ -52,5 +53,5 @@ pub(super) fn next_for_restore(view: &ClusterState, member: &Member, order: Orde
 /// Whether the order that was given at `at` is a restore that is in progress on an online member.
 fn is_restoring(view: &ClusterState, at: Timestamp) -> bool {
     let is_that_restore = |order: Order| order.at == at && order.task == Task::Restore;
-    view.members.values().any(|member| view.online(member.id) && member.order.is_some_and(is_that_restore))
+    view.members.values().any(|member| view.is_online(member.id) && member.order.is_some_and(is_that_restore))
 }

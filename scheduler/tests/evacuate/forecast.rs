@@ -6,7 +6,7 @@ use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::instance::Kind;
 use basalt_model::member::Health;
 use basalt_model::{Command, NodeId, Timestamp, testing};
-use basalt_scheduler::{Destinations, Guest, forecast, forecast_return};
+use basalt_scheduler::{Destinations, GuestEffect, forecast, forecast_return};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, NODES, World, no};
@@ -32,9 +32,9 @@ fn a_vm_goes_where_its_cpu_is_supported() {
         forecast(&world.0, &Idle, NodeId(1), Mode::Own).remove(0)
     };
     let found = with(&["aes", "avx2", "avx512f"]);
-    assert_eq!((found.to, found.guest), (Some(NodeId(3)), Guest::RunsOn));
+    assert_eq!((found.to, found.guest), (Some(NodeId(3)), GuestEffect::KeepsRunning));
     let found = with(&["aes"]);
-    assert_eq!((found.to, found.guest), (Some(NodeId(2)), Guest::Stops));
+    assert_eq!((found.to, found.guest), (Some(NodeId(2)), GuestEffect::Stops));
     assert!(found.why.unwrap().ends_with("its processor does not support avx2"));
 }
 
@@ -61,9 +61,9 @@ fn a_forecast_comes_true() {
         let (owner, runs) = world.at(name.as_str());
         assert_eq!(reported.to.is_some(), owner != 1, "{name}");
         let expected = match reported.guest {
-            Guest::RunsOn => true,
-            Guest::Stops => reported.to.is_some(),
-            Guest::Down => false,
+            GuestEffect::KeepsRunning => true,
+            GuestEffect::Stops => reported.to.is_some(),
+            GuestEffect::Down => false,
         };
         assert_eq!(runs, expected, "{name}: {reported:?}");
         let is_bound = ["bound", "held"].contains(&name.as_str());
@@ -84,8 +84,8 @@ fn a_restore_is_foretold() {
     let reported = forecast_return(&world.0, NodeId(1));
     assert_eq!(reported.len(), 3, "{reported:?}");
     let of = |name: &str| reported.iter().find(|reported| reported.id == world.get(name).id).unwrap();
-    assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), Guest::RunsOn));
-    assert_eq!((of("rests").to, of("rests").guest), (Some(NodeId(1)), Guest::Down));
+    assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), GuestEffect::KeepsRunning));
+    assert_eq!((of("rests").to, of("rests").guest), (Some(NodeId(1)), GuestEffect::Down));
     assert_eq!((of("kept").to, of("kept").why.as_deref()), (None, Some("it starts again")));
     let (owner, _) = world.at("away");
     world.set_health(owner, Health::Offline { since: Timestamp(world.1) });
@@ -121,20 +121,20 @@ fn a_forecast_says_that_vms_may_have_to_restart() {
     let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
     for (id, may_restart) in [(container, false), (vm, true)] {
         let reported = reported.iter().find(|reported| reported.id == id).unwrap();
-        assert!(reported.to.is_some() && reported.guest == Guest::RunsOn, "{reported:?}");
+        assert!(reported.to.is_some() && reported.guest == GuestEffect::KeepsRunning, "{reported:?}");
         assert_eq!(reported.why.as_ref().is_some_and(|why| why.contains("restarted")), may_restart, "{reported:?}");
     }
     let data = world.volume(("p", "data"), 1);
     world.0.instances.get_mut(&vm).unwrap().spec.devices = serde_json::from_value(data).unwrap();
     let reported =
         forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|reported| reported.id == vm).unwrap();
-    assert!(reported.to.is_some() && reported.guest == Guest::Stops, "{reported:?}");
+    assert!(reported.to.is_some() && reported.guest == GuestEffect::Stops, "{reported:?}");
     assert!(reported.why.unwrap().starts_with("storage volume data holds files"));
     // With a TPM, a restart is certain too.
     world.0.instances.get_mut(&vm).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
     let reported =
         forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|reported| reported.id == vm).unwrap();
-    assert!(reported.to.is_some() && reported.guest == Guest::Stops, "{reported:?}");
+    assert!(reported.to.is_some() && reported.guest == GuestEffect::Stops, "{reported:?}");
     assert!(reported.why.unwrap().starts_with("device tpm is a TPM"));
 }
 
@@ -171,8 +171,11 @@ fn a_forecast_does_not_promise_the_same_memory_twice() {
     let first = world.add("first", 1, true, memory("5GiB"), no());
     let second = world.add("second", 1, true, memory("5GiB"), no());
     let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Migrate);
-    assert_eq!((reported[0].id, reported[0].to, reported[0].guest), (first, Some(NodeId(3)), Guest::RunsOn));
-    assert_eq!((reported[1].id, reported[1].to, reported[1].guest), (second, None, Guest::RunsOn));
+    assert_eq!(
+        (reported[0].id, reported[0].to, reported[0].guest),
+        (first, Some(NodeId(3)), GuestEffect::KeepsRunning)
+    );
+    assert_eq!((reported[1].id, reported[1].to, reported[1].guest), (second, None, GuestEffect::KeepsRunning));
     assert!(reported[1].why.as_ref().unwrap().contains("not enough memory"), "{reported:?}");
 }
 

@@ -2,7 +2,7 @@
 
 use basalt_model::evacuation::{Mode, Task};
 use basalt_model::{NodeId, Timestamp};
-use basalt_scheduler::{forecast, standbys, successors};
+use basalt_scheduler::{choose_successors, forecast, plan_standbys};
 use serde_json::{Value, json};
 
 use crate::evacuate::world::{Idle, World, no};
@@ -64,11 +64,11 @@ fn a_group_is_not_stopped_for_a_return_that_is_impossible() {
 #[test]
 fn one_member_keeps_and_takes_over_a_group() {
     let world = sharing([(); 3].map(|()| json!({"replication.targets": "1"})));
-    let plans = standbys(&world.0, &Idle, Timestamp(1));
+    let plans = plan_standbys(&world.0, &Idle, Timestamp(1));
     assert!(plans.len() == 3 && plans.iter().all(|plan| plan.nodes == [NodeId(2)].into()), "{plans:?}");
     let [a, b, c] = ["a", "b", "c"].map(|name| world.get(name));
     let new = (NodeId(2), 0);
     let old = (NodeId(3), 600);
     let copies = [(a.id, vec![new, old]), (b.id, vec![new, old]), (c.id, vec![old])].into();
-    assert_eq!(successors(&world.0, &Idle, &[a, b], &copies), [(a.id, Ok(old.0)), (b.id, Ok(old.0))]);
+    assert_eq!(choose_successors(&world.0, &Idle, &[a, b], &copies), [(a.id, Ok(old.0)), (b.id, Ok(old.0))]);
 }

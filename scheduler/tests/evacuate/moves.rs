@@ -1,7 +1,7 @@
 //! What leaves an evacuated member, and what stays.
 
 use basalt_model::command::{MemberCommand, NetworkCommand, PoolCommand};
-use basalt_model::evacuation::{MARK, Mode, Task};
+use basalt_model::evacuation::{Mode, ORIGIN_KEY, Task};
 use basalt_model::instance::{Intent, Phase};
 use basalt_model::member::Duty;
 use basalt_model::network::{Network, NetworkKind};
@@ -31,7 +31,7 @@ fn what_can_move_moves_and_comes_back() {
     for (name, runs) in [("runs", true), ("rests", false), ("stubborn", true), ("free", true)] {
         let (owner, running) = world.at(name);
         assert!(owner != 1 && running == runs, "{name} is on {owner}, running: {running}");
-        assert_eq!(world.get(name).spec.config.get(MARK).map(String::as_str), Some("node1"));
+        assert_eq!(world.get(name).spec.config.get(ORIGIN_KEY).map(String::as_str), Some("node1"));
     }
     assert_eq!((world.at("bound"), world.at("kept"), world.at("other")), ((1, false), (1, false), (2, true)));
     world.order(1, Task::Restore);
@@ -40,7 +40,7 @@ fn what_can_move_moves_and_comes_back() {
     for (name, runs) in wanted {
         assert_eq!(world.at(name), (1, runs), "{name}");
         assert_eq!(
-            (world.get(name).spec.config.get(MARK), &world.get(name).pending.evacuation),
+            (world.get(name).spec.config.get(ORIGIN_KEY), &world.get(name).pending.evacuation),
             (None, &None),
             "{name}"
         );

@@ -54,7 +54,7 @@ fn what_still_runs_on_a_restored_member_stays_there() {
     world.copy(second.0.0, "a");
     world.order(second.0.0, Task::Restore);
     world.work();
-    while world.get("a").pending.evacuation.as_ref().unwrap().under_way() {
+    while world.get("a").pending.evacuation.as_ref().unwrap().is_in_progress() {
         world.plan();
     }
     assert_eq!((owner(&world), world.at("a").1, world.failed("a")), (second, true, None));

@@ -7,14 +7,14 @@ use basalt_model::evacuation::{Mode, Task};
 use basalt_model::instance::Phase;
 use basalt_model::level::LEVEL_10;
 use basalt_model::testing;
-use basalt_scheduler::{Guest, forecast, forecast_return};
+use basalt_scheduler::{GuestEffect, forecast, forecast_return};
 use serde_json::json;
 
 use crate::evacuate::world::{Idle, World, no};
 
 fn paused_on(world: &World, name: &str) -> u64 {
     let instance = world.get(name);
-    assert_eq!((instance.phase(), instance.settled()), (Some(Phase::Frozen), true), "{name}");
+    assert_eq!((instance.phase(), instance.is_settled()), (Some(Phase::Frozen), true), "{name}");
     world.at(name).0
 }
 
@@ -33,7 +33,10 @@ fn a_paused_vm_leaves_and_returns_paused() {
     world.pause(id);
     let start = world.get("vm").run.start;
     let planned = forecast(&world.0, &Idle, NodeId(1), Mode::Own).remove(0);
-    assert!(planned.guest == Guest::RunsOn && planned.why.as_ref().unwrap().contains("stays paused"), "{planned:?}");
+    assert!(
+        planned.guest == GuestEffect::KeepsRunning && planned.why.as_ref().unwrap().contains("stays paused"),
+        "{planned:?}"
+    );
     world.copy(1, "vm");
     assert!(!world.get("vm").placement.moving().unwrap().live.unwrap().may_restart);
     world.work();

@@ -130,7 +130,7 @@ impl World {
     /// `interrupted` restarts in the cutover of every other move.
     pub(crate) fn owners(&mut self) {
         let all: Vec<Instance> = self.0.instances.values().cloned().collect();
-        let is_up = |instance: &Instance| instance.placement.owner().is_none_or(|(node, _)| self.0.online(node));
+        let is_up = |instance: &Instance| instance.placement.owner().is_none_or(|(node, _)| self.0.is_online(node));
         let all: Vec<Instance> = all.into_iter().filter(is_up).collect();
         for instance in all {
             let id = instance.id;
@@ -148,7 +148,7 @@ impl World {
                     InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason }
                 }
                 Placement::Moving(m) => match m.to {
-                    Some(_) => match m.stage().filter(|stage| !stage.is_last()) {
+                    Some(_) => match m.stage().filter(|stage| !stage.can_commit()) {
                         Some(now) => {
                             let stage = match (now, instance.run.intent) {
                                 (LiveStage::Copying, Intent::Frozen) => LiveStage::Paused,
@@ -169,7 +169,7 @@ impl World {
                         },
                     },
                 },
-                Placement::On { node, epoch } if !instance.settled() => {
+                Placement::On { node, epoch } if !instance.is_settled() => {
                     let (phase, reason) = match instance.run.intent {
                         Intent::Running if name.starts_with("unstartable") && *node != NodeId(1) => {
                             (Phase::Stopped, Some("no such init".into()))

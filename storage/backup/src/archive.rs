@@ -41,14 +41,14 @@ use basalt_storage::transfer::is_sent_xattr;
 /// Preserves all properties of a guest's files.
 const FULL_FIDELITY: Fidelity = Fidelity { devices: true, xattr: is_sent_xattr, properties: true };
 /// How error messages name a backup file.
-const WHAT: &str = "backup";
+const ERROR_SUBJECT: &str = "backup";
 /// The only storage driver whose native streams can be imported, into any pool.
 const BTRFS: &str = "btrfs";
-const INDEX: &str = "backup/index.yaml";
+const INDEX_PATH: &str = "backup/index.yaml";
 /// Directory with the backup files of an instance's storage volumes. They are split into pieces, because a tar member
 /// needs its size in advance.
-const ENCLOSED: &str = "backup/volumes";
+const ENCLOSED_DIRECTORY: &str = "backup/volumes";
 /// Maximum size of one piece, in bytes.
-const MAX_PIECE: usize = 4 << 20;
+const MAX_PIECE_BYTES: usize = 4 << 20;
 /// Copy of the configuration, next to the root of an instance.
-const CONFIG: &str = "backup.yaml";
+const CONFIG_FILE: &str = "backup.yaml";

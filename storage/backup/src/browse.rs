@@ -25,14 +25,14 @@ pub struct Mount {
     /// Absolute path in the guest.
     pub path: PathBuf,
     /// The mounted directory or file, relative to the top of the volume.
-    pub within: PathBuf,
+    pub source_path: PathBuf,
     /// The backup of the volume; `None` if it was left out.
     pub backup: Option<(VolumeId, Guid)>,
 }
 
 impl Mount {
     /// Returns the disks of the instance in a backup, or the only volume.
-    pub fn all(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
+    pub fn list(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
         let devices = index.config.container.iter().flat_map(|instance| &instance.expanded_devices);
         let disks = devices.filter(|(_, device)| device.get("type").is_some_and(|kind| kind == "disk"));
         let attached = disks.filter_map(|(name, device)| {
@@ -41,11 +41,11 @@ impl Mount {
             Some(Mount {
                 path: Path::new("/").join(device.get("path")?),
                 // The source of a volume is NAME or NAME/PATH. The root disk has none.
-                within: Path::new(device.get("source")?).iter().skip(1).collect(),
+                source_path: Path::new(device.get("source")?).iter().skip(1).collect(),
                 backup: id.and_then(|(series, guid)| series.parse().ok().zip(guid.parse().ok())),
             })
         });
-        let root = Mount { path: "/".into(), within: PathBuf::new(), backup: Some(backup) };
+        let root = Mount { path: "/".into(), source_path: PathBuf::new(), backup: Some(backup) };
         std::iter::once(root).chain(attached).collect()
     }
 }
@@ -65,14 +65,16 @@ impl Browser {
 
     /// Opens a file. A link in the last component is not followed, unless the path ends with a slash.
     pub async fn open(&self, path: &Path) -> Result<StoredFile, FileError> {
-        let points = self.mount_points(path).await?;
-        let (files, entry) = self.entry(&points, &self.resolve(&points, path).await?).await?;
+        let mount_points = self.mount_points(path).await?;
+        let (files, entry) = self.find_entry(&mount_points, &self.resolve(&mount_points, path).await?).await?;
         let (kind, size, content) = match &entry.content {
             Content::Directory(entries) => {
                 let names = entries.keys().map(|name| file_name::encode(name));
-                (FileKind::Dir, 0, StoredContent::Names(names.collect()))
+                (FileKind::Dir, 0, StoredContent::DirectoryEntries(names.collect()))
             }
-            Content::Symlink(target) => (FileKind::Symlink, target.len() as u64, StoredContent::Target(target.clone())),
+            Content::Symlink(target) => {
+                (FileKind::Symlink, target.len() as u64, StoredContent::LinkTarget(target.clone()))
+            }
             Content::File(layout) => {
                 let data = files.read(layout.clone()).map_err(io::Error::other);
                 (FileKind::File, layout.size, StoredContent::Data(data.boxed()))
@@ -85,27 +87,27 @@ impl Browser {
 
     /// Returns the path of each mount, for a lookup of `path`. A device's path may lead through links, such as `/var/run`.
     async fn mount_points(&self, path: &Path) -> Result<Vec<PathBuf>, FileError> {
-        let mut points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
-        let (root, attached) = points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
+        let mut mount_points: Vec<PathBuf> = self.mounts.iter().map(|(mount, _)| mount.path.clone()).collect();
+        let (root, attached) = mount_points.split_at_mut_checked(1).ok_or(FileError::NotFound)?;
         // Resolving the mount points would read the root disk, which this lookup does not need.
         if attached.iter().any(|point| path.starts_with(point)) {
-            return Ok(points);
+            return Ok(mount_points);
         }
-        self.entry(root, Path::new("/")).await?;
+        self.find_entry(root, Path::new("/")).await?;
         for point in attached {
-            let mut real = PathBuf::new();
+            let mut resolved = PathBuf::new();
             for name in point.iter() {
-                real.push(name);
+                resolved.push(name);
                 // The root disk lacks the mount points within other volumes, and all of them before the first start.
-                real = self.resolve(root, &real.join(".")).await.unwrap_or(real);
+                resolved = self.resolve(root, &resolved.join(".")).await.unwrap_or(resolved);
             }
-            *point = real;
+            *point = resolved;
         }
-        Ok(points)
+        Ok(mount_points)
     }
 
     /// Returns the absolute path of a file, without `.`, `..` or links to directories.
-    async fn resolve(&self, points: &[PathBuf], path: &Path) -> Result<PathBuf, FileError> {
+    async fn resolve(&self, mount_points: &[PathBuf], path: &Path) -> Result<PathBuf, FileError> {
         let reversed = |path: &[u8]| path.rsplit(|byte| *byte == b'/').map(<[u8]>::to_vec).collect::<Vec<_>>();
         let mut resolved = PathBuf::from("/");
         let mut rest = reversed(path.as_os_str().as_bytes());
@@ -120,10 +122,10 @@ impl Browser {
                 name => resolved.push(OsStr::from_bytes(name)),
             }
             // A file in a volume is found without reading the root disk.
-            if rest.is_empty() || points.iter().any(|point| point.starts_with(&resolved)) {
+            if rest.is_empty() || mount_points.iter().any(|point| point.starts_with(&resolved)) {
                 continue;
             }
-            match &self.entry(points, &resolved).await?.1.content {
+            match &self.find_entry(mount_points, &resolved).await?.1.content {
                 Content::Directory(_) => {}
                 Content::Symlink(_) if links == MAX_LINKS => return Err(FileError::Loop),
                 Content::Symlink(target) => {
@@ -141,22 +143,29 @@ impl Browser {
     }
 
     /// Looks up a resolved path in the innermost volume that contains it.
-    async fn entry(&self, points: &[PathBuf], path: &Path) -> Result<(Arc<SavedFiles>, Arc<Entry>), FileError> {
-        let mounts =
-            self.mounts.iter().zip(points).filter_map(|(mount, point)| Some((mount, path.strip_prefix(point).ok()?)));
+    async fn find_entry(
+        &self,
+        mount_points: &[PathBuf],
+        path: &Path,
+    ) -> Result<(Arc<SavedFiles>, Arc<Entry>), FileError> {
+        let mounts = self
+            .mounts
+            .iter()
+            .zip(mount_points)
+            .filter_map(|(mount, point)| Some((mount, path.strip_prefix(point).ok()?)));
         let ((mount, files), rest) = mounts.min_by_key(|(_, rest)| rest.iter().count()).ok_or(FileError::NotFound)?;
-        let files = files.get_or_try_init(|| self.files(mount)).await?;
+        let files = files.get_or_try_init(|| self.load_files(mount)).await?;
         let mut entry = &files.root;
-        for name in mount.within.iter().chain(rest) {
+        for name in mount.source_path.iter().chain(rest) {
             entry = entry.entries().ok_or(FileError::NotDir)?.get(name.as_bytes()).ok_or(FileError::NotFound)?;
         }
         Ok((files.clone(), entry.clone()))
     }
 
-    async fn files(&self, mount: &Mount) -> Result<Arc<SavedFiles>, FileError> {
+    async fn load_files(&self, mount: &Mount) -> Result<Arc<SavedFiles>, FileError> {
         let left_out = || FileError::Invalid(format!("the disk at {} is not in this backup", mount.path.display()));
         let (series, guid) = mount.backup.ok_or_else(left_out)?;
-        let files = self.repository.files(series, guid).await.map_err(|error| FileError::Other(chain(&error)))?;
+        let files = self.repository.list_files(series, guid).await.map_err(|error| FileError::Other(chain(&error)))?;
         let disk = "files cannot be read from a VM's disk or a block volume: restore the backup under a new name";
         files.map(Arc::new).ok_or_else(|| FileError::Invalid(disk.into()))
     }

@@ -9,13 +9,17 @@ use basalt_model::{ClusterState, Command, Epoch, InstanceId, NodeId, StateView, 
 
 /// Returns the commands that delete the temporary instances and volumes of an interrupted trial restore. `is_abandoned`
 /// decides from the member and the creation time whether a trial was interrupted.
-pub fn leftovers(view: &StateView, is_abandoned: impl Fn(NodeId, Timestamp) -> bool, now: Timestamp) -> Vec<Command> {
+pub fn trial_cleanup_commands(
+    view: &StateView,
+    is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
+    now: Timestamp,
+) -> Vec<Command> {
     let instances = view.instances.values().filter(|found| {
         let member = instance::VOLATILE_VERIFIES.of(&found.spec.config);
         member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at))
             && found.run.intent != Intent::Deleted
     });
-    let instances = instances.map(|found| delete(found.id, now));
+    let instances = instances.map(|found| delete_instance_command(found.id, now));
     let volumes = view.volumes.values().filter(|found| {
         let member = volume::VOLATILE_VERIFIES.of(&found.config);
         member.is_some_and(|member| is_abandoned(NodeId(member), found.created_at)) && found.holds_name()
@@ -25,7 +29,7 @@ pub fn leftovers(view: &StateView, is_abandoned: impl Fn(NodeId, Timestamp) -> b
 
 /// Deletes the volumes that were restored for an instance that is not complete. Its owner either finds the root volume
 /// complete, which keeps everything, or reports a failure: then the instance is deleted, too.
-pub(crate) fn interrupted_restores(
+pub(crate) fn restore_cleanup_commands(
     view: &StateView,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
@@ -39,7 +43,7 @@ pub(crate) fn interrupted_restores(
             .get(&id)
             .is_some_and(|instance| !instance.has_root_volume() && instance.phase() == Some(Phase::Failed))
         {
-            commands.push(delete(id, now));
+            commands.push(delete_instance_command(id, now));
         }
         commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
     }
@@ -48,7 +52,7 @@ pub(crate) fn interrupted_restores(
 
 /// Deletes the instances and volumes whose restore or import has ended without content. After any other failure there may be
 /// data, as with a recovered instance whose pool is unavailable. Also returns whether their owner has reported on all of them.
-pub(crate) fn without_content(
+pub(crate) fn empty_import_cleanup(
     state: &ClusterState,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
     now: Timestamp,
@@ -64,21 +68,22 @@ pub(crate) fn without_content(
             continue;
         }
         is_settled &= found.phase() == Some(Phase::Failed);
-        if found.current_report().is_some_and(|report| report.has(Cause::NeverArrived)) {
-            commands.push(delete(found.id, now));
+        if found.current_report().is_some_and(|report| report.has_cause(Cause::NeverArrived)) {
+            commands.push(delete_instance_command(found.id, now));
         }
     }
     let volumes = state.volumes.values().filter(|found| found.origin == VolumeOrigin::External);
     for found in volumes.filter(|found| is_abandoned(found.owner, found.created_at)) {
         is_settled &= found.stage != Stage::Pending;
-        if matches!(&found.stage, Stage::Failed { reason } if Reason::from(reason.as_str()).has(Cause::NeverArrived)) {
+        if matches!(&found.stage, Stage::Failed { reason } if Reason::from(reason.as_str()).has_cause(Cause::NeverArrived))
+        {
             commands.push(Command::Volume(VolumeCommand::Delete { id: found.id }));
         }
     }
     (commands, is_settled)
 }
 
-fn delete(id: InstanceId, at: Timestamp) -> Command {
+fn delete_instance_command(id: InstanceId, at: Timestamp) -> Command {
     let intent = Intent::Deleted;
     let restart = false;
     let stop = StopMode::default();
@@ -117,7 +122,7 @@ mod tests {
             let mut state = ClusterState::default();
             state.instances.insert(web.id, web);
             state.volumes.insert(data.id, data);
-            let (commands, is_settled) = without_content(&state, |_, _| is_abandoned, at);
+            let (commands, is_settled) = empty_import_cleanup(&state, |_, _| is_abandoned, at);
             (commands.len(), is_settled)
         };
         assert_eq!(outcome(None, true), (0, false));

@@ -12,7 +12,7 @@ use basalt_runtime::metrics::counter;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGaugeVec, Opts, Registry};
 
-use last_good::Key;
+use last_good::SeriesKey;
 
 /// Counters of this member's scheduled backups, and the last trial restore from each target.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub struct BackupMetrics {
     verified: IntGaugeVec,
     verified_at: IntGaugeVec,
     succeeded_at: IntGaugeVec,
-    last_good: Arc<Mutex<BTreeMap<Key, Contents>>>,
+    last_good: Arc<Mutex<BTreeMap<SeriesKey, Contents>>>,
 }
 
 impl BackupMetrics {
@@ -62,7 +62,7 @@ impl BackupMetrics {
     }
 
     /// Updates the gauges from the results of the last backups and trial restores.
-    pub fn notify(&self, view: &ClusterState, me: NodeId) {
+    pub fn update_gauges(&self, view: &ClusterState, me: NodeId) {
         // The lock is held throughout, because two tasks call this.
         let last_good = self.last_good.lock();
         self.succeeded_at.reset();
@@ -83,7 +83,7 @@ impl BackupMetrics {
         }
     }
 
-    fn set_last_success(&self, view: &ClusterState, key: &Key, good: Option<&Contents>) {
+    fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, good: Option<&Contents>) {
         let Some(volume) = view.volume(key.0) else { return };
         let name = match volume.record {
             Record::Root(instance) => instance.name.to_string(),

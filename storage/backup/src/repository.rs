@@ -39,21 +39,21 @@ mod save;
 
 use std::sync::Arc;
 
-use basalt_model::backup_target::Keep;
+use basalt_model::backup_target::Retention;
 use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::{Error, ErrorKind, Guid};
 
-use crate::store::{ObjectStore, WHAT};
-use chain::expired;
+use crate::store::{ERROR_SUBJECT, ObjectStore};
+use chain::expired_backups;
 pub use files::SavedFiles;
 pub use group::{belongs_to, is_volume_series, volume_series};
 pub use key::Key;
-pub use manifest::{Manifest, Saved};
+pub use manifest::{BackupEntry, Manifest};
 pub use save::{Draft, Source};
 
 /// Name of the marker object, which is written first and proves the key.
-const HEAD: &str = "basalt-vault";
-const OTHER_KEY: &str = "was made with another key: use the original key of these backups";
+const MARKER_OBJECT: &str = "basalt-vault";
+const WRONG_KEY_MESSAGE: &str = "was made with another key: use the original key of these backups";
 /// Number of series whose newest manifest is tried if the marker object does not prove the key.
 const MAX_KEY_PROBES: usize = 8;
 
@@ -72,17 +72,17 @@ impl Repository {
             Ok(repository)
         } else {
             let why = "no Basalt data found: was it emptied, or is its disk not mounted?";
-            Err(Error::invalid(WHAT, why))
+            Err(Error::invalid(ERROR_SUBJECT, why))
         }
     }
 
     /// Opens a repository of this key, or initialises an empty store.
-    pub async fn begin(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
+    pub async fn open_or_initialise(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
         let repository = Repository { store, key };
         if repository.is_initialised().await? {
             return Ok(repository);
         }
-        repository.mark().await?;
+        repository.write_marker().await?;
         // Verify the marker: another cluster may have initialised the store at the same time, with another key.
         Repository::open(repository.store, repository.key).await
     }
@@ -90,39 +90,41 @@ impl Repository {
     /// Whether the store is initialised with this key. If the marker object is lost or damaged, the manifests prove the
     /// key: a restore needs nothing else.
     async fn is_initialised(&self) -> Result<bool, Error> {
-        let head = match self.store.get(HEAD).await {
-            Ok(head) => self.key.open(HEAD, head).await,
+        let marker = match self.store.get(MARKER_OBJECT).await {
+            Ok(marker) => self.key.open(MARKER_OBJECT, marker).await,
             Err(error) => Err(error),
         };
-        let error = match head {
+        let error = match marker {
             Ok(_) => return Ok(true),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) => error,
             Err(error) => return Err(error),
         };
-        match (self.opens_manifests().await?, error.kind()) {
+        match (self.can_decrypt_manifests().await?, error.kind()) {
             (Some(true), _) => {
                 // The store may be read-only, as after a disaster.
-                if let Err(error) = self.mark().await {
+                if let Err(error) = self.write_marker().await {
                     tracing::warn!(error = basalt_runtime::chain(&error), "cannot repair a backup target");
                 }
                 Ok(true)
             }
             (None, ErrorKind::NotFound) => Ok(false),
-            (Some(false), ErrorKind::NotFound) => Err(Error::invalid(WHAT, format!("the existing data {OTHER_KEY}"))),
+            (Some(false), ErrorKind::NotFound) => {
+                Err(Error::invalid(ERROR_SUBJECT, format!("the existing data {WRONG_KEY_MESSAGE}")))
+            }
             (Some(false) | None, _) => Err(error),
         }
     }
 
-    async fn mark(&self) -> Result<(), Error> {
-        self.store.put(HEAD, self.key.seal(HEAD, Vec::new()).await?).await
+    async fn write_marker(&self) -> Result<(), Error> {
+        self.store.put(MARKER_OBJECT, self.key.seal(MARKER_OBJECT, Vec::new()).await?).await
     }
 
     /// Whether the key opens one of the newest manifests; `None` if there are no backups.
-    async fn opens_manifests(&self) -> Result<Option<bool>, Error> {
+    async fn can_decrypt_manifests(&self) -> Result<Option<bool>, Error> {
         let mut found = None;
-        for series in self.series().await?.into_iter().take(MAX_KEY_PROBES) {
-            if let Some(newest) = self.saved(series).await?.last() {
-                match self.fetch(&newest.object(series)).await? {
+        for series in self.list_series().await?.into_iter().take(MAX_KEY_PROBES) {
+            if let Some(newest) = self.list_backups(series).await?.last() {
+                match self.fetch(&newest.manifest_name(series)).await? {
                     Ok(_) => return Ok(Some(true)),
                     Err(error) if error.kind() == ErrorKind::Invalid => found = Some(false),
                     Err(error) => return Err(error),
@@ -133,71 +135,71 @@ impl Repository {
     }
 
     /// The series that have backups.
-    pub async fn series(&self) -> Result<Vec<VolumeId>, Error> {
+    pub async fn list_series(&self) -> Result<Vec<VolumeId>, Error> {
         let names = self.store.list("backups").await?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// The backups of a series, oldest first.
-    pub async fn saved(&self, series: VolumeId) -> Result<Vec<Saved>, Error> {
-        let names = self.store.list(&manifest::directory(series)).await?;
-        let mut all: Vec<Saved> = names.iter().filter_map(|name| Saved::parse(name)).collect();
-        all.sort_by_key(|saved| (saved.at, saved.guid));
-        Ok(all)
+    pub async fn list_backups(&self, series: VolumeId) -> Result<Vec<BackupEntry>, Error> {
+        let names = self.store.list(&manifest::manifests_directory(series)).await?;
+        let mut backups: Vec<BackupEntry> = names.iter().filter_map(|name| BackupEntry::parse(name)).collect();
+        backups.sort_by_key(|saved| (saved.at, saved.guid));
+        Ok(backups)
     }
 
     /// Reads the manifest of a backup.
-    pub async fn manifest(&self, series: VolumeId, saved: &Saved) -> Result<Manifest, Error> {
-        let name = saved.object(series);
+    pub async fn read_manifest(&self, series: VolumeId, saved: &BackupEntry) -> Result<Manifest, Error> {
+        let name = saved.manifest_name(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
         if manifest.saved == *saved {
             Ok(manifest)
         } else {
-            Err(Error::invalid(WHAT, format!("{name} is the manifest of another backup")))
+            Err(Error::invalid(ERROR_SUBJECT, format!("{name} is the manifest of another backup")))
         }
     }
 
     /// Removes one backup; a missing one is a success. [`Error::Busy`] if others build on it.
     pub async fn remove(&self, series: VolumeId, guid: Guid) -> Result<(), Error> {
-        let all = self.saved(series).await?;
-        let user = all.iter().find(|saved| saved.base == Some(guid));
-        if let Some(user) = user {
-            let why = format!("backup {} builds on it: remove that one first", user.guid);
+        let backups = self.list_backups(series).await?;
+        let dependent = backups.iter().find(|saved| saved.base == Some(guid));
+        if let Some(dependent) = dependent {
+            let why = format!("backup {} builds on it: remove that one first", dependent.guid);
             return Err(Error::Busy { what: format!("backup {guid}"), why });
         }
-        match all.iter().find(|saved| saved.guid == guid) {
+        match backups.iter().find(|saved| saved.guid == guid) {
             Some(saved) => self.discard(series, saved).await,
             None => Ok(()),
         }
     }
 
     /// Removes the backups that retention no longer keeps.
-    pub async fn prune(&self, series: VolumeId, keep: Keep, now: Timestamp) -> Result<(), Error> {
-        let all = self.saved(series).await?;
-        let damaged = self.damaged_groups(series, &all, &self.series().await?).await?;
-        for saved in expired(&all, &damaged, keep, now) {
+    pub async fn prune(&self, series: VolumeId, keep: Retention, now: Timestamp) -> Result<(), Error> {
+        let backups = self.list_backups(series).await?;
+        let damaged = self.list_damaged_groups(series, &backups, &self.list_series().await?).await?;
+        for saved in expired_backups(&backups, &damaged, keep, now) {
             self.discard(series, saved).await?;
         }
         Ok(())
     }
 
     /// Removes a backup, starting with its manifest: without that, the backup does not exist, whatever data is left.
-    async fn discard(&self, series: VolumeId, saved: &Saved) -> Result<(), Error> {
-        self.store.remove(&saved.object(series)).await?;
-        self.unmark(series, |guid| guid == saved.guid).await?;
-        self.store.clear(&manifest::data(series, saved.guid)).await
+    async fn discard(&self, series: VolumeId, saved: &BackupEntry) -> Result<(), Error> {
+        self.store.remove(&saved.manifest_name(series)).await?;
+        self.remove_damage_marks(series, |guid| guid == saved.guid).await?;
+        self.store.clear(&manifest::data_directory(series, saved.guid)).await
     }
 
     /// Whether the store can be reached.
     async fn is_reachable(&self) -> bool {
-        self.store.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
+        self.store.get(MARKER_OBJECT).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
     }
 
     /// Reads an object of a backup, and records the damage that it finds.
     async fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
         let content = self.fetch(name).await?;
         if content.as_ref().is_err_and(|error| error.kind() == ErrorKind::Invalid)
-            && let Some((series, guid)) = damage::needed_by(name)
+            && let Some((series, guid)) = damage::backup_needing(name)
         {
             self.mark_damaged(series, guid).await;
         }
@@ -220,7 +222,7 @@ impl Repository {
                 return Err(error);
             }
         };
-        Ok(Err(Error::invalid(WHAT, why)))
+        Ok(Err(Error::invalid(ERROR_SUBJECT, why)))
     }
 }
 

@@ -32,20 +32,20 @@ use basalt_types::backup_file::Index;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use crate::leftovers::{interrupted_restores, leftovers, without_content};
+use crate::leftovers::{empty_import_cleanup, restore_cleanup_commands, trial_cleanup_commands};
 use crate::metrics::BackupMetrics;
-use crate::repository::{Repository, Saved, Source, belongs_to, volume_series};
+use crate::repository::{BackupEntry, Repository, Source, belongs_to, volume_series};
 use crate::targets::BackupTargets;
 
 /// Maximum number of concurrent backups.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// Unit of the delays between retries, and the longest delay of the metrics.
-const PAUSE: Duration = Duration::from_secs(1);
+const BASE_DELAY: Duration = Duration::from_secs(1);
 /// Number of attempts of a backup if its target cannot be reached.
 const MAX_ATTEMPTS: u32 = 3;
 
 /// A volume, and the target that it is sent to.
-type Key = (VolumeId, BackupTargetName);
+type SeriesKey = (VolumeId, BackupTargetName);
 
 /// The task that sends this member's backups.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ struct PendingBackup<'a> {
 
 impl<'a> PendingBackup<'a> {
     /// Returns the backup, unless the run is over, or its snapshot is not here any more.
-    fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
+    fn find(view: &'a StateView, key: &SeriesKey, id: SnapshotId, me: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
         let ready = |key: (VolumeId, SnapshotId)| {
             view.backups.get(&key).filter(|backup| backup.is_ready() && view.volume_owner(key.0) == Some(me))
@@ -86,22 +86,22 @@ impl Sender {
     pub async fn run(self, shutdown: Shutdown) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            _ = futures_util::future::join4(self.clean_up(), self.work(), self.update_metrics(), self.release_bases()) => {}
+            _ = futures_util::future::join4(self.clean_up(), self.send_due_backups(), self.update_metrics(), self.release_bases()) => {}
         }
     }
 
-    async fn work(&self) {
+    async fn send_due_backups(&self) {
         // After a restart, the local view may still show runs that have ended.
         while self.cluster.linearizable().await.is_err() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(BASE_DELAY).await;
         }
         let mut runs = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         loop {
             let view = self.cluster.view();
-            for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
+            for (key, id, snapshot) in due_runs(&view, self.cluster.raft_status().me) {
                 if busy.len() < MAX_CONCURRENT_BACKUPS && busy.insert(key.clone()) {
-                    runs.push(self.finish(key, id, snapshot).boxed());
+                    runs.push(self.send_and_report(key, id, snapshot).boxed());
                 }
             }
             // Every arm is cancel-safe: backups in progress stay in `runs`.
@@ -109,16 +109,16 @@ impl Sender {
                 Some(key) = runs.next() => {
                     busy.remove(&key);
                 }
-                () = self.runs_changed(&view) => {}
+                () = self.wait_for_run_change(&view) => {}
             }
         }
     }
 
     /// Waits for a change that may make a run due. Tables that have not changed are compared in constant time.
-    async fn runs_changed(&self, seen: &StateView) {
-        let has_runs = seen.series.values().any(|series| series.current.is_some());
-        let mut view = self.cluster.changed_since(seen.version).await;
-        while !has_runs && view.series == seen.series {
+    async fn wait_for_run_change(&self, old_view: &StateView) {
+        let has_runs = old_view.series.values().any(|series| series.current.is_some());
+        let mut view = self.cluster.changed_since(old_view.version).await;
+        while !has_runs && view.series == old_view.series {
             view = self.cluster.changed_since(view.version).await;
         }
     }
@@ -127,26 +127,29 @@ impl Sender {
         loop {
             let view = self.cluster.view();
             let begun = tokio::time::Instant::now();
-            self.metrics.notify(&view, self.cluster.standing().me);
+            self.metrics.update_gauges(&view, self.cluster.raft_status().me);
             // An update visits all instances, so it is limited to 1 % of the time.
-            tokio::time::sleep((100 * begun.elapsed()).clamp(PAUSE / 20, PAUSE)).await;
+            tokio::time::sleep((100 * begun.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
             self.cluster.changed_since(view.version).await;
         }
     }
 
     /// Deletes what remains of the restores and trial restores that a restart of this member has interrupted.
     async fn clean_up(&self) {
-        let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
+        let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
-                let me = self.cluster.standing().me;
+                let me = self.cluster.raft_status().me;
                 let is_abandoned =
-                    |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.since;
+                    |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.started_at;
                 let now = self.clock.now();
-                let (empty, mut is_done) = without_content(&view, is_abandoned, now);
-                for command in
-                    [empty, leftovers(&view, is_abandoned, now), interrupted_restores(&view, is_abandoned, now)]
-                        .concat()
+                let (empty, mut is_done) = empty_import_cleanup(&view, is_abandoned, now);
+                for command in [
+                    empty,
+                    trial_cleanup_commands(&view, is_abandoned, now),
+                    restore_cleanup_commands(&view, is_abandoned, now),
+                ]
+                .concat()
                 {
                     match self.cluster.propose(command).await {
                         // A volume is in use until its instance is gone.
@@ -164,45 +167,45 @@ impl Sender {
     }
 
     /// Sends a backup if its snapshot was taken, and reports the result to the cluster.
-    async fn finish(&self, key: Key, id: SnapshotId, snapshot: Result<(), String>) -> Key {
+    async fn send_and_report(&self, key: SeriesKey, id: SnapshotId, snapshot: Result<(), String>) -> SeriesKey {
         let outcome = match snapshot {
-            Ok(()) => self.try_to_send(&key, id).await.map_err(|error| chain(&error)),
+            Ok(()) => self.send_with_retries(&key, id).await.map_err(|error| chain(&error)),
             Err(why) => Err(why),
         };
         self.metrics.runs.inc();
         let mut volumes = vec![key.0];
         volumes.extend(self.cluster.view().group_volumes(key.0, id).iter().map(|part| part.volume));
-        let failed = outcome.err();
-        if failed.is_none() {
+        let failure = outcome.err();
+        if failure.is_none() {
             // This must precede the report, after which the snapshots are removed.
             self.keep_bases(&key, id).await;
         }
-        if let Some(why) = &failed {
+        if let Some(why) = &failure {
             self.metrics.failures.inc();
             tracing::warn!(volume = %key.0, backup_target = %key.1, why, "a backup has failed");
         }
-        let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
+        let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
         loop {
             let backup_target = key.1.clone();
             let at = self.clock.now();
-            let failed = failed.clone();
-            let end = BackupTargetCommand::End { backup_target, volume: key.0, id, at, failed };
+            let failure = failure.clone();
+            let end = BackupTargetCommand::End { backup_target, volume: key.0, id, at, failed: failure };
             match self.cluster.propose(Command::BackupTarget(end)).await {
                 Ok(_) => break,
                 Err(error) => tracing::debug!(%error, "cannot report the end of a backup yet"),
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        if failed.is_none() {
+        if failure.is_none() {
             for volume in volumes {
-                checksums::keep(&self.pools, &self.cluster.view(), volume).await;
+                checksums::update_cache(&self.pools, &self.cluster.view(), volume).await;
             }
         }
         key
     }
 
-    async fn try_to_send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
-        let mut backoff = Backoff::new(10 * PAUSE, 60 * PAUSE);
+    async fn send_with_retries(&self, key: &SeriesKey, id: SnapshotId) -> Result<(), Error> {
+        let mut backoff = Backoff::new(10 * BASE_DELAY, 60 * BASE_DELAY);
         let mut tries = 1;
         loop {
             match self.send(key, id).await {
@@ -216,15 +219,15 @@ impl Sender {
         }
     }
 
-    async fn send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
+    async fn send(&self, key: &SeriesKey, id: SnapshotId) -> Result<(), Error> {
         let backup_target = self.backup_targets.open(&key.1).await?;
         let view = self.cluster.view();
-        let (source, volumes) = self.sources(&view, key, id).await?;
+        let (source, volumes) = self.open_sources(&view, key, id).await?;
         // Prune before the backup, too, because it may need the space.
         if let Err(error) = self.prune(&view, &backup_target, key, source.guid).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups");
         }
-        let sent = self.store(&backup_target, key, id, &source, &volumes).await;
+        let sent = self.store_and_commit(&backup_target, key, id, &source, &volumes).await;
         // If the target did not answer, the manifest may still arrive, and the next attempt needs the volumes.
         if !volumes.is_empty() && sent.as_ref().is_err_and(|error| error.kind() != ErrorKind::Host) {
             let removed =
@@ -236,10 +239,10 @@ impl Sender {
         sent
     }
 
-    async fn store(
+    async fn store_and_commit(
         &self,
         backup_target: &Repository,
-        key: &Key,
+        key: &SeriesKey,
         id: SnapshotId,
         source: &Source,
         volumes: &[Source],
@@ -254,40 +257,45 @@ impl Sender {
         };
         // `None`: this member was killed right after it had completed the backup.
         let Some(draft) = draft else { return Ok(()) };
-        let fresh = self.cluster.linearizable().await.map_err(|error| Error::Host {
+        let confirmed_view = self.cluster.linearizable().await.map_err(|error| Error::Host {
             place: "the cluster".into(),
             step: "confirm that the backup is still needed".into(),
             source: error.into(),
         })?;
-        if PendingBackup::find(&fresh, key, id, self.cluster.standing().me).is_none() {
+        if PendingBackup::find(&confirmed_view, key, id, self.cluster.raft_status().me).is_none() {
             backup_target.abandon(draft).await?;
             return Err(cancelled_error(key));
         }
         let saved = backup_target.complete_group(draft, volumes).await?;
         self.metrics.bytes.inc_by(saved.bytes);
-        if let Err(error) = self.tidy(&fresh, backup_target, key, &saved).await {
+        if let Err(error) = self.prune_and_remove_stale(&confirmed_view, backup_target, key, &saved).await {
             tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
         }
         Ok(())
     }
 
     /// Opens the snapshot of a backup, and those of its storage volumes.
-    async fn sources(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<(Source, Vec<Source>), Error> {
-        let wanted =
-            PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| cancelled_error(key))?;
+    async fn open_sources(
+        &self,
+        view: &StateView,
+        key: &SeriesKey,
+        id: SnapshotId,
+    ) -> Result<(Source, Vec<Source>), Error> {
+        let pending =
+            PendingBackup::find(view, key, id, self.cluster.raft_status().me).ok_or_else(|| cancelled_error(key))?;
         let guid = Guid::from(id);
         let mut volumes = Vec::new();
-        let mut subject = (self.describe)(view, wanted.backup).ok_or_else(|| cancelled_error(key))?;
-        for (backup, listed) in wanted.volumes.iter().zip(&mut subject.volumes) {
-            let series = volume_series(wanted.series, backup.volume);
+        let mut subject = (self.describe)(view, pending.backup).ok_or_else(|| cancelled_error(key))?;
+        for (backup, listed) in pending.volumes.iter().zip(&mut subject.volumes) {
+            let series = volume_series(pending.series, backup.volume);
             listed.id = format!("{series}.{guid}");
             let subject = (self.describe)(view, backup).ok_or_else(|| cancelled_error(key))?;
-            volumes.push(self.source(view, backup, series, guid, subject).await?);
+            volumes.push(self.open_source(view, backup, series, guid, subject).await?);
         }
-        Ok((self.source(view, wanted.backup, wanted.series, guid, subject).await?, volumes))
+        Ok((self.open_source(view, pending.backup, pending.series, guid, subject).await?, volumes))
     }
 
-    async fn source(
+    async fn open_source(
         &self,
         view: &StateView,
         backup: &Backup,
@@ -302,32 +310,50 @@ impl Sender {
         let subject = serde_json::to_value(subject).map_err(|error| failed("describe it", error.into()))?;
         // The lock is held only while the snapshot is opened. A backup may take hours, and is abandoned if the volume
         // is replaced or deleted meanwhile.
-        let held = self.pools.lock(volume).read().await;
+        let guard = self.pools.lock(volume).read().await;
         let tree = store.snapshots.view(volume, Point::Snapshot(backup.id)).await?;
-        drop(held);
+        drop(guard);
         let changed = self.changed_blocks(&store, volume, backup.id, &tree, series).await;
         let tree = tree.with_changed_blocks(changed);
-        Ok(Source { series, guid, at: backup.created_at, state: State { view: Arc::new(tree), live: false }, subject })
+        Ok(Source {
+            series,
+            guid,
+            at: backup.created_at,
+            state: State { view: Arc::new(tree), is_live: false },
+            subject,
+        })
     }
 
     /// Waits until a backup is not wanted any more, or has to be sent by another member.
-    async fn until_cancelled(&self, key: &Key, id: SnapshotId) {
+    async fn until_cancelled(&self, key: &SeriesKey, id: SnapshotId) {
         let mut view = self.cluster.view();
-        while PendingBackup::find(&view, key, id, self.cluster.standing().me).is_some() {
+        while PendingBackup::find(&view, key, id, self.cluster.raft_status().me).is_some() {
             view = self.cluster.changed_since(view.version).await;
         }
     }
 
-    async fn prune(&self, view: &StateView, backup_target: &Repository, key: &Key, current: Guid) -> Result<(), Error> {
+    async fn prune(
+        &self,
+        view: &StateView,
+        backup_target: &Repository,
+        key: &SeriesKey,
+        current: Guid,
+    ) -> Result<(), Error> {
         let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) else {
             return Ok(());
         };
-        backup_target.prune(series.id, target.keep(), self.clock.now()).await?;
+        backup_target.prune(series.id, target.retention(), self.clock.now()).await?;
         backup_target.remove_orphans(|found| belongs_to(found, series.id), |guid| guid != current).await
     }
 
     /// Removes backups that are no longer retained and, with each full backup, the leftovers of deleted volumes.
-    async fn tidy(&self, view: &StateView, backup_target: &Repository, key: &Key, saved: &Saved) -> Result<(), Error> {
+    async fn prune_and_remove_stale(
+        &self,
+        view: &StateView,
+        backup_target: &Repository,
+        key: &SeriesKey,
+        saved: &BackupEntry,
+    ) -> Result<(), Error> {
         self.prune(view, backup_target, key, saved.guid).await?;
         match saved.base {
             Some(_) => Ok(()),
@@ -335,14 +361,14 @@ impl Sender {
                 let is_retired = |series: VolumeId| {
                     !view.series.values().any(|known| known.id == series || belongs_to(series, known.id))
                 };
-                backup_target.tidy(self.clock.now(), is_retired).await
+                backup_target.remove_stale_data(self.clock.now(), is_retired).await
             }
         }
     }
 }
 
 /// Returns the runs that this member must finish, oldest first, each with the result of its snapshot.
-fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>)> {
+fn due_runs(view: &StateView, me: NodeId) -> Vec<(SeriesKey, SnapshotId, Result<(), String>)> {
     let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
     let ours = current.filter(|(key, _)| view.volume_owner(key.0) == Some(me));
     let mut due: Vec<_> = ours
@@ -364,7 +390,7 @@ fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>
     due
 }
 
-fn cancelled_error(key: &Key) -> Error {
+fn cancelled_error(key: &SeriesKey) -> Error {
     let why =
         "was moved, replaced or deleted, or an attached volume or its backup target was, before the backup completed";
     Error::Invalid { what: format!("volume {}", key.0), why: why.into() }

@@ -40,4 +40,4 @@ pub trait ObjectStore: Send + Sync + Debug {
 }
 
 /// How error messages name the store.
-pub(crate) const WHAT: &str = "backup target";
+pub(crate) const ERROR_SUBJECT: &str = "backup target";

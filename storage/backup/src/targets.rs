@@ -25,7 +25,7 @@ use basalt_storage::Error;
 use crate::repository::{Repository, belongs_to};
 use crate::store::ObjectStore;
 use crate::store::dir::Directory;
-use crate::store::s3::Stores;
+use crate::store::s3::S3Client;
 
 /// Backup targets of type `dir` on other members.
 pub trait PeerStores: Send + Sync + std::fmt::Debug {
@@ -38,11 +38,11 @@ pub trait PeerStores: Send + Sync + std::fmt::Debug {
 pub struct BackupTargets {
     pub cluster: Arc<dyn Cluster>,
     pub peers: Arc<dyn PeerStores>,
-    pub stores: Stores,
+    pub s3: S3Client,
     /// Directory with the operator's files.
-    pub keys: PathBuf,
+    pub key_directory: PathBuf,
     /// When this agent started. Temporary objects of trial restores from before then are leftovers.
-    pub since: Timestamp,
+    pub started_at: Timestamp,
 }
 
 impl BackupTargets {
@@ -54,7 +54,7 @@ impl BackupTargets {
         let view = self.cluster.view();
         let target =
             view.backup_targets.get(name).ok_or_else(|| Error::NotFound { what: format!("backup target {name}") })?;
-        Repository::open(self.store(target).await?, secret::key(&self.keys, name).await?).await
+        Repository::open(self.open_store(target).await?, secret::read_key(&self.key_directory, name).await?).await
     }
 
     /// Records in the cluster state what a target holds of a volume's series. Returns whether that succeeded.
@@ -81,8 +81,12 @@ impl BackupTargets {
     }
 
     /// Opens a target that the cluster does not know yet, and initialises its store if that is empty.
-    pub async fn begin(&self, target: &Target) -> Result<Repository, Error> {
-        Repository::begin(self.store(target).await?, secret::key(&self.keys, &target.name).await?).await
+    pub async fn open_or_initialise(&self, target: &Target) -> Result<Repository, Error> {
+        Repository::open_or_initialise(
+            self.open_store(target).await?,
+            secret::read_key(&self.key_directory, &target.name).await?,
+        )
+        .await
     }
 
     /// Reads this member's files for a target, without reaching the target.
@@ -91,22 +95,24 @@ impl BackupTargets {
     /// The key or the login is missing, invalid, or readable by others.
     pub async fn check_files(&self, target: &Target) -> Result<(), Error> {
         if target.kind == BackupTargetKind::S3 {
-            secret::login(&self.keys, &target.name).await?;
+            secret::read_login(&self.key_directory, &target.name).await?;
         }
-        secret::key(&self.keys, &target.name).await.map(|_| ())
+        secret::read_key(&self.key_directory, &target.name).await.map(|_| ())
     }
 
-    async fn store(&self, target: &Target) -> Result<Arc<dyn ObjectStore>, Error> {
+    async fn open_store(&self, target: &Target) -> Result<Arc<dyn ObjectStore>, Error> {
         let name = &target.name;
         match (target.kind, target.owner) {
-            (BackupTargetKind::S3, _) => self.stores.store(target, secret::login(&self.keys, name).await?),
+            (BackupTargetKind::S3, _) => {
+                self.s3.open_store(target, secret::read_login(&self.key_directory, name).await?)
+            }
             (BackupTargetKind::Dir, _) if target.has_lost_owner(&self.cluster.view()) => Err(Error::Invalid {
                 what: format!("backup target {name}"),
                 why: format!(
                     "its member was removed: run `basalt backup target create {name} dir path=... --target MEMBER`"
                 ),
             }),
-            (BackupTargetKind::Dir, Some(owner)) if owner != self.cluster.standing().me => {
+            (BackupTargetKind::Dir, Some(owner)) if owner != self.cluster.raft_status().me => {
                 Ok(self.peers.clone().directory(owner, name))
             }
             (BackupTargetKind::Dir, _) => {

@@ -17,7 +17,7 @@ use basalt_model::image::Compression;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
-use basalt_storage::shift::{IdRange, Ids};
+use basalt_storage::shift::{ForeignIdMap, IdRange};
 use basalt_storage::{
     Attached, Content, Error, ErrorKind, Native, NativeBuild, NewVolume, Point, Progress, StorageHost, Store, TreeView,
     open_pool,
@@ -60,15 +60,24 @@ async fn restore(store: &Store, file: Vec<u8>, to: &NewVolume, contents: &Conten
 }
 
 fn contents(subject: Subject, snapshots: &[&str]) -> Contents {
-    let snapshots =
-        snapshots.iter().map(|name| Snapshot { name: (*name).to_owned(), id: snapshot(), ids: Ids::default() });
-    Contents { subject, snapshots: snapshots.collect(), ids: Ids::default(), backend: "dir".into(), largest_disk: None }
+    let snapshots = snapshots.iter().map(|name| Snapshot {
+        name: (*name).to_owned(),
+        id: snapshot(),
+        ids: ForeignIdMap::default(),
+    });
+    Contents {
+        subject,
+        snapshots: snapshots.collect(),
+        ids: ForeignIdMap::default(),
+        backend: "dir".into(),
+        max_disk_bytes: None,
+    }
 }
 
 /// The map that LXD has written into the index.
-fn shifted() -> Ids {
+fn shifted() -> ForeignIdMap {
     let range = IdRange { disk: 100_000, guest: 0, count: 10_000_001 };
-    Ids { users: vec![range], groups: vec![range] }
+    ForeignIdMap { users: vec![range], groups: vec![range] }
 }
 
 async fn view(store: &Store, id: VolumeId, point: Point) -> TreeView {
@@ -82,8 +91,8 @@ async fn exports_of_lxd_and_incus_become_volumes() {
     let exports = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/exports");
     let read = |name: &str| std::fs::read(exports.join(name)).unwrap();
     for (name, ids, backend) in [
-        ("incus-6.0.4-container-dir.tar.xz", Ids::default(), "dir"),
-        ("incus-6.0.4-container-btrfs-optimized.tar.gz", Ids::default(), "btrfs"),
+        ("incus-6.0.4-container-dir.tar.xz", ForeignIdMap::default(), "dir"),
+        ("incus-6.0.4-container-btrfs-optimized.tar.gz", ForeignIdMap::default(), "btrfs"),
         ("lxd-5.0.2-container-dir.tar.xz", shifted(), "dir"),
         ("lxd-5.0.2-container-btrfs-optimized.tar.gz", shifted(), "btrfs"),
     ] {
@@ -167,7 +176,7 @@ async fn exported(store: &Store, export: Export) -> Vec<u8> {
     };
     let (written, file) = tokio::join!(export.write(store, chunks, &progress), read);
     written.unwrap();
-    assert!(progress.get().0 > 5 << 20);
+    assert!(progress.done_and_total().0 > 5 << 20);
     file
 }
 
@@ -336,7 +345,7 @@ async fn an_old_index_is_found_with_its_configuration() {
         .directory("backup/container")
         .file("backup/container/backup.yaml", b"container: {}\n")
         .end();
-    let (_, config) = BackupFile::open(Box::new(Cursor::new(old))).await.unwrap().config().await.unwrap();
+    let (_, config) = BackupFile::open(Box::new(Cursor::new(old))).await.unwrap().read_config().await.unwrap();
     assert_eq!(config, b"container: {}\n");
     let late = maker::Archive::new().file("backup/container/rootfs/x", b"").file("backup/index.yaml", b"").end();
     let refused = BackupFile::open(Box::new(Cursor::new(late))).await.unwrap_err();

@@ -16,7 +16,8 @@ use basalt_model::{Epoch, PoolName, SnapshotId, Timestamp, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::delta::State;
 use basalt_storage::{
-    Accounting, Built, Content, NewVolume, Origin, Point, Progress, StorageHost, Store, disk_of, open_pool, remove_pool,
+    Accounting, BuildStart, Content, NewVolume, Origin, Point, Progress, StorageHost, Store, disk_of, open_pool,
+    remove_pool,
 };
 use rustix::fs::{FallocateFlags, copy_file_range, fallocate};
 use uuid::Uuid;
@@ -54,7 +55,7 @@ async fn back_up(store: &Store, other: &Store, repository: &Repository, series: 
     let view = store.snapshots.view(series, Point::Snapshot(id)).await.unwrap();
     let before = bytes_read();
     let changed = store.snapshots.changed_blocks(series, id, &view, series).await.unwrap();
-    let state = State { view: view.with_changed_blocks(changed).into(), live: false };
+    let state = State { view: view.with_changed_blocks(changed).into(), is_live: false };
     let source = Source { series, guid: id.into(), at: Timestamp(at), state, subject: ().into() };
     repository.complete(repository.save(&source, &progress).await.unwrap().unwrap()).await.unwrap();
     let read = bytes_read() - before;
@@ -95,10 +96,10 @@ async fn only_changed_blocks_are_read() {
         let _mounted = Mounted(host.pool_dir(&name));
         let store = open_pool(&host, &name, PoolKind::Btrfs, &config).await.unwrap();
         let key = Key::parse(&"a".repeat(64)).unwrap();
-        let repository = Repository::begin(Arc::new(Directory::new(target.path())), key).await.unwrap();
+        let repository = Repository::open_or_initialise(Arc::new(Directory::new(target.path())), key).await.unwrap();
         let volume = new_disk();
-        let Built::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
-        build.state(false, Some(SIZE)).await.unwrap();
+        let BuildStart::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
+        build.begin_state(false, Some(SIZE)).await.unwrap();
         build.finish().await.unwrap();
         let disk = File::options().read(true).write(true).open(path(&store, volume.id).await).unwrap();
         for (number, at) in (1..).zip((0..SIZE).step_by(1 << 20)) {
@@ -153,7 +154,7 @@ async fn only_changed_blocks_are_read_on_zfs() {
     let compress = Invocation::new("zfs").args(["set", "compression=on", &format!("basalt-{}-{name}", host.member)]);
     HostRunner.run(compress).await.unwrap();
     let key = Key::parse(&"a".repeat(64)).unwrap();
-    let repository = Repository::begin(Arc::new(Directory::new(target.path())), key).await.unwrap();
+    let repository = Repository::open_or_initialise(Arc::new(Directory::new(target.path())), key).await.unwrap();
     let volume = NewVolume { size: Some(ZFS_SIZE), ..new_disk() };
     store.volumes.ensure(&volume, Origin::Empty).await.unwrap();
     let id = volume.id;

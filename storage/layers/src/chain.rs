@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Name of the file that lists the layers, in the same directory as the layer files.
-pub(crate) const LIST: &str = "list.json";
+pub(crate) const LIST_FILE: &str = "list.json";
 /// QEMU locks this byte of a file that it may write to.
-const WRITE_LOCK: u64 = 101;
+const WRITE_LOCK_OFFSET: u64 = 101;
 
 /// Offsets in a qcow2 header.
 const L1_ENTRIES: usize = 36;
 const L1_OFFSET: usize = 40;
 const INCOMPATIBLE_FEATURES: usize = 72;
-const HEADER: usize = 80;
+const HEADER_BYTES: usize = 80;
 const EXTERNAL_DATA_FILE: u64 = 1 << 2;
 /// QEMU's own limit for the first-level table, in bytes.
 const MAX_L1_BYTES: u64 = 32 << 20;
@@ -75,22 +75,23 @@ pub struct Chain {
 
 impl Chain {
     /// Builds a chain from `layers`, lowest first. Returns `None` if `layers` is empty.
-    pub fn of(directory: &Path, layers: &[Layer]) -> Option<Self> {
+    pub fn from_layers(directory: &Path, layers: &[Layer]) -> Option<Self> {
         let (top, lower) = layers.split_last()?;
         Some(Chain { directory: directory.to_owned(), lower: lower.to_vec(), top: *top })
     }
 
     /// Reads the list in a directory.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        let layers: Vec<Layer> = serde_json::from_slice(&fs::read(directory.join(LIST))?)?;
-        Chain::of(directory, &layers).ok_or_else(|| invalid(format!("{} lists no layers", directory.display())))
+        let layers: Vec<Layer> = serde_json::from_slice(&fs::read(directory.join(LIST_FILE))?)?;
+        Chain::from_layers(directory, &layers)
+            .ok_or_else(|| invalid_data_error(format!("{} lists no layers", directory.display())))
     }
 
     /// Replaces the list atomically, and syncs it together with the directory entries of new layers.
     pub fn write(&self) -> io::Result<()> {
         // The new layers must be on the disk before a list that names them.
         File::open(&self.directory)?.sync_all()?;
-        fs::replace_file(&self.directory.join(LIST), &serde_json::to_vec(&self.layers())?, 0o644)
+        fs::replace_file(&self.directory.join(LIST_FILE), &serde_json::to_vec(&self.layers())?, 0o644)
     }
 
     /// All layers, lowest first.
@@ -105,7 +106,7 @@ impl Chain {
 
     /// Removes the files in the directory that do not belong to the chain.
     pub fn remove_unlisted(&self) -> io::Result<()> {
-        let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST.to_owned()]).collect();
+        let listed: Vec<String> = self.layers().iter().map(Layer::file_name).chain([LIST_FILE.to_owned()]).collect();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             if !listed.iter().any(|name| entry.file_name() == name.as_str()) {
@@ -119,9 +120,9 @@ impl Chain {
     pub fn has_writer(&self, layers: &[Layer]) -> io::Result<bool> {
         let typ = FlockType::WriteLock;
         let offset_type = FlockOffsetType::Set;
-        let wanted = Flock { start: WRITE_LOCK, length: 1, pid: None, typ, offset_type };
+        let write_lock = Flock { start: WRITE_LOCK_OFFSET, length: 1, pid: None, typ, offset_type };
         for layer in layers {
-            if fcntl_getlk(File::open(self.path(layer))?, &wanted)?.is_some() {
+            if fcntl_getlk(File::open(self.path(layer))?, &write_lock)?.is_some() {
                 return Ok(true);
             }
         }
@@ -130,12 +131,14 @@ impl Chain {
 
     /// Refuses layers that refer to an external data file. The chain is opened as root, and an unprivileged QEMU
     /// process could have written the name of any host file into a layer's header.
-    pub fn check(&self) -> io::Result<()> {
+    pub fn refuse_external_data(&self) -> io::Result<()> {
         block_in_place(|| {
             for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
                 let path = self.path(layer);
-                if field::<8>(&header(&File::open(&path)?)?, INCOMPATIBLE_FEATURES) & EXTERNAL_DATA_FILE != 0 {
-                    return Err(invalid(format!("{} refers to an external data file", path.display())));
+                if header_field::<8>(&read_header(&File::open(&path)?)?, INCOMPATIBLE_FEATURES) & EXTERNAL_DATA_FILE
+                    != 0
+                {
+                    return Err(invalid_data_error(format!("{} refers to an external data file", path.display())));
                 }
             }
             Ok(())
@@ -148,24 +151,24 @@ impl Chain {
             return Ok(false);
         }
         let file = File::open(self.path(&self.top))?;
-        let header = header(&file)?;
-        let length = (field::<4>(&header, L1_ENTRIES) * 8).min(MAX_L1_BYTES);
+        let header = read_header(&file)?;
+        let length = (header_field::<4>(&header, L1_ENTRIES) * 8).min(MAX_L1_BYTES);
         let mut table = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-        file.read_exact_at(&mut table, field::<8>(&header, L1_OFFSET))?;
+        file.read_exact_at(&mut table, header_field::<8>(&header, L1_OFFSET))?;
         Ok(table.iter().all(|byte| *byte == 0))
     }
 }
 
-fn header(file: &File) -> io::Result<[u8; HEADER]> {
-    let mut header = [0; HEADER];
+fn read_header(file: &File) -> io::Result<[u8; HEADER_BYTES]> {
+    let mut header = [0; HEADER_BYTES];
     file.read_exact_at(&mut header, 0).map(|()| header)
 }
 
 /// Reads a big-endian number of `N` bytes at offset `at`.
-fn field<const N: usize>(header: &[u8; HEADER], at: usize) -> u64 {
+fn header_field<const N: usize>(header: &[u8; HEADER_BYTES], at: usize) -> u64 {
     header[at..at + N].iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
-fn invalid(why: String) -> io::Error {
+fn invalid_data_error(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }

@@ -6,19 +6,19 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basalt_runtime::{CommandRunner, Invocation, Streaming, block_in_place};
+use basalt_runtime::{CommandRunner, Invocation, StreamingCommand, block_in_place};
 use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::ChildStdout;
 
-use crate::chain::LIST;
+use crate::chain::LIST_FILE;
 use crate::{Cache, Chain, Format};
 
 const PROGRAM: &str = "qemu-storage-daemon";
 /// Sends `quit` when standard input closes, because the daemon ignores end of file and would outlive a killed agent. If
 /// the daemon fails, `kill 0` also ends `cat`.
-const SCRIPT: &str =
+const WRAPPER_SCRIPT: &str =
     r#"{ echo '{"execute":"qmp_capabilities"}'; cat; echo '{"execute":"quit"}'; } | { "$@" || kill 0; }"#;
 /// Effectively unlimited: a daemon runs for as long as its disk is being read.
 const DEADLINE: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -26,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A running daemon that has opened its files. The process is killed on drop.
 #[derive(Debug)]
 struct Daemon {
-    process: Streaming,
+    process: StreamingCommand,
     output: Lines<BufReader<ChildStdout>>,
 }
 
@@ -38,11 +38,11 @@ impl Daemon {
         writable: bool,
         extra_args: &[String],
     ) -> io::Result<Self> {
-        chain.check()?;
+        chain.refuse_external_data()?;
         let nodes = chain.nodes(writable, Cache::default()).0;
         // Options take effect in order, so the monitor answers only after all other options have succeeded.
         let command = Invocation::new("sh")
-            .args(["-c", SCRIPT, "sh", PROGRAM])
+            .args(["-c", WRAPPER_SCRIPT, "sh", PROGRAM])
             .args(nodes.iter().flat_map(|node| ["--blockdev".to_owned(), node.to_string()]))
             .args(extra_args)
             .args(["--chardev", "stdio,id=monitor", "--monitor", "chardev=monitor"])
@@ -61,15 +61,15 @@ impl Daemon {
         input.write_all(format!("{command}\n").as_bytes()).await
     }
 
-    /// Reads QMP messages until one satisfies `wanted`. Fails on any response or event that reports an error.
-    async fn read_until(&mut self, wanted: impl Fn(&Value) -> bool) -> io::Result<()> {
+    /// Reads QMP messages until one satisfies `is_awaited`. Fails on any response or event that reports an error.
+    async fn read_until(&mut self, is_awaited: impl Fn(&Value) -> bool) -> io::Result<()> {
         loop {
             let line = self.output.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             let message: Value = serde_json::from_str(&line)?;
             if let Some(error) = message.get("error").or_else(|| message["data"].get("error")) {
                 return Err(io::Error::other(format!("{PROGRAM}: {error}")));
             }
-            if wanted(&message) {
+            if is_awaited(&message) {
                 return Ok(());
             }
         }
@@ -135,11 +135,11 @@ impl Export {
 }
 
 /// Copies all but the lowest `keep` layers of a chain into its top layer.
-pub async fn stream(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> io::Result<()> {
+pub async fn merge_into_top(runner: &dyn CommandRunner, chain: &Chain, keep: usize) -> io::Result<()> {
     // QEMU always writes a backing file name into the header. Name the list, so that a program that follows the name
     // finds no disk.
     let job = json!({
-        "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(keep), "backing-file": LIST,
+        "job-id": "merge", "device": chain.top.top_name(), "base-node": chain.frozen_name(keep), "backing-file": LIST_FILE,
     });
     // Reopening flushes the layer and reports errors, which closing it would only log.
     let mut node = chain.top.top_node(chain.frozen_name(keep), Cache::default());

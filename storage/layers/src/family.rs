@@ -25,12 +25,12 @@ struct Usage {
 
 /// The chains of one volume: the current chain first, then the chains of its snapshots.
 #[derive(Debug)]
-pub struct Family {
+pub struct VolumeChains {
     chains: Vec<Vec<Layer>>,
     usage: HashMap<Uuid, Usage>,
 }
 
-impl Family {
+impl VolumeChains {
     /// Measures the layers of these chains. Blocks.
     pub fn measure(chains: &[Chain]) -> io::Result<Self> {
         let mut usage = HashMap::new();
@@ -40,28 +40,34 @@ impl Family {
                 usage.insert(layer.id, Usage { bytes: found.blocks() * 512, links: found.nlink() });
             }
         }
-        Ok(Family { chains: chains.iter().map(Chain::layers).collect(), usage })
+        Ok(VolumeChains { chains: chains.iter().map(Chain::layers).collect(), usage })
     }
 
     /// The space that these layers take.
-    pub fn bytes(&self, layers: &[Layer]) -> u64 {
+    pub fn allocated_bytes(&self, layers: &[Layer]) -> u64 {
         layers.iter().filter_map(|layer| self.usage.get(&layer.id)).map(|usage| usage.bytes).sum()
     }
 
     /// Whether every chain that has one of the two layers has `upper` directly on `lower`, and no other volume links to
     /// their files. A merge then frees both files.
     fn are_inseparable(&self, lower: &Layer, upper: &Layer) -> bool {
-        let with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
+        let chains_with = |layer: &Layer| self.chains.iter().filter(|chain| chain.contains(layer)).count() as u64;
         let pairs = self.chains.iter().filter(|chain| chain.windows(2).any(|pair| pair == [*lower, *upper])).count();
-        let is_private = |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == with(layer));
-        [lower, upper].into_iter().all(|layer| with(layer) == pairs as u64 && is_private(layer))
+        let is_private =
+            |layer: &Layer| self.usage.get(&layer.id).is_some_and(|usage| usage.links == chains_with(layer));
+        [lower, upper].into_iter().all(|layer| chains_with(layer) == pairs as u64 && is_private(layer))
     }
 
-    /// Extends a range downwards, by each layer that is `allowed` and small enough.
-    fn extend(&self, chain: &[Layer], mut range: Range<usize>, allowed: impl Fn(usize) -> bool) -> Range<usize> {
+    /// Extends a range downwards, by each layer that is `is_allowed` and small enough.
+    fn extend_downwards(
+        &self,
+        chain: &[Layer],
+        mut range: Range<usize>,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Range<usize> {
         while let Some(next) = range.start.checked_sub(1)
-            && allowed(next)
-            && self.bytes(&chain[next..=next]) <= 2 * self.bytes(&chain[range.clone()])
+            && is_allowed(next)
+            && self.allocated_bytes(&chain[next..=next]) <= 2 * self.allocated_bytes(&chain[range.clone()])
         {
             range.start = next;
         }
@@ -73,15 +79,15 @@ impl Family {
         for (index, chain) in self.chains.iter().enumerate() {
             let frozen = if index == 0 { chain.len() - 1 } else { chain.len() };
             for end in (2..=frozen).rev() {
-                let range =
-                    self.extend(chain, end - 1..end, |next| self.are_inseparable(&chain[next], &chain[next + 1]));
+                let range = self
+                    .extend_downwards(chain, end - 1..end, |next| self.are_inseparable(&chain[next], &chain[next + 1]));
                 if range.len() > 1 {
                     return Some((index, range));
                 }
             }
         }
-        let own = self.chains.first().filter(|own| own.len() >= MAX_LAYERS)?;
+        let current_chain = self.chains.first().filter(|current_chain| current_chain.len() >= MAX_LAYERS)?;
         // Exclude the lowest layer, which is usually the image.
-        Some((0, self.extend(own, MAX_LAYERS / 2..own.len() - 1, |next| next > 0)))
+        Some((0, self.extend_downwards(current_chain, MAX_LAYERS / 2..current_chain.len() - 1, |next| next > 0)))
     }
 }

@@ -23,8 +23,8 @@ use basalt_model::VolumeId;
 use basalt_runtime::BoxError;
 
 pub use chain::{Chain, Format, Layer};
-pub use daemon::{Export, stream};
-pub use family::{Family, MAX_LAYERS};
+pub use daemon::{Export, merge_into_top};
+pub use family::{MAX_LAYERS, VolumeChains};
 pub use nodes::{Cache, is_layer_node};
 
 /// The engine whose running guests have layers open.
@@ -32,12 +32,12 @@ pub use nodes::{Cache, is_layer_node};
 pub trait Engine: Send + Sync + Debug {
     /// Switches the guest of a root volume to the currently listed layers. Idempotent. A guest that starts concurrently
     /// also gets these layers.
-    async fn follow(&self, volume: VolumeId) -> Result<Followed, BoxError>;
+    async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError>;
 }
 
-/// The state of a volume's guest after [`Engine::follow`].
+/// The state of a volume's guest after [`Engine::switch_to_listed_layers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Followed {
+pub enum LayerSwitch {
     /// The guest uses the listed layers, or is not running.
     Current,
     /// The guest's memory was saved, and the guest cannot switch layers until it resumes. The listed top layer is

@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use crate::{Chain, Format, Layer};
 
-const FROZEN: &str = "frozen-";
-const TOP: &str = "top-";
-const FILE: &str = "file-";
+const FROZEN_PREFIX: &str = "frozen-";
+const TOP_PREFIX: &str = "top-";
+const FILE_PREFIX: &str = "file-";
 
 /// How the files are accessed.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,7 +24,7 @@ impl Cache {
     }
 
     /// The node of a regular file.
-    pub fn file(self, filename: &str) -> Value {
+    pub fn file_node(self, filename: &str) -> Value {
         let aio = if self.direct { "native" } else { "threads" };
         json!({ "driver": "file", "filename": filename, "aio": aio, "cache": self.options() })
     }
@@ -32,29 +32,29 @@ impl Cache {
 
 /// Whether a node with this name belongs to a layer.
 pub fn is_layer_node(name: &str) -> bool {
-    [FROZEN, TOP, FILE].iter().any(|prefix| name.starts_with(prefix))
+    [FROZEN_PREFIX, TOP_PREFIX, FILE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Builds a node name within QEMU's limit of 31 characters.
-fn name(prefix: &str, id: u128) -> String {
+fn node_name(prefix: &str, id: u128) -> String {
     format!("{prefix}{:024x}", id >> 32)
 }
 
 impl Layer {
     /// Returns the name of the layer's format node while the layer is writable.
     pub fn top_name(&self) -> String {
-        name(TOP, self.id.as_u128())
+        node_name(TOP_PREFIX, self.id.as_u128())
     }
 
     /// Returns the name of the layer's file node while the layer is writable.
     pub fn file_node_name(&self) -> String {
-        name(FILE, self.id.as_u128())
+        node_name(FILE_PREFIX, self.id.as_u128())
     }
 
     /// Returns the writable file node. It is defined separately so that the format node can be reopened alone: QEMU has
     /// no permission to open the file again.
     pub fn file_node(&self, filename: &str, cache: Cache) -> Value {
-        let mut node = cache.file(filename);
+        let mut node = cache.file_node(filename);
         node["node-name"] = self.file_node_name().into();
         node["discard"] = "unmap".into();
         if self.format == Format::Qcow2 {
@@ -89,13 +89,13 @@ impl Chain {
     /// depends on all these layers, because a merge changes the backing chain of a layer.
     pub fn frozen_name(&self, count: usize) -> Option<String> {
         let ids = self.layers().into_iter().take(count).map(|layer| layer.id.as_u128());
-        ids.reduce(|all, id| all ^ id).map(|ids| name(FROZEN, ids))
+        ids.reduce(|all, id| all ^ id).map(|ids| node_name(FROZEN_PREFIX, ids))
     }
 
     /// The read-only node of the layer with this index. It takes no locks: QEMU opens a layer that it has just frozen
     /// before it closes the writable node.
     pub fn frozen_node(&self, index: usize, filename: &str, cache: Cache) -> Value {
-        let mut file = cache.file(filename);
+        let mut file = cache.file_node(filename);
         file["locking"] = "off".into();
         let node = json!({ "node-name": self.frozen_name(index + 1), "read-only": true, "file": file });
         self.lower.get(index).unwrap_or(&self.top).with_format(node, self.frozen_name(index), cache)

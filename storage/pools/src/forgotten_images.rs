@@ -14,21 +14,21 @@ const CHECKED_VERSION_FILE: &str = "checked-at";
 /// Whether the cluster state may have been recovered since the images in `directory` were last checked.
 pub(crate) async fn follows_recovery(directory: &Path, version: Version) -> bool {
     let checked = tokio::fs::read_to_string(directory.join(CHECKED_VERSION_FILE)).await.unwrap_or_default();
-    version.has_leapt_since(Version(checked.parse().unwrap_or_default()))
+    version.may_be_recovered_since(Version(checked.parse().unwrap_or_default()))
 }
 
 /// Moves the files of the `unknown` images to a directory that sweeps ignore, and records `version` as checked.
-pub(crate) async fn keep(directory: &Path, unknown: &[Fingerprint], version: Version) -> io::Result<()> {
-    let kept = directory.join(FORGOTTEN_DIRECTORY);
+pub(crate) async fn preserve(directory: &Path, unknown: &[Fingerprint], version: Version) -> io::Result<()> {
+    let forgotten_directory = directory.join(FORGOTTEN_DIRECTORY);
     for fingerprint in unknown {
-        tokio::fs::create_dir_all(&kept).await?;
+        tokio::fs::create_dir_all(&forgotten_directory).await?;
         // Move the root file system first: without its metadata file, it would count as an unfinished upload.
         for name in [format!("{fingerprint}.rootfs"), fingerprint.to_string()] {
-            ignore_missing(tokio::fs::rename(directory.join(&name), kept.join(&name)).await)?;
+            ignore_missing(tokio::fs::rename(directory.join(&name), forgotten_directory.join(&name)).await)?;
         }
         tracing::warn!(
             image = %fingerprint,
-            directory = %kept.display(),
+            directory = %forgotten_directory.display(),
             "the recovered state does not know this image: import its files again, or delete them"
         );
     }

@@ -9,10 +9,10 @@ use basalt_storage::Error;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use crate::{Pools, Slot, config_of};
+use crate::{PoolState, Pools, config_of};
 
 /// How long to wait for the pool's lock, which is held while the pool is opened or checked.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Pools {
     /// Enlarges the loop file of an open pool to `size` bytes.
@@ -21,8 +21,8 @@ impl Pools {
     /// The pool is not on a loop file, or is larger already.
     pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
         // The lock excludes the removal of the pool and concurrent size changes.
-        let _guard = self.exclusive(name).await?;
-        let Some(Slot::Open(_, pool)) = self.slots.lock().get(name).cloned() else {
+        let _guard = self.lock_pool(name).await?;
+        let Some(PoolState::Open(_, pool)) = self.states.lock().get(name).cloned() else {
             return Err(Error::NotFound { what: format!("pool {name}") });
         };
         let mut config = config_of(&pool, me);
@@ -35,22 +35,22 @@ impl Pools {
     /// # Errors
     /// The kernel refuses the options.
     pub async fn remount(&self, me: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
-        let _guard = self.exclusive(name).await?;
-        let Some(Slot::Open(_, pool)) = self.slots.lock().get(name).cloned() else { return Ok(()) };
+        let _guard = self.lock_pool(name).await?;
+        let Some(PoolState::Open(_, pool)) = self.states.lock().get(name).cloned() else { return Ok(()) };
         let mut config = config_of(&pool, me);
         config.insert(keys::pool::BTRFS_MOUNT_OPTIONS.name().to_owned(), options.to_owned());
         basalt_storage::update_pool(&self.host, name, pool.kind, &config).await
     }
 
-    async fn exclusive(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
-        timeout(TIMEOUT, self.pool_locks.lock(name.clone()))
+    async fn lock_pool(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
+        timeout(LOCK_TIMEOUT, self.pool_locks.lock(name.clone()))
             .await
             .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
     }
 }
 
 /// Returns the CLI command that enlarges a pool on a member, if the pool is on a loop file that Basalt manages there.
-pub fn command(view: &ClusterState, pool: &Pool, me: NodeId) -> Option<String> {
+pub fn cli_command(view: &ClusterState, pool: &Pool, me: NodeId) -> Option<String> {
     let member = view.members.get(&me)?;
     let version = member.announced.storage_drivers.get(pool.kind.as_str()).map(String::as_str);
     if !pool.kind.can_grow(version) || keys::pool::SOURCE.text(&config_of(pool, me)).is_some() {
@@ -87,7 +87,7 @@ mod tests {
         state.members.insert(NodeId(1), first);
         let pool =
             |kind, source: &str| Pool { kind, config: testing::map(&[("source", source)]), ..testing::pool("fast") };
-        let reported = |state: &ClusterState, pool: &Pool| command(state, pool, NodeId(1));
+        let reported = |state: &ClusterState, pool: &Pool| cli_command(state, pool, NodeId(1));
         let plain = Some("basalt storage set fast size=SIZE".to_owned());
         for (kind, source, expected) in [
             (PoolKind::Dir, "", &None),
@@ -103,6 +103,6 @@ mod tests {
         state.members.insert(NodeId(2), second);
         let btrfs = pool(PoolKind::Btrfs, "");
         assert!(reported(&state, &btrfs).unwrap().ends_with(" --target node1"));
-        assert_eq!(command(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
+        assert_eq!(cli_command(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
     }
 }

@@ -20,49 +20,49 @@ pub(super) struct Growth {
     /// Free bytes, oldest first.
     samples: VecDeque<(Instant, u64)>,
     /// The lowest threshold that free space has fallen below, in percent.
-    low: Option<u64>,
+    crossed_threshold: Option<u64>,
     /// Whether the pool will be full soon at the current rate.
-    soon: bool,
+    is_full_soon: bool,
 }
 
 impl Growth {
     /// Records a measurement and updates the warning state.
-    pub(super) fn add(&mut self, at: Instant, free: u64, total: u64) {
+    pub(super) fn record_sample(&mut self, at: Instant, free: u64, total: u64) {
         if self.samples.back().is_none_or(|(last, _)| at.duration_since(*last) >= SAMPLE_INTERVAL) {
             self.samples.push_back((at, free));
             self.samples.retain(|(then, _)| at.duration_since(*then) <= WINDOW);
         }
-        let below = |percent: u64| u128::from(free) * 100 < u128::from(total) * u128::from(percent);
-        let low = LOW_SPACE_PERCENTS.into_iter().rev().find(|step| below(*step));
-        self.low = match self.low {
-            Some(previous) if low.is_none_or(|low| low > previous) && below(previous + HYSTERESIS_PERCENT) => {
+        let is_below = |percent: u64| u128::from(free) * 100 < u128::from(total) * u128::from(percent);
+        let low = LOW_SPACE_PERCENTS.into_iter().rev().find(|step| is_below(*step));
+        self.crossed_threshold = match self.crossed_threshold {
+            Some(previous) if low.is_none_or(|low| low > previous) && is_below(previous + HYSTERESIS_PERCENT) => {
                 Some(previous)
             }
             Some(_) | None => low,
         };
-        let days = if self.soon { 2 } else { 1 };
-        let rate = self.rate();
-        self.soon = rate > 0 && below(50) && free / rate < days * DAY;
+        let days = if self.is_full_soon { 2 } else { 1 };
+        let rate = self.fill_rate();
+        self.is_full_soon = rate > 0 && is_below(50) && free / rate < days * DAY;
     }
 
     /// Returns the fill rate in bytes per second: the lower of the recent and the overall rate, so that a single large
     /// write does not count as growth for long.
-    pub(super) fn rate(&self) -> u64 {
+    pub(super) fn fill_rate(&self) -> u64 {
         let Some((now, free)) = self.samples.back() else { return 0 };
-        let since = |(then, before): &(Instant, u64)| {
+        let rate_since = |(then, before): &(Instant, u64)| {
             let seconds = now.duration_since(*then).as_secs();
             before.saturating_sub(*free) / seconds.max(1)
         };
-        let old = |sample: &&(Instant, u64)| now.duration_since(sample.0) >= MIN_RATE_PERIOD;
-        let recent = self.samples.iter().rev().find(old).map(since);
-        let all = self.samples.front().map(since);
+        let is_old_enough = |sample: &&(Instant, u64)| now.duration_since(sample.0) >= MIN_RATE_PERIOD;
+        let recent = self.samples.iter().rev().find(is_old_enough).map(rate_since);
+        let all = self.samples.front().map(rate_since);
         recent.and_then(|recent| all.map(|all| all.min(recent))).unwrap_or(0)
     }
 
     /// Returns the warning about low space, if any. The text has no exact figures, so it rarely changes.
     pub(super) fn warning(&self) -> Option<String> {
         let soon = "it will be full within a day at the current rate";
-        match (self.low, self.soon) {
+        match (self.crossed_threshold, self.is_full_soon) {
             (Some(low), true) => Some(format!("Less than {low}% is free, and {soon}")),
             (Some(low), false) => Some(format!("Less than {low}% is free")),
             (None, true) => Some(format!("It is more than half full, and {soon}")),
@@ -81,7 +81,7 @@ mod tests {
     fn fill(growth: &mut Growth, start: Instant, free: impl IntoIterator<Item = u64>) -> Instant {
         let mut at = start;
         for free in free {
-            growth.add(at, free * GIB, 1000 * GIB);
+            growth.record_sample(at, free * GIB, 1000 * GIB);
             at += SAMPLE_INTERVAL;
         }
         at
@@ -101,7 +101,7 @@ mod tests {
             (120, None),
             (19, Some(2)),
         ] {
-            growth.add(now, free * GIB, 1000 * GIB);
+            growth.record_sample(now, free * GIB, 1000 * GIB);
             assert_eq!(growth.warning(), reported.map(|percent| format!("Less than {percent}% is free")), "{free}");
         }
     }
@@ -112,12 +112,12 @@ mod tests {
         let start = Instant::now();
         // 24 GiB an hour: it is full in 25 hours at first.
         let at = fill(&mut growth, start, (0..=12).map(|step| 600 - 2 * step));
-        assert_eq!((growth.rate(), growth.warning()), (24 * GIB / 3600, None));
+        assert_eq!((growth.fill_rate(), growth.warning()), (24 * GIB / 3600, None));
         let at = fill(&mut growth, at, (13..=72).map(|step| 600 - 2 * step));
         assert!(growth.warning().unwrap().contains("within a day"));
         // Space has been freed.
         fill(&mut growth, at, [700; 13]);
-        assert_eq!((growth.rate(), growth.warning()), (0, None));
+        assert_eq!((growth.fill_rate(), growth.warning()), (0, None));
     }
 
     #[test]
@@ -126,6 +126,6 @@ mod tests {
         let start = Instant::now();
         let at = fill(&mut growth, start, [450; 60]);
         fill(&mut growth, at, [350; 14]);
-        assert_eq!((growth.rate(), growth.warning()), (0, None));
+        assert_eq!((growth.fill_rate(), growth.warning()), (0, None));
     }
 }

@@ -18,7 +18,7 @@ use crate::metrics::PoolMetrics;
 use crate::space::PoolSpace;
 
 /// Interval at which the space measurements are read and due health checks are started.
-const TICK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two health checks of a pool is the duration of the last check times `PAUSE_FACTOR`, within these
 /// limits.
 const MIN_CHECK_PAUSE: Duration = Duration::from_secs(30);
@@ -33,16 +33,16 @@ pub struct Health {
     /// Description of a fault of the pool's disks.
     pub fault: Option<String>,
     /// Warning about low free space.
-    pub filling: Option<String>,
+    pub space_warning: Option<String>,
     /// Whether the loop files of this and other pools can grow by more than their file system has available.
     pub is_overcommitted: bool,
     /// How many volumes the cluster does not know.
-    pub unknown: usize,
+    pub unknown_volumes: usize,
 }
 
 /// Returns the complete volumes that this cluster has neither created nor deleted.
-pub fn unknown(state: &ClusterState, found: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
-    found.into_iter().filter(|volume| volume.complete && !state.may_remove(volume.id, volume.epoch))
+pub fn unknown_volumes(state: &ClusterState, found: Vec<FoundVolume>) -> impl Iterator<Item = FoundVolume> {
+    found.into_iter().filter(|volume| volume.complete && !state.may_remove_volume_data(volume.id, volume.epoch))
 }
 
 /// Watches the pools of this member.
@@ -61,67 +61,67 @@ struct PoolMonitor {
     /// Start time of the running health check.
     check_started: Option<Instant>,
     /// Earliest start time of the next health check.
-    next: Option<Instant>,
+    next_check: Option<Instant>,
     /// Result of the last health check.
-    found: Option<CheckResult>,
+    last_result: Option<CheckResult>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct CheckResult {
     fault: Option<String>,
-    unknown: usize,
+    unknown_volumes: usize,
     is_overcommitted: bool,
 }
 
 impl PoolWatch {
     /// Runs until shutdown. A pool that hangs delays no other one.
     pub async fn run(self, shutdown: Shutdown) {
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut watched = BTreeMap::new();
+        let mut monitors = BTreeMap::new();
         let mut checks = FuturesUnordered::new();
         loop {
             // Cancelling any arm loses nothing: running checks stay in `checks`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some((name, found)) = checks.next() => finish_check(&mut watched, &name, found),
+                Some((name, result)) = checks.next() => finish_check(&mut monitors, &name, result),
                 _ = tick.tick() => {
-                    for (name, store) in self.record_space(&mut watched) {
+                    for (name, store) in self.record_space(&mut monitors) {
                         let cluster = Arc::clone(&self.cluster);
                         let state_dir = self.pools.host().state_dir.clone();
                         checks.push(async move { (name.clone(), check_pool(&*cluster, &name, &store, state_dir).await) });
                     }
                 }
             }
-            self.publish(&watched);
+            self.publish(&monitors);
         }
     }
 
     /// Records the space measurements of all open pools. Returns the pools that are due for a health check.
-    fn record_space(&self, watched: &mut BTreeMap<PoolName, PoolMonitor>) -> Vec<(PoolName, Store)> {
+    fn record_space(&self, monitors: &mut BTreeMap<PoolName, PoolMonitor>) -> Vec<(PoolName, Store)> {
         let now = Instant::now();
-        let open = self.pools.open();
-        let space = self.space.all();
-        watched.retain(|name, _| {
+        let open = self.pools.ready_pools();
+        let space = self.space.free_and_total();
+        monitors.retain(|name, _| {
             let is_open = open.iter().any(|(open, _)| open == name);
             if !is_open {
-                self.metrics.forget(name);
+                self.metrics.remove_pool(name);
             }
             is_open
         });
         let mut due = Vec::new();
         for (name, store) in open {
-            let pool = watched.entry(name.clone()).or_default();
+            let pool = monitors.entry(name.clone()).or_default();
             if let Some(&(free, total)) = space.get(name.as_str()) {
-                pool.growth.add(now, free, total);
-                self.metrics.set_space(&name, free, total, pool.growth.rate());
+                pool.growth.record_sample(now, free, total);
+                self.metrics.set_space(&name, free, total, pool.growth.fill_rate());
             }
             match pool.check_started {
                 Some(since) if now.duration_since(since) > CHECK_TIMEOUT => {
-                    pool.found.get_or_insert_default().fault = Some("it is not responding".into());
+                    pool.last_result.get_or_insert_default().fault = Some("it is not responding".into());
                 }
                 Some(_) => {}
-                None if pool.next.is_none_or(|next| next <= now) => {
+                None if pool.next_check.is_none_or(|next| next <= now) => {
                     pool.check_started = Some(now);
                     due.push((name, store));
                 }
@@ -132,14 +132,17 @@ impl PoolWatch {
     }
 
     /// Publishes the health of all pools that have been checked.
-    fn publish(&self, watched: &BTreeMap<PoolName, PoolMonitor>) {
-        let health = watched.iter().filter_map(|(name, pool)| {
-            let CheckResult { fault, unknown, is_overcommitted } = pool.found.clone()?;
-            Some((name.clone(), Health { fault, unknown, is_overcommitted, filling: pool.growth.warning() }))
+    fn publish(&self, monitors: &BTreeMap<PoolName, PoolMonitor>) {
+        let health = monitors.iter().filter_map(|(name, pool)| {
+            let CheckResult { fault, unknown_volumes: unknown, is_overcommitted } = pool.last_result.clone()?;
+            Some((
+                name.clone(),
+                Health { fault, unknown_volumes: unknown, is_overcommitted, space_warning: pool.growth.warning() },
+            ))
         });
         let health: BTreeMap<PoolName, Health> = health.collect();
         for (name, health) in &health {
-            self.metrics.set_health(name, health.fault.is_none(), health.unknown);
+            self.metrics.set_health(name, health.fault.is_none(), health.unknown_volumes);
         }
         self.pools.health.send_if_modified(|published| {
             let is_new = *published != health;
@@ -154,19 +157,23 @@ async fn check_pool(cluster: &dyn Cluster, name: &PoolName, store: &Store, state
     let overcommitted = spawn_blocking("measure pool files", move || overcommitted_pools(&state_dir)).await;
     let is_overcommitted = matches!(overcommitted, Ok(Ok(pools)) if pools.contains(name));
     let fault = store.volumes.fault().await;
-    let found = store.volumes.list().await;
+    let volumes = store.volumes.list().await;
     // An earlier view could miss volumes that were created in the meantime.
     let view = cluster.view();
-    let (unknown, failed) = match found {
-        Ok(found) => (unknown(&view, found).count(), None),
+    let (unknown, failed) = match volumes {
+        Ok(volumes) => (unknown_volumes(&view, volumes).count(), None),
         Err(error) => (0, Some(chain(&error))),
     };
-    CheckResult { fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed), unknown, is_overcommitted }
+    CheckResult {
+        fault: fault.unwrap_or_else(|error| Some(chain(&error))).or(failed),
+        unknown_volumes: unknown,
+        is_overcommitted,
+    }
 }
 
-fn finish_check(watched: &mut BTreeMap<PoolName, PoolMonitor>, name: &PoolName, found: CheckResult) {
-    let Some(pool) = watched.get_mut(name) else { return };
+fn finish_check(monitors: &mut BTreeMap<PoolName, PoolMonitor>, name: &PoolName, result: CheckResult) {
+    let Some(pool) = monitors.get_mut(name) else { return };
     let took = pool.check_started.take().map(|since| since.elapsed()).unwrap_or_default();
-    pool.next = Some(Instant::now() + (took * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
-    pool.found = Some(found);
+    pool.next_check = Some(Instant::now() + (took * PAUSE_FACTOR).clamp(MIN_CHECK_PAUSE, MAX_CHECK_PAUSE));
+    pool.last_result = Some(result);
 }

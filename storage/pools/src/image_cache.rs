@@ -23,7 +23,7 @@ use crate::{Pools, forgotten_images};
 
 /// Transport for image files of other members.
 #[async_trait]
-pub trait Fetch: Send + Sync + std::fmt::Debug {
+pub trait ImageFetcher: Send + Sync + std::fmt::Debug {
     /// Fetches the image's files into `store` and verifies them; the error names the member and the reason.
     async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String>;
 }
@@ -32,7 +32,7 @@ pub trait Fetch: Send + Sync + std::fmt::Debug {
 #[derive(Debug)]
 pub struct ImageCache {
     pub store: ImageStore,
-    fetch: Arc<dyn Fetch>,
+    fetcher: Arc<dyn ImageFetcher>,
     /// Serialises work on the same image: a second caller waits, and then finds the work done.
     locks: KeyedLocks<LockKey>,
     /// Images that were uploaded or fetched but are not in the replicated state yet; the sweep spares them.
@@ -47,16 +47,16 @@ type LockKey = (Fingerprint, Option<PoolName>);
 struct PendingImage {
     since: Instant,
     /// Projects that already had an image with these files. The awaited image belongs to another project.
-    earlier_owners: BTreeSet<ProjectName>,
+    earlier_projects: BTreeSet<ProjectName>,
 }
 
 impl PendingImage {
     fn is_registered(&self, fingerprint: &Fingerprint, view: &StateView) -> bool {
-        owners(view, fingerprint).any(|owner| !self.earlier_owners.contains(owner))
+        projects_with_image(view, fingerprint).any(|owner| !self.earlier_projects.contains(owner))
     }
 }
 
-fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterator<Item = &'a ProjectName> {
+fn projects_with_image<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterator<Item = &'a ProjectName> {
     view.images.keys().filter(move |id| id.name == *fingerprint).map(|id| &id.project)
 }
 
@@ -64,18 +64,23 @@ fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterato
 /// files, and for the root disks that are made from them.
 fn is_uncharged(view: &StateView, me: NodeId, pool: &PoolName, fingerprint: &Fingerprint) -> bool {
     let has_quota = |project: &Project| {
-        restriction::restricted(project)
-            && (quota::limits_disks(project, pool) || project.config.contains_key(LIMITS_IMAGES.name()))
+        restriction::is_restricted(project)
+            && (quota::has_disk_quota(project, pool) || project.config.contains_key(LIMITS_IMAGES.name()))
     };
-    let is_of_tenant = |image: &Image| view.projects.get(image.charged_to()).is_some_and(has_quota);
+    let is_of_tenant = |image: &Image| view.projects.get(image.quota_project()).is_some_and(has_quota);
     let uses = |user: &Instance| {
         matches!(&user.spec.origin, instance::Origin::Image(origin) if origin == fingerprint)
-            && (user.has_root_volume() || !user.settled())
+            && (user.has_root_volume() || !user.is_settled())
             && view.root_pool(&user.project, &user.spec).as_ref() == Some(pool)
     };
     let mut images = view.images.values().filter(|image| image.fingerprint == *fingerprint).peekable();
-    let is_used =
-        || if view.is_shared_pool(pool) { view.instances.values().any(uses) } else { view.concerning(me).any(uses) };
+    let is_used = || {
+        if view.is_shared_pool(pool) {
+            view.instances.values().any(uses)
+        } else {
+            view.instances_on_or_moving_to(me).any(uses)
+        }
+    };
     images.peek().is_some() && images.all(is_of_tenant) && !is_used()
 }
 
@@ -85,14 +90,16 @@ const PENDING_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl ImageCache {
     /// Creates a cache that keeps images in `store` and gets missing ones through `fetch`.
-    pub fn new(store: ImageStore, fetch: Arc<dyn Fetch>) -> Self {
-        ImageCache { store, fetch, locks: KeyedLocks::default(), pending: Mutex::default() }
+    pub fn new(store: ImageStore, fetch: Arc<dyn ImageFetcher>) -> Self {
+        ImageCache { store, fetcher: fetch, locks: KeyedLocks::default(), pending: Mutex::default() }
     }
 
     /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
     pub fn protect(&self, fingerprint: Fingerprint, view: &StateView) {
-        let earlier_owners = owners(view, &fingerprint).cloned().collect();
-        self.pending.lock().insert(fingerprint, PendingImage { since: Instant::now(), earlier_owners });
+        let earlier_owners = projects_with_image(view, &fingerprint).cloned().collect();
+        self.pending
+            .lock()
+            .insert(fingerprint, PendingImage { since: Instant::now(), earlier_projects: earlier_owners });
     }
 
     /// Ends the protection of files that will not become an image, because the project already has the image or has
@@ -108,7 +115,7 @@ impl ImageCache {
 
     /// Returns the lock to hold while making or removing an image's files, or its copy in `pool`.
     fn lock(&self, fingerprint: &Fingerprint, pool: Option<&PoolName>) -> Arc<tokio::sync::Mutex<()>> {
-        self.locks.of((fingerprint.clone(), pool.cloned()))
+        self.locks.lock_for((fingerprint.clone(), pool.cloned()))
     }
 
     /// Takes all locks of an image in order to remove it; `None` if any of them is in use.
@@ -118,28 +125,33 @@ impl ImageCache {
     }
 
     /// Returns the files of an image, fetched from another holder if necessary.
-    pub async fn files(
+    pub async fn ensure_files(
         &self,
         me: NodeId,
         image: &Image,
-        online: impl Fn(NodeId) -> bool,
+        is_online: impl Fn(NodeId) -> bool,
     ) -> Result<ImageFiles, StepError> {
         let fingerprint = &image.fingerprint;
         let _guard = self.lock(fingerprint, None).lock_owned().await;
         if let Some(files) = self.store.get(fingerprint).await? {
             return Ok(files);
         }
-        self.fetch_any(me, image, online).await?;
+        self.fetch_from_any_holder(me, image, is_online).await?;
         let files = self.store.get(fingerprint).await?;
         files.ok_or_else(|| StepError::Host(format!("image {fingerprint} disappeared after it was fetched")))
     }
 
-    async fn fetch_any(&self, me: NodeId, image: &Image, online: impl Fn(NodeId) -> bool) -> Result<(), StepError> {
+    async fn fetch_from_any_holder(
+        &self,
+        me: NodeId,
+        image: &Image,
+        is_online: impl Fn(NodeId) -> bool,
+    ) -> Result<(), StepError> {
         let mut reasons = Vec::new();
         let mut holders: Vec<NodeId> = image.holders.iter().copied().filter(|node| *node != me).collect();
-        holders.sort_by_key(|node| !online(*node));
+        holders.sort_by_key(|node| !is_online(*node));
         for holder in holders {
-            match self.fetch.fetch(image, holder, &self.store).await {
+            match self.fetcher.fetch(image, holder, &self.store).await {
                 Ok(()) => return Ok(()),
                 Err(why) => reasons.push(why),
             }
@@ -150,7 +162,7 @@ impl ImageCache {
     }
 
     /// Makes sure that `pool` has the image unpacked; returns the origin for a volume.
-    pub async fn origin<'a>(
+    pub async fn ensure_unpacked<'a>(
         &self,
         cluster: &dyn Cluster,
         view: &StateView,
@@ -164,8 +176,8 @@ impl ImageCache {
             let image = view.image_with(fingerprint);
             let gone = || StepError::Refused(format!("image {fingerprint} no longer exists"));
             let image = image.ok_or_else(gone)?;
-            let me = cluster.standing().me;
-            let files = self.files(me, image, |node| view.online(node)).await?;
+            let me = cluster.raft_status().me;
+            let files = self.ensure_files(me, image, |node| view.is_online(node)).await?;
             tracing::info!(image = %fingerprint, %pool, "unpacking");
             store.images.ensure(fingerprint, &files, &Progress::new()).await?;
             if !image.holders.contains(&me) {
@@ -191,8 +203,8 @@ impl ImageCache {
     }
 
     /// Removes the unpacked images of tenants with a quota from the pools in which no instance uses them.
-    pub async fn evict(&self, cluster: &dyn Cluster, pools: &Pools) {
-        for (pool, store) in pools.open() {
+    pub async fn evict_uncharged(&self, cluster: &dyn Cluster, pools: &Pools) {
+        for (pool, store) in pools.ready_pools() {
             let stored = match store.images.list().await {
                 Ok(stored) => stored,
                 Err(error) => {
@@ -202,7 +214,7 @@ impl ImageCache {
             };
             for fingerprint in stored {
                 let Ok(_idle) = self.lock(&fingerprint, Some(&pool)).try_lock_owned() else { continue };
-                if is_uncharged(&cluster.view(), cluster.standing().me, &pool, &fingerprint)
+                if is_uncharged(&cluster.view(), cluster.raft_status().me, &pool, &fingerprint)
                     && let Err(error) = store.images.destroy(&fingerprint).await
                 {
                     tracing::warn!(image = %fingerprint, %pool, %error, "cannot remove an unpacked image");
@@ -212,27 +224,29 @@ impl ImageCache {
     }
 
     /// Preserves the files of all images that are missing from the replicated state.
-    async fn keep_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
+    async fn preserve_forgotten(&self, cluster: &dyn Cluster) -> Result<(), String> {
         let mut unknown = self.store.list().await.map_err(|error| error.to_string())?;
         // In this order: an image enters the replicated state before its protection ends.
         unknown.retain(|fingerprint| !self.pending.lock().contains_key(fingerprint));
-        let fresh = cluster.linearizable().await.map_err(|error| error.to_string())?;
-        let known = fresh.fingerprints();
-        unknown.retain(|fingerprint| !known.contains(fingerprint));
-        forgotten_images::keep(self.store.directory(), &unknown, fresh.version).await.map_err(|error| error.to_string())
+        let confirmed_view = cluster.linearizable().await.map_err(|error| error.to_string())?;
+        let registered = confirmed_view.fingerprints();
+        unknown.retain(|fingerprint| !registered.contains(fingerprint));
+        forgotten_images::preserve(self.store.directory(), &unknown, confirmed_view.version)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or
     /// unpacked are left for the next sweep.
     pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
         if forgotten_images::follows_recovery(self.store.directory(), view.version).await
-            && let Err(error) = self.keep_forgotten(cluster).await
+            && let Err(error) = self.preserve_forgotten(cluster).await
         {
             tracing::warn!(error, "cannot keep the images that a recovered state lacks; removing none yet");
             return;
         }
         let mut stored: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
-        for (_, store) in pools.open() {
+        for (_, store) in pools.ready_pools() {
             stored.extend(store.images.list().await.unwrap_or_default());
         }
         {
@@ -240,16 +254,16 @@ impl ImageCache {
             pending.retain(|fingerprint, entry| {
                 !entry.is_registered(fingerprint, view) && entry.since.elapsed() < PENDING_TIMEOUT
             });
-            let known = view.fingerprints();
-            stored.retain(|fingerprint| !known.contains(fingerprint) && !pending.contains_key(fingerprint));
+            let registered = view.fingerprints();
+            stored.retain(|fingerprint| !registered.contains(fingerprint) && !pending.contains_key(fingerprint));
         }
         if stored.is_empty() {
             return;
         }
-        let Ok(fresh) = cluster.linearizable().await else { return };
-        let known = fresh.fingerprints();
-        for fingerprint in stored.into_iter().filter(|fingerprint| !known.contains(fingerprint)) {
-            let pools = pools.open();
+        let Ok(confirmed_view) = cluster.linearizable().await else { return };
+        let registered = confirmed_view.fingerprints();
+        for fingerprint in stored.into_iter().filter(|fingerprint| !registered.contains(fingerprint)) {
+            let pools = pools.ready_pools();
             let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
             let Some(_idle) = self.try_lock_all(&fingerprint, &names) else { continue };
             // Check again, in this order: an image enters the replicated state before its protection ends.
@@ -278,7 +292,7 @@ mod tests {
     struct Nobody;
 
     #[async_trait]
-    impl Fetch for Nobody {
+    impl ImageFetcher for Nobody {
         async fn fetch(&self, _: &Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
             Err("nobody has it".into())
         }

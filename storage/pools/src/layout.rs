@@ -10,16 +10,16 @@ use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Epoch, NodeId, PoolName, ProjectName, microvm};
 use basalt_step::StepError;
-use basalt_storage::{Accounting, Content, Initial, NewVolume, Store};
+use basalt_storage::{Accounting, Content, InitialPermissions, NewVolume, Store};
 
 /// Returns the root disk of an instance.
-pub fn root(view: &ClusterState, instance: &Instance) -> Result<Root, StepError> {
-    root_of(view, &instance.project, &instance.spec)
+pub fn root_disk(view: &ClusterState, instance: &Instance) -> Result<Root, StepError> {
+    root_disk_for_spec(view, &instance.project, &instance.spec)
 }
 
 /// Returns the root disk of an instance with this spec. A `dir` pool cannot limit the size of a directory, so a
 /// container's size is omitted there. The container can then still be created, copied and moved.
-pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Result<Root, StepError> {
+pub fn root_disk_for_spec(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Result<Root, StepError> {
     let root = view.root_disk(project, spec).ok_or("the instance has no root disk")?;
     let is_dir_pool = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
     let size = if !is_dir_pool || spec.kind == Kind::VirtualMachine { root.size } else { None };
@@ -36,16 +36,16 @@ pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root:
     };
     let layered = view.pools.get(&root.pool).is_some_and(has_layers)
         && instance.spec.kind == Kind::VirtualMachine
-        && !microvm::is_chosen(&view.expanded_config(&instance.project, &instance.spec));
-    NewVolume { accounting: accounting(view, &root.pool), layered, ..volume }
+        && !microvm::is_microvm(&view.expanded_config(&instance.project, &instance.spec));
+    NewVolume { accounting: root_accounting(view, &root.pool), layered, ..volume }
 }
 
 /// Returns how a pool accounts for the size of root volumes, which follows its defaults for storage volumes.
-pub fn accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
+pub fn root_accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
     let Some(pool) = view.pools.get(pool) else { return Accounting::default() };
     Accounting {
         counts_snapshots: VOLUME_ZFS_USE_REFQUOTA.of(&pool.config) == Some(false),
-        reserves: VOLUME_ZFS_RESERVE_SPACE.of(&pool.config) == Some(true),
+        reserves_space: VOLUME_ZFS_RESERVE_SPACE.of(&pool.config) == Some(true),
     }
 }
 
@@ -61,7 +61,7 @@ pub fn attached_volumes<'a>(
         return Vec::new();
     }
     let found = |(name, disk): (String, VolumeDisk)| {
-        let volume = state.volume_for(node, &instance.project, &disk)?;
+        let volume = state.volume_on_or_arriving(node, &instance.project, &disk)?;
         Some((name, disk, volume))
     };
     state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(found).collect()
@@ -70,20 +70,21 @@ pub fn attached_volumes<'a>(
 /// Returns the parameters for creating a storage volume in its pool.
 pub fn custom_volume(store: &Store, volume: &CustomVolume) -> NewVolume {
     let config = &volume.config;
-    let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
+    let initial =
+        InitialPermissions { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
     let size = supported_size(store, volume, volume.size());
     let block_size = ZFS_BLOCKSIZE.of(config);
-    let made = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
-    NewVolume { accounting: volume_accounting(volume), initial, block_size, ..made }
+    let new_volume = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
+    NewVolume { accounting: volume_accounting(volume), initial, block_size, ..new_volume }
 }
 
 /// Returns how the pool accounts for the size of a storage volume.
 pub fn volume_accounting(volume: &CustomVolume) -> Accounting {
     let config = &volume.config;
-    Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
+    Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves_space: ZFS_RESERVE_SPACE.of(config) }
 }
 
 /// Omits the size of a file system in a pool that does not support size limits. Backups may still specify a size.
 fn supported_size(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
-    if volume.content != Content::Files || store.volumes.limits_files() { size } else { None }
+    if volume.content != Content::Files || store.volumes.can_limit_files() { size } else { None }
 }

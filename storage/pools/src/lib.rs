@@ -33,7 +33,7 @@ use basalt_model::instance::Instance;
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::{Cluster, ClusterState, Command, NodeId, PoolName, StateView, VolumeId, keys};
 use basalt_runtime::{CommandRunner, KeyedLocks};
-use basalt_step::user_error::plain;
+use basalt_step::user_error::redact;
 use basalt_storage::{ErrorKind, StorageHost, Store};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -44,12 +44,12 @@ use lock::Locks;
 pub use lock::{VolumeGuard, VolumeLock};
 use shared::SharedPools;
 use snapshot_views::SnapshotViews;
-use standby_copies::Copies;
+use standby_copies::StandbyCopies;
 use transfers::Transfers;
 
 /// State of a pool on this host, with the definition it was opened from.
 #[derive(Debug, Clone)]
-enum Slot {
+enum PoolState {
     Open(Store, Pool),
     Failed(Failure, Pool),
 }
@@ -66,19 +66,19 @@ struct Failure {
 #[derive(Debug)]
 pub struct Pools {
     host: StorageHost,
-    slots: Mutex<BTreeMap<PoolName, Slot>>,
+    states: Mutex<BTreeMap<PoolName, PoolState>>,
     shared: Arc<SharedPools>,
-    locks: Locks,
+    volume_locks: Locks,
     pool_locks: KeyedLocks<PoolName>,
     /// Space of each pool when it was last checked.
     space: Mutex<BTreeMap<String, (u64, u64)>>,
     /// Pools whose status this host has reported since their last reconciliation began.
-    reported: Mutex<BTreeSet<PoolName>>,
+    reported_pools: Mutex<BTreeSet<PoolName>>,
     /// Volumes in transit to this host.
     pub transfers: Transfers,
     pub snapshot_views: SnapshotViews,
     /// Standby copies that are on this host.
-    pub copies: Copies,
+    pub copies: StandbyCopies,
     /// Health of the pools that have been checked, kept current by [`health::PoolWatch`].
     health: watch::Sender<BTreeMap<PoolName, Health>>,
 }
@@ -87,15 +87,15 @@ impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
         Pools {
-            slots: Mutex::default(),
+            states: Mutex::default(),
             shared: Arc::default(),
-            locks: Locks::default(),
+            volume_locks: Locks::default(),
             pool_locks: KeyedLocks::default(),
             space: Mutex::default(),
-            reported: Mutex::default(),
+            reported_pools: Mutex::default(),
             transfers: Transfers::default(),
             snapshot_views: SnapshotViews::default(),
-            copies: Copies::read(host.state_dir.join("standby-copies")),
+            copies: StandbyCopies::read(host.state_dir.join("standby-copies")),
             health: watch::channel(BTreeMap::new()).0,
             host,
         }
@@ -112,7 +112,7 @@ impl Pools {
     }
 
     /// Returns the shared pools that are open.
-    pub fn shared(&self) -> BTreeMap<PoolName, Arc<basalt_shared::SharedPool>> {
+    pub fn shared_pools(&self) -> BTreeMap<PoolName, Arc<basalt_shared::SharedPool>> {
         self.shared.all().clone()
     }
 
@@ -123,7 +123,7 @@ impl Pools {
 
     /// Flushes this host's cached changes of an instance's volumes to their shared pools.
     pub async fn flush(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
-        for (pool, id) in self.shared.of_instance(state, instance) {
+        for (pool, id) in self.shared.instance_volumes(state, instance) {
             pool.flush(id).await?;
         }
         Ok(())
@@ -131,7 +131,7 @@ impl Pools {
 
     /// Reopens an instance's shared volumes that have failed, for example after a lost lock or in a full pool.
     pub async fn repair(&self, state: &ClusterState, instance: &Instance) -> Result<(), basalt_storage::Error> {
-        for (pool, id) in self.shared.of_instance(state, instance) {
+        for (pool, id) in self.shared.instance_volumes(state, instance) {
             pool.repair(id).await?;
         }
         Ok(())
@@ -149,15 +149,15 @@ impl Pools {
 
     /// Returns the lock of a volume; the root volume of an instance has the instance's id.
     pub fn lock(&self, id: impl Into<VolumeId>) -> VolumeLock {
-        self.locks.of(id.into())
+        self.volume_locks.of(id.into())
     }
 
     /// Returns the store of a pool that is ready here; the error says why it is not.
     pub fn get(&self, name: &PoolName) -> Result<Store, String> {
-        match self.slots.lock().get(name) {
-            Some(Slot::Open(store, _)) => Ok(store.clone()),
-            Some(Slot::Failed(failure, _)) => {
-                let why = plain(&failure.why, &[]);
+        match self.states.lock().get(name) {
+            Some(PoolState::Open(store, _)) => Ok(store.clone()),
+            Some(PoolState::Failed(failure, _)) => {
+                let why = redact(&failure.why, &[]);
                 Err(format!("storage pool {name} is not available on this member: {why}"))
             }
             None => Err(format!("storage pool {name} is not known on this member")),
@@ -165,12 +165,12 @@ impl Pools {
     }
 
     /// Returns all pools that are ready here.
-    pub fn open(&self) -> Vec<(PoolName, Store)> {
-        let open = |(name, slot): (&PoolName, &Slot)| match slot {
-            Slot::Open(store, _) => Some((name.clone(), store.clone())),
-            Slot::Failed(..) => None,
+    pub fn ready_pools(&self) -> Vec<(PoolName, Store)> {
+        let open = |(name, slot): (&PoolName, &PoolState)| match slot {
+            PoolState::Open(store, _) => Some((name.clone(), store.clone())),
+            PoolState::Failed(..) => None,
         };
-        self.slots.lock().iter().filter_map(open).collect()
+        self.states.lock().iter().filter_map(open).collect()
     }
 
     /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
@@ -181,13 +181,13 @@ impl Pools {
 
     /// Whether a pool is missing the status that this host reported: another pool of the same name has replaced it.
     pub fn has_replaced_pool(&self, view: &StateView, me: NodeId) -> bool {
-        let reported = self.reported.lock();
+        let reported = self.reported_pools.lock();
         view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
     }
 
     /// Whether this host has tried to open the pool with its current definition.
     pub fn has_tried_to_open(&self, pool: &Pool) -> bool {
-        self.slots.lock().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
+        self.states.lock().get(&pool.name).is_some_and(|slot| is_same_definition(slot.definition(), pool))
     }
 
     /// Whether the pool is open on this member but has failed to report its free space.
@@ -198,7 +198,7 @@ impl Pools {
 
     /// Returns the names of all pools that are defined or still open here.
     pub fn names_to_reconcile(&self, view: &StateView) -> BTreeSet<PoolName> {
-        view.pools.keys().chain(self.slots.lock().keys()).cloned().collect()
+        view.pools.keys().chain(self.states.lock().keys()).cloned().collect()
     }
 
     /// Locks the pool for one pass of `Pools::reconcile`; `None` while another task holds the lock.
@@ -208,15 +208,15 @@ impl Pools {
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
     pub async fn reconcile(&self, cluster: &Arc<dyn Cluster>, me: NodeId, view: &StateView, name: &PoolName) {
-        self.reported.lock().remove(name);
-        let Some(pool) = view.pools.get(name) else { return self.close(cluster, me, name).await };
-        let previous = self.slots.lock().get(name).cloned();
+        self.reported_pools.lock().remove(name);
+        let Some(pool) = view.pools.get(name) else { return self.remove_undefined(cluster, me, name).await };
+        let previous = self.states.lock().get(name).cloned();
         if let Some(previous) = previous.filter(|previous| has_other_storage(previous.definition(), pool, me)) {
-            self.clean_up(cluster, me, name, &previous).await;
-            self.slots.lock().remove(name);
+            self.remove_data(cluster, me, name, &previous).await;
+            self.states.lock().remove(name);
         }
-        let has_new_config = match self.slots.lock().get_mut(name) {
-            Some(Slot::Open(_, definition)) if is_same_definition(definition, pool) => {
+        let has_new_config = match self.states.lock().get_mut(name) {
+            Some(PoolState::Open(_, definition)) if is_same_definition(definition, pool) => {
                 let changed = definition.config != pool.config;
                 *definition = pool.clone();
                 Some(changed)
@@ -224,45 +224,45 @@ impl Pools {
             Some(_) | None => None,
         };
         match has_new_config {
-            None => self.open_one(cluster, me, pool).await,
-            Some(true) => self.update(me, pool).await,
+            None => self.open_pool(cluster, me, pool).await,
+            Some(true) => self.apply_options(me, pool).await,
             Some(false) => {}
         }
-        self.report(&**cluster, me, pool).await;
+        self.report_status(&**cluster, me, pool).await;
     }
 
-    async fn update(&self, me: NodeId, pool: &Pool) {
+    async fn apply_options(&self, me: NodeId, pool: &Pool) {
         let config = config_of(pool, me);
         if let Err(error) = basalt_storage::update_pool(&self.host, &pool.name, pool.kind, &config).await {
             tracing::warn!(pool = %pool.name, %error, "the storage pool keeps its previous options");
         }
     }
 
-    async fn open_one(&self, cluster: &Arc<dyn Cluster>, me: NodeId, pool: &Pool) {
+    async fn open_pool(&self, cluster: &Arc<dyn Cluster>, me: NodeId, pool: &Pool) {
         let opened = if pool.kind.is_shared() {
             self.shared.open(&self.host, cluster, pool).await
         } else {
             basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config_of(pool, me)).await
         };
         let slot = match opened {
-            Ok(store) => Slot::Open(store, pool.clone()),
+            Ok(store) => PoolState::Open(store, pool.clone()),
             Err(error) => {
                 tracing::warn!(pool = %pool.name, %error, "the storage pool cannot be opened");
                 let needs_clean_up = match error.kind() {
                     ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported => false,
                     ErrorKind::NoSpace | ErrorKind::Busy | ErrorKind::Host => true,
                 };
-                Slot::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
+                PoolState::Failed(Failure { why: basalt_runtime::chain(&error), needs_clean_up }, pool.clone())
             }
         };
-        self.slots.lock().insert(pool.name.clone(), slot);
+        self.states.lock().insert(pool.name.clone(), slot);
     }
 
     /// Reports the pool's status to the cluster if it changed. Free space is telemetry and does not count as a change.
-    async fn report(&self, cluster: &dyn Cluster, me: NodeId, pool: &Pool) {
-        let slot = self.slots.lock().get(&pool.name).cloned();
+    async fn report_status(&self, cluster: &dyn Cluster, me: NodeId, pool: &Pool) {
+        let slot = self.states.lock().get(&pool.name).cloned();
         let status = match slot {
-            Some(Slot::Open(store, _)) => match store.volumes.space().await {
+            Some(PoolState::Open(store, _)) => match store.volumes.space().await {
                 Ok(space) => {
                     let figures = (space.total.saturating_sub(space.used), space.total);
                     self.space.lock().insert(pool.name.to_string(), figures);
@@ -270,20 +270,20 @@ impl Pools {
                 }
                 Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
             },
-            Some(Slot::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
+            Some(PoolState::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
             None => return,
         };
         // Before the check: from here on, `has_replaced_pool` notices if the pool loses its status.
-        self.reported.lock().insert(pool.name.clone());
+        self.reported_pools.lock().insert(pool.name.clone());
         loop {
             let view = cluster.view();
             // If the pool has another definition by now, another pass follows.
-            let now = view
+            let current = view
                 .pools
                 .get(&pool.name)
-                .filter(|now| is_same_definition(now, pool) && !has_other_storage(pool, now, me));
-            let Some(now) = now else { return };
-            if now.status.get(&me).is_some_and(|previous| is_same_status(previous, &status)) {
+                .filter(|current| is_same_definition(current, pool) && !has_other_storage(pool, current, me));
+            let Some(current) = current else { return };
+            if current.status.get(&me).is_some_and(|previous| is_same_status(previous, &status)) {
                 return;
             }
             let command = PoolCommand::Status { name: pool.name.clone(), node: me, status: status.clone() };
@@ -296,27 +296,27 @@ impl Pools {
 
     /// Removes a pool that is no longer defined: only if it is empty, and only after the quorum has confirmed the
     /// removal.
-    async fn close(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName) {
-        let Ok(fresh) = cluster.linearizable().await else { return };
-        if fresh.pools.contains_key(name) {
+    async fn remove_undefined(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName) {
+        let Ok(confirmed_view) = cluster.linearizable().await else { return };
+        if confirmed_view.pools.contains_key(name) {
             return;
         }
-        let slot = self.slots.lock().get(name).cloned();
+        let slot = self.states.lock().get(name).cloned();
         if let Some(slot) = slot
-            && !self.clean_up(cluster, me, name, &slot).await
+            && !self.remove_data(cluster, me, name, &slot).await
         {
             return;
         }
-        self.slots.lock().remove(name);
+        self.states.lock().remove(name);
         self.space.lock().remove(name.as_str());
     }
 
     /// Removes a pool's data from this host. Returns `false` if the removal should be retried.
-    async fn clean_up(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName, slot: &Slot) -> bool {
+    async fn remove_data(&self, cluster: &Arc<dyn Cluster>, me: NodeId, name: &PoolName, slot: &PoolState) -> bool {
         let (pool, opened) = match slot {
-            Slot::Open(_, pool) => (pool, true),
-            Slot::Failed(failure, pool) if failure.needs_clean_up => (pool, false),
-            Slot::Failed(..) => return true,
+            PoolState::Open(_, pool) => (pool, true),
+            PoolState::Failed(failure, pool) if failure.needs_clean_up => (pool, false),
+            PoolState::Failed(..) => return true,
         };
         let removed = if pool.kind.is_shared() {
             self.shared.remove(&self.host, cluster, pool).await
@@ -331,11 +331,11 @@ impl Pools {
     }
 }
 
-impl Slot {
+impl PoolState {
     /// Returns the definition of the pool when it was opened.
     fn definition(&self) -> &Pool {
         match self {
-            Slot::Open(_, definition) | Slot::Failed(_, definition) => definition,
+            PoolState::Open(_, definition) | PoolState::Failed(_, definition) => definition,
         }
     }
 }
@@ -343,7 +343,7 @@ impl Slot {
 /// Whether a pool was removed and defined again with other storage before this host noticed. An update only ever
 /// increases the generation.
 fn has_other_storage(previous: &Pool, pool: &Pool, me: NodeId) -> bool {
-    let place = |pool: &Pool| {
+    let storage_location = |pool: &Pool| {
         let mut config = config_of(pool, me);
         config.retain(|key, _| {
             keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local)
@@ -351,7 +351,7 @@ fn has_other_storage(previous: &Pool, pool: &Pool, me: NodeId) -> bool {
         });
         (pool.kind, config)
     };
-    pool.generation <= previous.generation && place(previous) != place(pool)
+    pool.generation <= previous.generation && storage_location(previous) != storage_location(pool)
 }
 
 fn config_of(pool: &Pool, me: NodeId) -> BTreeMap<String, String> {
@@ -378,8 +378,8 @@ fn is_same_definition(previous: &Pool, pool: &Pool) -> bool {
 
 /// Whether two reports are equivalent. Small changes of the total are ignored: it changes constantly if a pool shares
 /// its disk.
-fn is_same_status(previous: &PoolStatus, now: &PoolStatus) -> bool {
-    match (previous, now) {
+fn is_same_status(previous: &PoolStatus, current: &PoolStatus) -> bool {
+    match (previous, current) {
         (PoolStatus::Ready { total: a }, PoolStatus::Ready { total: b }) => a.abs_diff(*b) <= a / 20,
         (PoolStatus::Failed { reason: a }, PoolStatus::Failed { reason: b }) => a == b,
         (PoolStatus::Ready { .. }, PoolStatus::Failed { .. })

@@ -9,7 +9,7 @@
 //! ```
 //! A volume is exported while it is sent to a standby copy. That may take days, and its snapshots are taken and removed
 //! meanwhile. A caller that needs the whole volume waits until the export has ended; the exporter
-//! [watches](VolumeLock::recalled) for such callers.
+//! [watches](VolumeLock::wait_for_recall) for such callers.
 
 use std::fmt::Debug;
 use std::future::poll_fn;
@@ -22,10 +22,10 @@ use tokio::sync::{Notify, RwLock};
 
 /// The volume locks that are currently in use.
 #[derive(Debug, Default)]
-pub(super) struct Locks(KeyedLocks<VolumeId, Shared>);
+pub(super) struct Locks(KeyedLocks<VolumeId, LockState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct LockState {
     content: Arc<RwLock<()>>,
     exports: Arc<RwLock<()>>,
     estimates: Arc<tokio::sync::Mutex<()>>,
@@ -35,13 +35,13 @@ struct Shared {
 
 impl Locks {
     pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
-        VolumeLock(self.0.of(id))
+        VolumeLock(self.0.lock_for(id))
     }
 }
 
 /// The lock of a volume. The module documentation shows which modes are compatible.
 #[derive(Debug)]
-pub struct VolumeLock(Arc<Shared>);
+pub struct VolumeLock(Arc<LockState>);
 
 /// Wakes waiters. Implemented on the lock and not on the guard, because a failed or cancelled attempt may also have
 /// held one of the inner locks.
@@ -70,35 +70,35 @@ impl VolumeLock {
         self.guard(content)
     }
 
-    /// Locks the volume for a long read that ends when it is [recalled](Self::recalled), such as for a standby copy.
-    pub async fn export_volume(self) -> VolumeGuard {
+    /// Locks the volume for a long read that ends when it is [recalled](Self::wait_for_recall), such as for a standby copy.
+    pub async fn lock_for_export(self) -> VolumeGuard {
         let exports = self.0.exports.clone().read_owned().await;
         self.guard(exports)
     }
 
-    /// Like [`Self::export_volume`], for a size estimate. Only one estimate runs at a time, as any user may request
+    /// Like [`Self::lock_for_export`], for a size estimate. Only one estimate runs at a time, as any user may request
     /// many.
-    pub async fn estimate(self) -> VolumeGuard {
+    pub async fn lock_for_estimate(self) -> VolumeGuard {
         let turn = self.0.estimates.clone().lock_owned().await;
         let exports = self.0.exports.clone().read_owned().await;
         self.guard((exports, turn))
     }
 
     /// Locks the volume for taking or removing a snapshot that no export needs.
-    pub async fn snapshot(self) -> VolumeGuard {
+    pub async fn lock_for_snapshot(self) -> VolumeGuard {
         let content = self.0.content.clone().write_owned().await;
         self.guard(content)
     }
 
-    /// Like [`Self::snapshot`], but returns `None` unless the volume is idle or used only by exports. Never blocks a
+    /// Like [`Self::lock_for_snapshot`], but returns `None` unless the volume is idle or used only by exports. Never blocks a
     /// reader.
-    pub fn try_snapshot(self) -> Option<VolumeGuard> {
+    pub fn try_lock_for_snapshot(self) -> Option<VolumeGuard> {
         let content = self.0.content.clone().try_write_owned().ok()?;
         Some(self.guard(content))
     }
 
-    /// Waits until [`Self::try_snapshot`] would succeed. Readers that arrive later take precedence.
-    pub async fn snapshot_when_idle(self) -> VolumeGuard {
+    /// Waits until [`Self::try_lock_for_snapshot`] would succeed. Readers that arrive later take precedence.
+    pub async fn lock_for_snapshot_when_idle(self) -> VolumeGuard {
         let content = self.wait_until(|| self.0.content.clone().try_write_owned().ok()).await;
         self.guard(content)
     }
@@ -130,7 +130,7 @@ impl VolumeLock {
     }
 
     /// Waits until [`Self::is_recalled`] is true.
-    pub async fn recalled(self) {
+    pub async fn wait_for_recall(self) {
         self.wait_until(|| self.is_recalled().then_some(())).await;
     }
 
@@ -158,9 +158,9 @@ mod tests {
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
         let take = |kind: &str| match kind {
             "read" => lock().read().now_or_never(),
-            "lend" => lock().export_volume().now_or_never(),
-            "estimate" => lock().estimate().now_or_never(),
-            "snapshot" => lock().snapshot().now_or_never(),
+            "lend" => lock().lock_for_export().now_or_never(),
+            "estimate" => lock().lock_for_estimate().now_or_never(),
+            "snapshot" => lock().lock_for_snapshot().now_or_never(),
             _ => lock().write().now_or_never(),
         };
         for (first, together) in [
@@ -180,13 +180,13 @@ mod tests {
     async fn a_loan_is_recalled_for_the_whole_volume_only() {
         let locks = Locks::default();
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
-        let _exported = lock().export_volume().await;
-        let taking = lock().snapshot().await;
-        let mut recalled = pin!(lock().recalled());
+        let _exported = lock().lock_for_export().await;
+        let taking = lock().lock_for_snapshot().await;
+        let mut recalled = pin!(lock().wait_for_recall());
         assert!(recalled.as_mut().now_or_never().is_none());
-        assert!(lock().try_snapshot().is_none());
+        assert!(lock().try_lock_for_snapshot().is_none());
         drop(taking);
-        assert!(lock().try_snapshot().is_some());
+        assert!(lock().try_lock_for_snapshot().is_some());
         let mut writer = Box::pin(lock().write());
         assert!(writer.as_mut().now_or_never().is_none());
         assert!(recalled.now_or_never().is_some());
@@ -197,7 +197,7 @@ mod tests {
         let locks = Locks::default();
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
         let first = lock().read().await;
-        let mut idle = pin!(lock().snapshot_when_idle());
+        let mut idle = pin!(lock().lock_for_snapshot_when_idle());
         assert!(idle.as_mut().now_or_never().is_none());
         let second = lock().read().now_or_never().expect("a reader goes first");
         drop(first);

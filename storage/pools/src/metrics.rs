@@ -10,7 +10,7 @@ pub struct PoolMetrics {
     free: IntGaugeVec,
     growth: IntGaugeVec,
     healthy: IntGaugeVec,
-    unknown: IntGaugeVec,
+    unknown_volumes: IntGaugeVec,
 }
 
 impl PoolMetrics {
@@ -32,7 +32,10 @@ impl PoolMetrics {
                 "Decrease in free space per second over the last few hours.",
             )?,
             healthy: gauge("basalt_storage_pool_healthy", "1 when the disks of the storage pool have no fault.")?,
-            unknown: gauge("basalt_storage_pool_unknown_volumes", "Volumes that the cluster does not know about.")?,
+            unknown_volumes: gauge(
+                "basalt_storage_pool_unknown_volumes",
+                "Volumes that the cluster does not know about.",
+            )?,
         })
     }
 
@@ -44,12 +47,12 @@ impl PoolMetrics {
 
     pub fn set_health(&self, pool: &PoolName, healthy: bool, unknown: usize) {
         self.healthy.with_label_values(&[pool.as_str()]).set(healthy.into());
-        self.unknown.with_label_values(&[pool.as_str()]).set(i64::try_from(unknown).unwrap_or(i64::MAX));
+        self.unknown_volumes.with_label_values(&[pool.as_str()]).set(i64::try_from(unknown).unwrap_or(i64::MAX));
     }
 
     /// Removes the time series of a pool that is no longer open on this member.
-    pub fn forget(&self, pool: &PoolName) {
-        for gauge in [&self.size, &self.free, &self.growth, &self.healthy, &self.unknown] {
+    pub fn remove_pool(&self, pool: &PoolName) {
+        for gauge in [&self.size, &self.free, &self.growth, &self.healthy, &self.unknown_volumes] {
             // The series does not exist if the pool was never measured.
             let _ = gauge.remove_label_values(&[pool.as_str()]);
         }

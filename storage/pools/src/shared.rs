@@ -29,7 +29,7 @@ impl SharedPools {
         cluster: &Arc<dyn Cluster>,
         pool: &Pool,
     ) -> Result<Store, Error> {
-        let member = member(cluster, pool);
+        let member = local_member(cluster, pool);
         let settings = Settings::of(&pool.name, pool.kind, &pool.config, &member)?;
         let open = self.all().get(&pool.name).cloned();
         match open {
@@ -52,26 +52,30 @@ impl SharedPools {
         cluster: &Arc<dyn Cluster>,
         pool: &Pool,
     ) -> Result<(), Error> {
-        basalt_shared::remove(host, &Settings::of(&pool.name, pool.kind, &pool.config, &member(cluster, pool))?)
+        basalt_shared::remove(host, &Settings::of(&pool.name, pool.kind, &pool.config, &local_member(cluster, pool))?)
             .await?;
         self.all().remove(&pool.name);
         Ok(())
     }
 
     /// Returns the pools in which this host has the volume. During a move between shared pools, there are two.
-    fn with(&self, id: VolumeId) -> Vec<Arc<SharedPool>> {
+    fn pools_with_volume(&self, id: VolumeId) -> Vec<Arc<SharedPool>> {
         self.all().values().filter(|pool| pool.has_volume(id)).cloned().collect()
     }
 
     /// Returns the shared volumes of an instance that this host has.
-    pub(crate) fn of_instance(&self, state: &ClusterState, instance: &Instance) -> Vec<(Arc<SharedPool>, VolumeId)> {
+    pub(crate) fn instance_volumes(
+        &self,
+        state: &ClusterState,
+        instance: &Instance,
+    ) -> Vec<(Arc<SharedPool>, VolumeId)> {
         let ids = state.volumes_of(instance).into_iter().map(|volume| volume.id).chain([instance.id.into()]);
-        ids.flat_map(|id| self.with(id).into_iter().map(move |pool| (pool, id))).collect()
+        ids.flat_map(|id| self.pools_with_volume(id).into_iter().map(move |pool| (pool, id))).collect()
     }
 
     /// Returns the pool in which a guest on this host has the volume.
-    fn of_guest(&self, id: VolumeId) -> Result<Arc<SharedPool>, BoxError> {
-        let newest = self.with(id).into_iter().max_by_key(|pool| pool.epoch(id));
+    fn pool_of_guest_volume(&self, id: VolumeId) -> Result<Arc<SharedPool>, BoxError> {
+        let newest = self.pools_with_volume(id).into_iter().max_by_key(|pool| pool.epoch(id));
         Ok(newest.ok_or("no shared pool has its volume on this member")?)
     }
 }
@@ -79,36 +83,42 @@ impl SharedPools {
 #[async_trait]
 impl DiskClients for SharedPools {
     async fn before_open(&self, volume: VolumeId) -> Result<Vec<String>, BoxError> {
-        Ok(self.of_guest(volume)?.before_open(volume).await?)
+        Ok(self.pool_of_guest_volume(volume)?.before_open(volume).await?)
     }
 
-    async fn after_open(&self, volume: VolumeId, before: &[String]) -> Result<(), BoxError> {
-        Ok(self.of_guest(volume)?.after_open(volume, before).await?)
+    async fn after_open(&self, volume: VolumeId, earlier_clients: &[String]) -> Result<(), BoxError> {
+        Ok(self.pool_of_guest_volume(volume)?.after_open(volume, earlier_clients).await?)
     }
 }
 
-fn member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
-    let node = cluster.standing().me;
-    let custodian = Arc::new(State { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
+fn local_member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
+    let node = cluster.raft_status().me;
+    let custodian = Arc::new(ClusterCustodian { cluster: Arc::clone(cluster), node, pool: pool.name.clone() });
     let may_map = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
-    Member { cluster: cluster.view().cluster_id, node, custodian, conf: std::env::var("CEPH_CONF").ok(), may_map }
+    Member {
+        cluster: cluster.view().cluster_id,
+        node,
+        custodian,
+        ceph_config_file: std::env::var("CEPH_CONF").ok(),
+        may_use_kernel_client: may_map,
+    }
 }
 
 /// Answers the driver's questions about volume custody from the replicated state.
 #[derive(Debug)]
-struct State {
+struct ClusterCustodian {
     cluster: Arc<dyn Cluster>,
     node: NodeId,
     pool: PoolName,
 }
 
 #[async_trait]
-impl Custodian for State {
+impl Custodian for ClusterCustodian {
     fn custody(&self, id: VolumeId) -> Custody {
         self.cluster.view().custody(self.node, &self.pool, id)
     }
 
-    async fn confirm(&self, id: VolumeId) -> Result<Custody, Error> {
+    async fn confirm_custody(&self, id: VolumeId) -> Result<Custody, Error> {
         let busy = |error: String| Error::Busy { what: format!("volume {id}"), why: error };
         let fresh = self.cluster.linearizable().await.map_err(|error| busy(error.to_string()))?;
         Ok(fresh.custody(self.node, &self.pool, id))
@@ -116,7 +126,7 @@ impl Custodian for State {
 
     fn can_release(&self, node: NodeId) -> bool {
         let view = self.cluster.view();
-        view.online(node) && view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(node))
+        view.is_online(node) && view.pools.get(&self.pool).is_some_and(|pool| pool.is_ready_on(node))
     }
 
     fn is_open_elsewhere(&self) -> bool {

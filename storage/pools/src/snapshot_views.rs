@@ -14,9 +14,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The views that were used recently.
 #[derive(Debug, Default)]
-pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), Open>);
+pub struct SnapshotViews(IdleCache<(VolumeId, SnapshotId), OpenView>);
 
-type Open = (Arc<TreeView>, Arc<VolumeGuard>);
+type OpenView = (Arc<TreeView>, Arc<VolumeGuard>);
 
 impl SnapshotViews {
     /// Returns a view of a snapshot. It does not hold the volume's lock, so that a stalled download cannot delay a
@@ -35,7 +35,7 @@ impl SnapshotViews {
             return Err(Error::Busy { what: "the volume".into(), why: "it is being changed: try again".into() });
         }
         let open = async {
-            let guard = Arc::new(lock.export_volume().await);
+            let guard = Arc::new(lock.lock_for_export().await);
             store.snapshots.view(id, Point::Snapshot(snapshot)).await.map(|view| (Arc::new(view), guard))
         };
         Ok(self.0.get((id, snapshot), IDLE_TIMEOUT, open).await?.0)

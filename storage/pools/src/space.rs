@@ -31,15 +31,15 @@ impl PoolSpace {
         let mut tick = tokio::time::interval(DISCOVERY_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut measuring = BTreeSet::new();
-        let mut answers = FuturesUnordered::new();
+        let mut pending = FuturesUnordered::new();
         loop {
-            // Cancelling any arm loses nothing: pending answers stay in `answers`.
+            // Cancelling any arm loses nothing: pending answers stay in `pending`.
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                Some((name, found)) = answers.next() => {
+                Some((name, space)) = pending.next() => {
                     measuring.remove(&name);
-                    match found {
-                        Some(found) => self.0.lock().insert(name, found),
+                    match space {
+                        Some(space) => self.0.lock().insert(name, space),
                         None => self.0.lock().remove(&name),
                     };
                 }
@@ -49,7 +49,7 @@ impl PoolSpace {
                     for (name, measured) in open {
                         if measuring.insert(name.clone()) {
                             let pause = if self.0.lock().contains_key(&name) { MEASURE_INTERVAL } else { Duration::ZERO };
-                            answers.push(async move {
+                            pending.push(async move {
                                 tokio::time::sleep(pause).await;
                                 (name, measured.await)
                             });
@@ -61,7 +61,7 @@ impl PoolSpace {
     }
 
     /// Returns free bytes and size by pool.
-    pub fn all(&self) -> BTreeMap<String, (u64, u64)> {
+    pub fn free_and_total(&self) -> BTreeMap<String, (u64, u64)> {
         self.0.lock().clone()
     }
 
@@ -72,12 +72,16 @@ impl PoolSpace {
 }
 
 /// Returns a measurement for each open pool.
-pub fn measure(pools: &Pools) -> Vec<(String, Measurement)> {
+pub fn measurements(pools: &Pools) -> Vec<(String, Measurement)> {
     let space = |store: Store| async move {
         let found = store.volumes.space().await.ok()?;
         Some((found.total.saturating_sub(found.used), found.total))
     };
-    pools.open().into_iter().map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measurement)).collect()
+    pools
+        .ready_pools()
+        .into_iter()
+        .map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measurement))
+        .collect()
 }
 
 #[cfg(test)]

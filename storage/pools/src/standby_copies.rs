@@ -1,7 +1,7 @@
 //! Tracks the recovery point of each standby copy on this host. The records are also written to files, to survive
 //! restarts.
 //!
-//! A copy is valid only while its instance still has the [`Disk`] generation that was copied. This can be checked
+//! A copy is valid only while its instance still has the [`DiskGeneration`] generation that was copied. This can be checked
 //! against the cluster state at any time, so a member need not have been online when the disk was replaced.
 //!
 //! The record of an instance lists all volumes of its last complete replication round. The copies of an instance group
@@ -50,34 +50,38 @@ impl Moment {
 
 /// Identifies a generation of a volume's content. Each rebuild, refresh or restore starts a new generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Disk(Uuid);
+pub struct DiskGeneration(Uuid);
 
-impl Disk {
+impl DiskGeneration {
     /// Returns the current generation of an instance's root disk. It changes only after a restore has succeeded.
     pub fn of(instance: &Instance) -> Self {
         let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
-        Disk(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
+        DiskGeneration(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
     }
 
     /// Returns the current generation of a storage volume, which is the number of its finished jobs.
     pub fn of_volume(volume: &CustomVolume) -> Self {
-        Disk(Uuid::from_u128(volume.job.number.saturating_sub(volume.job.work.is_some().into()).into()))
+        DiskGeneration(Uuid::from_u128(volume.job.number.saturating_sub(volume.job.work.is_some().into()).into()))
     }
 
     /// Returns the generation from which a snapshot of the instance was taken.
     pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
-        let present = Disk::of(instance);
+        let current = DiskGeneration::of(instance);
         let config = &instance.spec.config;
         // Both keys are equal until the disk is first replaced. Snapshots that were copied with the instance carry the
         // generation of the source instance.
         let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
-        if is_first { present } else { Disk(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default()) }
+        if is_first {
+            current
+        } else {
+            DiskGeneration(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default())
+        }
     }
 }
 
 /// Records the last time that a native stream (ZFS or Btrfs) could not be applied to a standby copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unfit {
+pub struct NativeStreamFailure {
     pub since: Timestamp,
     /// Whether replication fell back to comparing files. Otherwise, the whole copy was sent again.
     pub is_compared: bool,
@@ -85,25 +89,25 @@ pub struct Unfit {
     pub snapshots: BTreeSet<SnapshotId>,
 }
 
-impl Unfit {
+impl NativeStreamFailure {
     /// Whether a native stream would probably fail again.
-    pub fn lasts(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
+    pub fn is_likely_to_recur(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
         now < self.since.plus_secs(FULL_RESEND_INTERVAL_SECS) || !self.snapshots.is_disjoint(snapshots)
     }
 }
 
 /// The result of a replication round for one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copied {
-    pub disk: Disk,
+pub struct CopiedVolume {
+    pub disk: DiskGeneration,
     /// The snapshot of the copy that is consistent with the other volumes of the round. `None` if any state is
     /// consistent.
     pub state: Option<SnapshotId>,
-    pub unfit: Option<Unfit>,
+    pub unfit: Option<NativeStreamFailure>,
 }
 
 /// The volumes of a complete replication round, by the ids of the source volumes.
-pub type Round = BTreeMap<VolumeId, Copied>;
+pub type Round = BTreeMap<VolumeId, CopiedVolume>;
 
 /// The stored record of a standby copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +116,7 @@ struct CopyRecord {
     moment: Moment,
     /// The generation that was copied. Missing in records of earlier releases.
     #[serde(default)]
-    disk: Option<Disk>,
+    disk: Option<DiskGeneration>,
     /// The host's boot id when the record was written. Uptimes are comparable only within one boot.
     boot: Option<String>,
     #[serde(default)]
@@ -121,25 +125,25 @@ struct CopyRecord {
 
 impl CopyRecord {
     fn is_replaced(&self, instance: &Instance) -> bool {
-        self.disk.is_some_and(|disk| disk != Disk::of(instance))
+        self.disk.is_some_and(|disk| disk != DiskGeneration::of(instance))
     }
 }
 
 /// The records of the standby copies on this host, by instance.
 #[derive(Debug)]
-pub struct Copies {
+pub struct StandbyCopies {
     directory: PathBuf,
-    boot: Option<String>,
+    boot_id: Option<String>,
     records: Mutex<BTreeMap<InstanceId, CopyRecord>>,
     /// Orders the changes to the files.
-    writing: tokio::sync::Semaphore,
-    late: watch::Sender<Option<Late>>,
+    write_lock: tokio::sync::Semaphore,
+    overdue: watch::Sender<Option<OverdueCopies>>,
 }
 
 /// The reason why each overdue standby copy is late.
-pub type Late = BTreeMap<InstanceId, String>;
+pub type OverdueCopies = BTreeMap<InstanceId, String>;
 
-impl Copies {
+impl StandbyCopies {
     /// Loads the records from `directory`. Unreadable files are skipped.
     pub(super) fn read(directory: PathBuf) -> Self {
         let record = |file: std::fs::DirEntry| {
@@ -148,21 +152,21 @@ impl Copies {
         };
         let files = fs::read_dir(&directory).into_iter().flatten().flatten();
         let records = Mutex::new(files.filter_map(record).collect());
-        Copies {
+        StandbyCopies {
             directory,
-            boot: boot_id().ok(),
+            boot_id: boot_id().ok(),
             records,
-            writing: tokio::sync::Semaphore::new(1),
-            late: watch::channel(None).0,
+            write_lock: tokio::sync::Semaphore::new(1),
+            overdue: watch::channel(None).0,
         }
     }
 
     /// Returns the recovery point of an instance's copy, if the copy is known to be of the current disk generation.
-    pub fn at(&self, instance: &Instance) -> Option<Timestamp> {
+    pub fn recovery_point(&self, instance: &Instance) -> Option<Timestamp> {
         self.records
             .lock()
             .get(&instance.id)
-            .filter(|record| record.disk == Some(Disk::of(instance)))
+            .filter(|record| record.disk == Some(DiskGeneration::of(instance)))
             .map(|record| record.moment.at)
     }
 
@@ -172,32 +176,32 @@ impl Copies {
     }
 
     /// Returns the result of the last complete round for a volume.
-    pub fn copied(&self, id: VolumeId) -> Option<Copied> {
+    pub fn last_copied(&self, id: VolumeId) -> Option<CopiedVolume> {
         self.records.lock().values().find_map(|record| record.round.get(&id).cloned())
     }
 
     /// Returns the last complete round of a group, unless a volume was attached or replaced since.
-    pub fn round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
+    pub fn valid_round(&self, group: &InstanceGroup<'_>) -> Option<Round> {
         let round = self.records.lock().get(&group.first().id)?.round.clone();
-        let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), Disk::of(instance)));
-        let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, Disk::of_volume(volume))));
+        let roots = group.instances.iter().map(|instance| (VolumeId::from(instance.id), DiskGeneration::of(instance)));
+        let mut all = roots.chain(group.volumes.iter().map(|volume| (volume.id, DiskGeneration::of_volume(volume))));
         all.all(|(id, disk)| round.get(&id).is_some_and(|copied| copied.disk == disk)).then_some(round)
     }
 
     /// Returns the age of each copy on member `me`, except for those that lack a volume or have one that was replaced.
     pub fn ages(&self, view: &ClusterState, me: NodeId, now: Moment) -> BTreeMap<InstanceId, Duration> {
-        let counts = |instance: &Instance| {
+        let is_usable = |instance: &Instance| {
             let group = view.copied_group(me, instance);
-            !self.is_replaced(instance) && (group.volumes.is_empty() || self.round(&group).is_some())
+            !self.is_replaced(instance) && (group.volumes.is_empty() || self.valid_round(&group).is_some())
         };
         let mut ages: BTreeMap<_, _> =
             self.records.lock().iter().map(|(id, record)| (*id, self.age(record, now))).collect();
-        ages.retain(|id, _| view.instances.get(id).is_none_or(counts));
+        ages.retain(|id, _| view.instances.get(id).is_none_or(is_usable));
         ages
     }
 
     fn age(&self, record: &CopyRecord, now: Moment) -> Duration {
-        let micros = if record.boot.is_some() && record.boot == self.boot {
+        let micros = if record.boot.is_some() && record.boot == self.boot_id {
             u64::try_from(now.uptime.saturating_sub(record.moment.uptime)).unwrap_or(0)
         } else {
             now.at.0.saturating_sub(record.moment.at.0)
@@ -206,23 +210,23 @@ impl Copies {
     }
 
     /// Subscribes to the overdue copies. The value is `None` until the first check.
-    pub fn late(&self) -> watch::Receiver<Option<Late>> {
-        self.late.subscribe()
+    pub fn subscribe_overdue(&self) -> watch::Receiver<Option<OverdueCopies>> {
+        self.overdue.subscribe()
     }
 
-    pub fn report_late(&self, late: Late) {
-        self.late.send_if_modified(|held| held.replace(late.clone()) != Some(late));
+    pub fn report_overdue(&self, late: OverdueCopies) {
+        self.overdue.send_if_modified(|published| published.replace(late.clone()) != Some(late));
     }
 
     /// Records a complete round for its instances, which are in the order of their ids.
     ///
     /// # Errors
     /// After an error, a restart may still load the previous round, so the caller must keep that round's snapshots.
-    pub async fn record(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
-        let _writing = self.writing.acquire().await;
+    pub async fn record_round(&self, moments: &[(InstanceId, Moment)], round: &Round) -> io::Result<()> {
+        let _writing = self.write_lock.acquire().await;
         for (id, moment) in moments {
             let disk = round.get(&VolumeId::from(*id)).map(|root| root.disk);
-            let record = CopyRecord { moment: *moment, disk, boot: self.boot.clone(), round: round.clone() };
+            let record = CopyRecord { moment: *moment, disk, boot: self.boot_id.clone(), round: round.clone() };
             self.write(*id, &record).await?;
             self.records.lock().insert(*id, record);
         }
@@ -234,16 +238,16 @@ impl Copies {
 
     /// Records that the copy of a root volume is rolled back to `moment` of `disk`. The copy is then no longer
     /// consistent with the other volumes of its round.
-    pub async fn rewind(&self, id: InstanceId, disk: Disk, moment: Moment) {
-        let _writing = self.writing.acquire().await;
+    pub async fn record_rollback(&self, id: InstanceId, disk: DiskGeneration, moment: Moment) {
+        let _writing = self.write_lock.acquire().await;
         self.remove_from_rounds(|_, volume| volume == VolumeId::from(id)).await;
         let round = self.records.lock().get(&id).map(|record| record.round.clone()).unwrap_or_default();
-        self.replace(id, CopyRecord { moment, disk: Some(disk), boot: self.boot.clone(), round }).await;
+        self.replace_record(id, CopyRecord { moment, disk: Some(disk), boot: self.boot_id.clone(), round }).await;
     }
 
     /// Notes that the copy of a volume is gone, or has lost its recorded state.
     pub async fn forget(&self, id: VolumeId) {
-        let _writing = self.writing.acquire().await;
+        let _writing = self.write_lock.acquire().await;
         self.retain(|instance| VolumeId::from(instance) != id);
         self.remove_from_rounds(|_, volume| volume == id).await;
     }
@@ -258,11 +262,11 @@ impl Copies {
         }
         for (id, mut record) in changed {
             record.round.retain(|volume, _| !is_gone(id, *volume));
-            self.replace(id, record).await;
+            self.replace_record(id, record).await;
         }
     }
 
-    async fn replace(&self, id: InstanceId, record: CopyRecord) {
+    async fn replace_record(&self, id: InstanceId, record: CopyRecord) {
         self.records.lock().insert(id, record.clone());
         if let Err(error) = self.write(id, &record).await {
             tracing::warn!(instance = %id, %error, "the age of its standby copy is not known after a restart");
@@ -308,11 +312,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = || dir.path().join("copies");
         let [web, gone] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
-        let copies = Copies::read(directory());
-        copies.record(&[(web, moment(1000, 50)), (gone, moment(1, 50))], &Round::new()).await.unwrap();
+        let copies = StandbyCopies::read(directory());
+        copies.record_round(&[(web, moment(1000, 50)), (gone, moment(1, 50))], &Round::new()).await.unwrap();
         copies.retain(|id| id == web);
-        let restarted = Copies::read(directory());
-        let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(directory()) };
+        let restarted = StandbyCopies::read(directory());
+        let rebooted = StandbyCopies { boot_id: Some("another one".into()), ..StandbyCopies::read(directory()) };
         for (copies, now, age) in [
             (&restarted, moment(1005, 55), 5),
             // Its clock was set back, or forth.
@@ -334,11 +338,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let web = basalt_model::testing::instance("web");
         std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();
-        let copies = Copies::read(dir.path().to_owned());
+        let copies = StandbyCopies::read(dir.path().to_owned());
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
         assert!(copies.ages(&state, NodeId(2), moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
-        assert_eq!(copies.at(&web), None);
+        assert_eq!(copies.recovery_point(&web), None);
     }
 
     #[tokio::test]
@@ -347,17 +351,17 @@ mod tests {
         use basalt_model::volume::{JobRecord, Work};
 
         let dir = tempfile::tempdir().unwrap();
-        let copies = || Copies::read(dir.path().to_owned());
+        let copies = || StandbyCopies::read(dir.path().to_owned());
         let [web, db] = ["web", "db"].map(testing::instance);
         let [data, logs, new] =
             [1, 2, 3].map(|id| CustomVolume { id: VolumeId(Uuid::from_u128(id)), ..testing::volume("p", "v") });
         let record = async |id: InstanceId, volumes: &[VolumeId]| {
-            let copied = |id| (id, Copied { disk: Disk::default(), state: None, unfit: None });
+            let copied = |id| (id, CopiedVolume { disk: DiskGeneration::default(), state: None, unfit: None });
             let round = volumes.iter().copied().chain([id.into()]).map(copied).collect();
-            copies().record(&[(id, moment(1, 1))], &round).await.unwrap();
+            copies().record_round(&[(id, moment(1, 1))], &round).await.unwrap();
         };
         let counts = |volumes: &[&CustomVolume]| {
-            copies().round(&InstanceGroup { instances: vec![&web], volumes: volumes.to_vec() }).is_some()
+            copies().valid_round(&InstanceGroup { instances: vec![&web], volumes: volumes.to_vec() }).is_some()
         };
         record(web.id, &[data.id, logs.id]).await;
         assert!(counts(&[&data, &logs]) && counts(&[&data]) && !counts(&[&data, &new]));
@@ -377,9 +381,9 @@ mod tests {
     #[test]
     fn streams_are_tried_again_once_the_snapshots_have_gone_that_may_prevent_them() {
         let [a, b] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
-        let unfit = Unfit { since: Timestamp::default(), is_compared: true, snapshots: [a].into() };
+        let unfit = NativeStreamFailure { since: Timestamp::default(), is_compared: true, snapshots: [a].into() };
         let lasts = |at, snapshots: &[SnapshotId]| {
-            unfit.lasts(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
+            unfit.is_likely_to_recur(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
         };
         assert!(
             lasts(FULL_RESEND_INTERVAL_SECS - 1, &[])

@@ -29,7 +29,7 @@ pub struct ProgressGuard<'a> {
 
 impl Transfers {
     /// Publishes the progress of a transfer.
-    pub fn show(&self, volume: VolumeId, progress: &Progress) -> ProgressGuard<'_> {
+    pub fn publish_progress(&self, volume: VolumeId, progress: &Progress) -> ProgressGuard<'_> {
         self.running.lock().insert(volume, (progress.clone(), Instant::now()));
         ProgressGuard { transfers: self, volume }
     }
@@ -37,14 +37,14 @@ impl Transfers {
     /// Returns the progress of all running transfers.
     pub fn all(&self) -> BTreeMap<VolumeId, Transfer> {
         let transfer = |(progress, began): &(Progress, Instant)| {
-            let (done, total) = progress.get();
-            Transfer { done, total, took: began.elapsed() }
+            let (done, total) = progress.done_and_total();
+            Transfer { done, total, elapsed: began.elapsed() }
         };
         self.running.lock().iter().map(|(volume, running)| (*volume, transfer(running))).collect()
     }
 
     /// Records the precopy rounds of a move to or from this member.
-    pub fn count(&self, volume: VolumeId, rounds: Rounds) {
+    pub fn record_rounds(&self, volume: VolumeId, rounds: Rounds) {
         let mut all = self.rounds.lock();
         all.retain(|_, (_, at)| at.elapsed() < RETENTION);
         all.insert(volume, (rounds, Instant::now()));
@@ -57,8 +57,8 @@ impl Transfers {
     }
 
     /// Records how many Btrfs subvolumes of a received volume had to be stored as plain directories.
-    pub fn note_losses(&self, volume: VolumeId, progress: &Progress) {
-        let subvolumes = progress.flattened();
+    pub fn record_flattened(&self, volume: VolumeId, progress: &Progress) {
+        let subvolumes = progress.flattened_subvolumes();
         if subvolumes == 0 {
             return;
         }
@@ -69,7 +69,7 @@ impl Transfers {
     }
 
     /// Returns how many Btrfs subvolumes have become plain directories in a volume that has just arrived.
-    pub fn flattened(&self, volume: VolumeId) -> u64 {
+    pub fn flattened_subvolumes(&self, volume: VolumeId) -> u64 {
         self.flattened.lock().get(&volume).map_or(0, |(count, _)| *count)
     }
 }
@@ -78,7 +78,7 @@ impl Drop for ProgressGuard<'_> {
     fn drop(&mut self) {
         let ended = self.transfers.running.lock().remove(&self.volume);
         if let Some((progress, _)) = ended {
-            self.transfers.note_losses(self.volume, &progress);
+            self.transfers.record_flattened(self.volume, &progress);
         }
     }
 }

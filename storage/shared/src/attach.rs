@@ -8,16 +8,16 @@ use basalt_storage::confined::Tree;
 use basalt_storage::{Attached, Error, disk, idmap_mounts, make_directory};
 
 use crate::claim::Access;
-use crate::commit::Volume;
+use crate::commit::LockedVolume;
 use crate::export::{Export, Source};
-use crate::manifest::{Archive, Manifest, State};
+use crate::manifest::{ArchiveName, Manifest, State};
 use crate::records::Record;
 use crate::{SharedPool, files};
 
 impl SharedPool {
     pub(crate) fn export(&self, id: VolumeId) -> Export<'_> {
         let path = |directory: &str| self.base.join(directory).join(id.to_string());
-        Export { backend: &*self.backend, directory: path("devices"), volume: path("volumes") }
+        Export { backend: &*self.backend, directory: path("devices"), volume_directory: path("volumes") }
     }
 
     /// Flushes this host's cached changes of a held volume to the shared storage.
@@ -35,7 +35,7 @@ impl SharedPool {
         }
         tracing::warn!(volume = %id, "opening a volume again after I/O errors");
         drop(volume);
-        let volume = self.enter(id, Access::Open).await?;
+        let volume = self.lock_and_claim(id, Access::Open).await?;
         volume.detach().await?;
         volume.attach().await.map(drop)
     }
@@ -44,18 +44,19 @@ impl SharedPool {
 impl Export<'_> {
     /// Describes a mounted file system.
     pub(crate) async fn attached_files(&self) -> Result<Attached, Error> {
-        let directory = self.volume.clone();
-        self.backend.blocking("attach volume", move || disk::attach(&directory, idmap_mounts(&directory)?)).await
+        let directory = self.volume_directory.clone();
+        self.backend.run_blocking("attach volume", move || disk::attach(&directory, idmap_mounts(&directory)?)).await
     }
 
     /// Describes a disk whose small files are in place.
     pub(crate) fn attached_disk(&self, disk: PathBuf, size: u64) -> Result<Attached, Error> {
-        let state = disk::state(&self.volume).map_err(|error| self.backend.failed("attach volume", error))?;
+        let state = disk::ensure_state_directory(&self.volume_directory)
+            .map_err(|error| self.backend.io_error("attach volume", error))?;
         Ok(Attached::Device { disk, state, size })
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     pub(crate) fn export(&self) -> Export<'_> {
         self.pool.export(self.id)
     }
@@ -63,12 +64,12 @@ impl Volume<'_> {
     pub(crate) async fn attach(&self) -> Result<Attached, Error> {
         let manifest = self.manifest()?;
         let export = self.export();
-        self.pool.note_use(self.id);
+        self.pool.record_use(self.id);
         if manifest.is_disk() {
             self.unpack_files(&manifest.current).await?;
         }
         if manifest.remote {
-            return export.attached_disk(self.describe(&manifest.current).await?, manifest.current.size);
+            return export.attached_disk(self.write_remote_disk_file(&manifest.current).await?, manifest.current.size);
         }
         if !export.is_up() {
             Box::pin(self.start_export(&manifest)).await?;
@@ -89,19 +90,19 @@ impl Volume<'_> {
         // A crash may have left parts of an earlier export.
         export.force_close().await?;
         if manifest.is_writable() {
-            return self.export_recorded(image, &self.retire_clients().await?).await;
+            return self.export_and_record_client(image, &self.retire_clients().await?).await;
         }
         export.start(Source::ReadOnly(image, None)).await?;
         export.publish()
     }
 
-    /// Exports an image for writing and records the new client. `before` lists the image's watchers before the export.
-    pub(crate) async fn export_recorded(&self, image: &str, before: &[String]) -> Result<(), Error> {
+    /// Exports an image for writing and records the new client. `earlier_watchers` lists the image's watchers before the export.
+    pub(crate) async fn export_and_record_client(&self, image: &str, earlier_watchers: &[String]) -> Result<(), Error> {
         // A disk is always exported as a FUSE file, so that it can be grown by truncating the file.
-        if self.manifest()?.is_disk() || !self.export().map(image).await? {
+        if self.manifest()?.is_disk() || !self.export().try_map(image).await? {
             self.export().start(Source::Writable(image)).await?;
         }
-        self.record_clients(before).await?;
+        self.record_clients(earlier_watchers).await?;
         self.export().publish()
     }
 
@@ -112,8 +113,8 @@ impl Volume<'_> {
     }
 
     /// Writes the file that tells QEMU how to open the image directly, and returns its path.
-    async fn describe(&self, state: &State) -> Result<PathBuf, Error> {
-        let remote = RemoteDisk { size: state.size, node: self.pool.backend.node(&state.image, None) };
+    async fn write_remote_disk_file(&self, state: &State) -> Result<PathBuf, Error> {
+        let remote = RemoteDisk { size: state.size, node: self.pool.backend.block_node(&state.image, None) };
         let directory = self.export().directory;
         let write = move || {
             let path = directory.join(RemoteDisk::FILE);
@@ -123,7 +124,7 @@ impl Volume<'_> {
             }
             Ok(path)
         };
-        self.blocking("describe disk", write).await
+        self.run_blocking("describe disk", write).await
     }
 
     /// Unpacks the small files that belong to `state`, unless this archive has already been unpacked.
@@ -133,28 +134,29 @@ impl Volume<'_> {
             return Ok(());
         }
         let bytes = self.register().get(&archive.key()).await?;
-        let directory = self.export().volume;
-        let digest = self.blocking("unpack files of disk", move || files::install(&bytes, &directory)).await?;
+        let directory = self.export().volume_directory;
+        let digest =
+            self.run_blocking("unpack files of disk", move || files::unpack_durably(&bytes, &directory)).await?;
         self.set_record(Some(Record { unpacked: state.files.clone(), digest, ..self.record() })).await
     }
 
     /// Returns the digest of the small files if they have changed since they were saved.
-    pub(crate) async fn unsaved_files(&self) -> Result<Option<u64>, Error> {
+    pub(crate) async fn unsaved_files_digest(&self) -> Result<Option<u64>, Error> {
         let record = self.record();
-        let directory = self.export().volume;
+        let directory = self.export().volume_directory;
         let saved = record.manifest.and_then(|manifest| manifest.current.files);
         if record.is_joined || saved.is_none() || saved != record.unpacked {
             return Ok(None);
         }
-        let digest = self.blocking("inspect files of disk", move || files::digest(&directory)).await?;
+        let digest = self.run_blocking("inspect files of disk", move || files::digest(&directory)).await?;
         Ok(Some(digest).filter(|digest| *digest != record.digest))
     }
 
     pub(crate) async fn save_files(&self) -> Result<(), Error> {
-        let Some(digest) = self.unsaved_files().await? else { return Ok(()) };
-        let directory = self.export().volume;
-        let archive = Archive::new(self.record().epoch);
-        let bytes = self.blocking("pack files of disk", move || files::pack(&directory)).await?;
+        let Some(digest) = self.unsaved_files_digest().await? else { return Ok(()) };
+        let directory = self.export().volume_directory;
+        let archive = ArchiveName::new(self.record().epoch);
+        let bytes = self.run_blocking("pack files of disk", move || files::pack(&directory)).await?;
         self.register().put(&archive.key(), &bytes).await?;
         let manifest = self.manifest()?;
         let unpacked = Some(archive);

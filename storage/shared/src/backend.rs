@@ -8,7 +8,7 @@ use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
 use basalt_storage::{Error, Space};
 use serde_json::Value;
 
-use crate::link::Link;
+use crate::link::StorageLink;
 use crate::manifest::State;
 
 /// The mechanism that stops the writers of a former holder.
@@ -17,25 +17,25 @@ pub(crate) enum Fence<'a> {
     /// The writers' addresses are recorded, and the next holder adds them to Ceph's blocklist.
     Blocklist(&'a dyn Blocklist),
     /// Writers lock the image file. The next holder waits until they exit or the file server expires their locks.
-    Locks(&'a dyn Locks),
+    Locks(&'a dyn FileLocks),
 }
 
 #[async_trait]
 pub(crate) trait Blocklist: Sync + Debug {
     /// Returns the addresses of the clients that have an image open, or had it in the last 30 seconds without closing
     /// it.
-    async fn watchers(&self, image: &str) -> Result<Vec<String>, Error>;
+    async fn list_watchers(&self, image: &str) -> Result<Vec<String>, Error>;
 
     /// Fences a client whose process has ended. Its last writes may still be on their way, and it may still own the
     /// lock.
-    async fn fence_dead(&self, address: &str) -> Result<(), Error>;
+    async fn fence_dead_client(&self, address: &str) -> Result<(), Error>;
 
     /// Fences clients that may wake up at any time.
     async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error>;
 }
 
 #[async_trait]
-pub(crate) trait Locks: Sync + Debug {
+pub(crate) trait FileLocks: Sync + Debug {
     /// Waits until no former holder can write to an image.
     async fn await_writers(&self, image: &str) -> Result<(), Error>;
 }
@@ -49,20 +49,20 @@ pub(crate) trait KernelClient: Sync + Debug {
 /// The storage of one pool. A missing image or key is [`Error::NotFound`], except that removing it is a success.
 #[async_trait]
 pub(crate) trait Backend: Send + Sync + Debug {
-    fn link(&self) -> &Link;
+    fn link(&self) -> &StorageLink;
 
     fn fence(&self) -> Fence<'_>;
 
     fn kernel_client(&self) -> Option<&dyn KernelClient>;
 
     /// Returns QEMU's block node for an image or one of its snapshots, without its name.
-    fn node(&self, image: &str, snapshot: Option<&str>) -> Value;
+    fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value;
 
     /// Checks that the storage belongs to this pool. If the pool `is_new`, unmarked storage may be claimed.
-    async fn prepare(&self, is_new: bool) -> Result<(), Error>;
+    async fn check_ownership(&self, is_new: bool) -> Result<(), Error>;
 
     /// Whether the storage has this pool's marker.
-    async fn is_marked(&self) -> Result<bool, Error>;
+    async fn has_marker(&self) -> Result<bool, Error>;
 
     async fn remove_marker(&self) -> Result<(), Error>;
 
@@ -70,7 +70,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     async fn space(&self) -> Result<Space, Error>;
 
     /// Returns the keys of a register, one per line, including every key that any member has finished writing.
-    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error>;
+    async fn list_keys(&self, register: &str) -> Result<Vec<u8>, Error>;
 
     async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error>;
 
@@ -82,7 +82,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Removes a register. Works even in a full pool.
     async fn remove_register(&self, register: &str) -> Result<(), Error>;
 
-    async fn images(&self) -> Result<Vec<String>, Error>;
+    async fn list_images(&self) -> Result<Vec<String>, Error>;
 
     /// Creates an image that reads as zeros.
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
@@ -115,35 +115,35 @@ pub(crate) trait Backend: Send + Sync + Debug {
 
 impl dyn Backend + '_ {
     /// Names the pool in errors.
-    pub(crate) fn place(&self) -> &str {
-        &self.link().place
+    pub(crate) fn error_context(&self) -> &str {
+        &self.link().error_context
     }
 
     pub(crate) fn runner(&self) -> &dyn CommandRunner {
         &*self.link().runner
     }
 
-    pub(crate) fn failed(&self, step: &str, error: io::Error) -> Error {
-        Error::io(self.place(), step, error)
+    pub(crate) fn io_error(&self, step: &str, error: io::Error) -> Error {
+        Error::io(self.error_context(), step, error)
     }
 
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         step: &'static str,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        spawn_blocking(step, work).await?.map_err(|error| self.failed(step, error))
+        spawn_blocking(step, work).await?.map_err(|error| self.io_error(step, error))
     }
 
     /// Runs a program that works on this host's exports and mounts.
     pub(crate) async fn run_on_host(&self, step: &str, command: Invocation) -> Result<(), Error> {
-        self.runner().run(command).await.map(drop).map_err(|error| Error::exec(self.place(), step, error))
+        self.runner().run(command).await.map(drop).map_err(|error| Error::exec(self.error_context(), step, error))
     }
 }
 
 /// Returns the message that the storage has another owner, with the command that removes its marker.
-pub(crate) fn foreign_owner_message(owner: &str, release: &str) -> String {
+pub(crate) fn foreign_owner_message(owner: &str, release_command: &str) -> String {
     format!(
-        "belongs to {owner}: choose another source. Only if that cluster is lost, run `{release}`, and then `basalt recover`"
+        "belongs to {owner}: choose another source. Only if that cluster is lost, run `{release_command}`, and then `basalt recover`"
     )
 }

@@ -14,7 +14,7 @@ const CACHE_TIME_IF_FULL: Duration = Duration::from_secs(5);
 /// The last measurement of a pool, with its expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct Capacity {
-    known: Mutex<Option<(Space, Instant)>>,
+    cached: Mutex<Option<(Space, Instant)>>,
     measuring: tokio::sync::Mutex<()>,
 }
 
@@ -24,7 +24,7 @@ fn is_full(space: Space) -> bool {
 }
 
 impl SharedPool {
-    pub(crate) async fn measure(&self) -> Result<Space, Error> {
+    pub(crate) async fn measure_space(&self) -> Result<Space, Error> {
         let _guard = match self.capacity.measuring.try_lock() {
             Ok(guard) => guard,
             Err(_) => {
@@ -32,25 +32,29 @@ impl SharedPool {
                 self.capacity.measuring.lock().await
             }
         };
-        let known = self.capacity.known.lock().filter(|(_, until)| Instant::now() < *until);
-        if let Some((space, _)) = known
+        let cached = self.capacity.cached.lock().filter(|(_, until)| Instant::now() < *until);
+        if let Some((space, _)) = cached
             && self.backend.link().fault().is_none()
         {
             return Ok(space);
         }
         let space = self.backend.space().await?;
-        let valid = if is_full(space) { CACHE_TIME_IF_FULL } else { CACHE_TIME };
-        *self.capacity.known.lock() = Some((space, Instant::now() + valid));
+        let cache_time = if is_full(space) { CACHE_TIME_IF_FULL } else { CACHE_TIME };
+        *self.capacity.cached.lock() = Some((space, Instant::now() + cache_time));
         Ok(space)
     }
 
     /// Refuses new data in a full pool, where writes to Ceph would hang.
     pub(crate) async fn check_space(&self) -> Result<(), Error> {
         self.backend.link().check_reachable()?;
-        if !is_full(self.measure().await?) {
+        if !is_full(self.measure_space().await?) {
             return Ok(());
         }
         let source = "its storage is full or at its quota".into();
-        Err(Error::NoSpace { place: self.backend.place().into(), step: "create image or snapshot".into(), source })
+        Err(Error::NoSpace {
+            place: self.backend.error_context().into(),
+            step: "create image or snapshot".into(),
+            source,
+        })
     }
 }

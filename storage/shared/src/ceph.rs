@@ -16,7 +16,7 @@ use serde_json::Value;
 pub(crate) use settings::Settings;
 
 use crate::backend::{Backend, Blocklist, Fence, KernelClient};
-use crate::link::{LONG_DEADLINE, Link, Outage};
+use crate::link::{LONG_DEADLINE, Outage, StorageLink};
 use crate::manifest::State;
 
 const OUTAGE: Outage = Outage { fault: "Ceph does not respond", advice: "check `ceph status` on this member" };
@@ -25,15 +25,15 @@ const MAX_ANCESTORS: u32 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Ceph {
-    link: Link,
+    link: StorageLink,
     settings: Settings,
     /// The text in the pool's marker.
-    owner: String,
+    marker_text: String,
 }
 
 impl Ceph {
     pub(crate) fn new(host: &StorageHost, name: &PoolName, settings: Settings, owner: String) -> Self {
-        Ceph { link: Link::new(host, name, OUTAGE), settings, owner }
+        Ceph { link: StorageLink::new(host, name, OUTAGE), settings, marker_text: owner }
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 
 #[async_trait]
 impl Backend for Ceph {
-    fn link(&self) -> &Link {
+    fn link(&self) -> &StorageLink {
         &self.link
     }
 
@@ -55,30 +55,30 @@ impl Backend for Ceph {
     }
 
     fn kernel_client(&self) -> Option<&dyn KernelClient> {
-        self.settings.may_map.then_some(self)
+        self.settings.may_use_kernel_client.then_some(self)
     }
 
-    fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
-        let mut node = self.settings.node(image);
+    fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value {
+        let mut node = self.settings.block_node(image);
         if let Some(snapshot) = snapshot {
             node["snapshot"] = snapshot.into();
         }
         node
     }
 
-    async fn prepare(&self, is_new: bool) -> Result<(), Error> {
-        osd_pool::prepare(self, is_new).await
+    async fn check_ownership(&self, is_new: bool) -> Result<(), Error> {
+        osd_pool::check_ownership(self, is_new).await
     }
 
-    async fn is_marked(&self) -> Result<bool, Error> {
+    async fn has_marker(&self) -> Result<bool, Error> {
         match osd_pool::read_marker(self).await {
             Err(error) if programs::is_missing_osd_pool(&chain(&error)) => Ok(false),
-            found => Ok(found?.as_ref() == Some(&self.owner)),
+            found => Ok(found?.as_ref() == Some(&self.marker_text)),
         }
     }
 
     async fn remove_marker(&self) -> Result<(), Error> {
-        self.run_if_exists("remove marker", self.rados(&["rm", osd_pool::MARKER])).await.map(drop)
+        self.run_if_exists("remove marker", self.rados_command(&["rm", osd_pool::MARKER_OBJECT])).await.map(drop)
     }
 
     async fn space(&self) -> Result<Space, Error> {
@@ -87,36 +87,39 @@ impl Backend for Ceph {
         osd_pool::read_space(self).await
     }
 
-    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error> {
-        Ok(self.run_if_exists("read register", self.rados(&["listomapkeys", register])).await?.unwrap_or_default())
+    async fn list_keys(&self, register: &str) -> Result<Vec<u8>, Error> {
+        Ok(self
+            .run_if_exists("read register", self.rados_command(&["listomapkeys", register]))
+            .await?
+            .unwrap_or_default())
     }
 
     async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error> {
-        self.run("read register", self.rados(&["getomapval", register, key, "/dev/stdout"])).await
+        self.run("read register", self.rados_command(&["getomapval", register, key, "/dev/stdout"])).await
     }
 
     async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error> {
-        self.run("write register", self.rados(&["setomapval", register, key]).stdin(value)).await.map(drop)
+        self.run("write register", self.rados_command(&["setomapval", register, key]).stdin(value)).await.map(drop)
     }
 
     async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error> {
         for key in keys {
-            self.run_if_exists("write register", self.rados(&["rmomapkey", register, key])).await?;
+            self.run_if_exists("write register", self.rados_command(&["rmomapkey", register, key])).await?;
         }
         Ok(())
     }
 
     async fn remove_register(&self, register: &str) -> Result<(), Error> {
-        self.run_if_exists("remove register", self.rados(&["rm", "--force-full", register])).await.map(drop)
+        self.run_if_exists("remove register", self.rados_command(&["rm", "--force-full", register])).await.map(drop)
     }
 
-    async fn images(&self) -> Result<Vec<String>, Error> {
+    async fn list_images(&self) -> Result<Vec<String>, Error> {
         let step = "list images";
-        self.link.parse(step, &self.run(step, self.rbd(&["ls", "--format=json"])).await?)
+        self.link.parse_json(step, &self.run(step, self.rbd_command(&["ls", "--format=json"])).await?)
     }
 
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error> {
-        let command = self.rbd(&["create", image, &format!("--size={size}B")]);
+        let command = self.rbd_command(&["create", image, &format!("--size={size}B")]);
         self.run("create image", command.args(self.new_image_options())).await.map(drop)
     }
 
@@ -124,18 +127,19 @@ impl Backend for Ceph {
         let from = format!("{}@{snapshot}", parent.image);
         let to = format!("{}/{image}", self.settings.osd_pool);
         // With format 2, the snapshot and its image can be removed while they have clones.
-        let command = self.rbd(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
+        let command = self.rbd_command(&["clone", &from, &to, "--rbd_default_clone_format=2"]);
         self.run("clone image", command.args(self.new_image_options())).await?;
         if parent.depth < MAX_ANCESTORS {
             return Ok(parent.depth + 1);
         }
-        self.run("flatten image", self.rbd(&["flatten", image, "--no-progress"]).deadline(LONG_DEADLINE))
+        self.run("flatten image", self.rbd_command(&["flatten", image, "--no-progress"]).deadline(LONG_DEADLINE))
             .await
             .map(|_| 0)
     }
 
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
-        let command = self.rbd(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
+        let command =
+            self.rbd_command(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
         self.run("resize image", command.deadline(LONG_DEADLINE)).await.map(drop)
     }
 
@@ -143,7 +147,7 @@ impl Backend for Ceph {
         if self.image_size(image).await? >= size {
             return Ok(());
         }
-        let command = self.rbd(&["resize", image, &format!("--size={size}B"), "--no-progress"]);
+        let command = self.rbd_command(&["resize", image, &format!("--size={size}B"), "--no-progress"]);
         self.run("grow image", command).await.map(drop)
     }
 
@@ -153,37 +157,40 @@ impl Backend for Ceph {
             size: u64,
         }
         let step = "inspect image";
-        Ok(self.link.parse::<Info>(step, &self.run(step, self.rbd(&["info", image, "--format=json"])).await?)?.size)
+        Ok(self
+            .link
+            .parse_json::<Info>(step, &self.run(step, self.rbd_command(&["info", image, "--format=json"])).await?)?
+            .size)
     }
 
     /// Counts the objects that the image and its snapshots have written, without those of its parent.
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
         let step = "measure image";
-        let json = self.run(step, self.rbd(&["du", image, "--format=json"]).deadline(LONG_DEADLINE)).await?;
-        Ok(self.link.parse::<rbd::Usage>(step, &json)?.total())
+        let json = self.run(step, self.rbd_command(&["du", image, "--format=json"]).deadline(LONG_DEADLINE)).await?;
+        Ok(self.link.parse_json::<rbd::Usage>(step, &json)?.total())
     }
 
     async fn has_writer(&self, image: &str) -> Result<bool, Error> {
-        Ok(!self.watchers(image).await?.is_empty())
+        Ok(!self.list_watchers(image).await?.is_empty())
     }
 
     /// An image with clones waits in Ceph's trash until the last of them is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
-        let purge = self.rbd(&["snap", "purge", image, "--no-progress"]);
+        let purge = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
         self.run_if_exists("remove snapshots", purge.deadline(LONG_DEADLINE)).await?;
-        let remove = self.rbd(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
+        let remove = self.rbd_command(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
         let is_removed = self.run_if_exists("remove image", remove.deadline(LONG_DEADLINE)).await?.is_some();
         // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
-        if is_removed || !self.images().await?.iter().any(|found| found == image) {
+        if is_removed || !self.list_images().await?.iter().any(|found| found == image) {
             return Ok(());
         }
         let source = format!("Ceph keeps {image}: if the OSD pool is full, raise its quota or add capacity").into();
-        Err(Error::Host { place: self.link.place.clone(), step: "remove image".into(), source })
+        Err(Error::Host { place: self.link.error_context.clone(), step: "remove image".into(), source })
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let step = "take snapshot";
-        let command = || self.rbd(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
+        let command = || self.rbd_command(&["snap", "create", &format!("{image}@{snapshot}"), "--no-progress"]);
         match self.run(step, command()).await {
             Err(error) if chain(&error).contains("(17) File exists") => {
                 self.remove_snapshot(image, snapshot).await?;
@@ -194,7 +201,7 @@ impl Backend for Ceph {
     }
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
-        let command = self.rbd(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
+        let command = self.rbd_command(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
         self.run_if_exists("remove snapshot", command.deadline(LONG_DEADLINE)).await.map(drop)
     }
 }

@@ -16,7 +16,7 @@ use basalt_storage::Error;
 
 use crate::SharedPool;
 use crate::backend::Fence;
-use crate::commit::Volume;
+use crate::commit::LockedVolume;
 use crate::manifest::Manifest;
 use crate::records::Record;
 use crate::register::{self, Entry, Key};
@@ -42,19 +42,19 @@ impl SharedPool {
     pub(crate) fn required_claim(&self, id: VolumeId, access: Access) -> Option<Epoch> {
         let Custody::Hold(epoch) = self.member.custodian.custody(id) else { return None };
         let record = self.records.get(id).unwrap_or_default();
-        let is_enough = record.stamp() >= Some(epoch) && !(record.is_joined && access == Access::Change);
+        let is_enough = record.stamped_epoch() >= Some(epoch) && !(record.is_joined && access == Access::Change);
         (!is_enough).then_some(epoch)
     }
 
     /// Locks a volume, and claims or joins it if necessary.
-    pub(crate) async fn enter(&self, id: VolumeId, access: Access) -> Result<Volume<'_>, Error> {
+    pub(crate) async fn lock_and_claim(&self, id: VolumeId, access: Access) -> Result<LockedVolume<'_>, Error> {
         if let Some(epoch) = self.required_claim(id, access) {
             self.await_release(id, epoch).await?;
         }
         let volume = self.lock(id).await;
         match (self.required_claim(id, access), self.member.custodian.custody(id)) {
             (Some(epoch), _) => Box::pin(volume.claim(epoch)).await?,
-            (None, Custody::Join(epoch)) if access == Access::Open && volume.record().stamp() < Some(epoch) => {
+            (None, Custody::Join(epoch)) if access == Access::Open && volume.record().stamped_epoch() < Some(epoch) => {
                 Box::pin(volume.join(epoch)).await?;
             }
             (None, _) => {}
@@ -78,14 +78,14 @@ impl SharedPool {
         };
         let begun = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-        while self.register(id).keys().await?.iter().any(is_awaited) && begun.elapsed() < RELEASE_TIMEOUT {
+        while self.register(id).list_keys().await?.iter().any(is_awaited) && begun.elapsed() < RELEASE_TIMEOUT {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         Ok(())
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     /// Makes this member the holder of the volume. If the storage has no data for the volume, the claim is undone.
     pub(crate) async fn claim(&self, epoch: Epoch) -> Result<(), Error> {
         let old = self.record();
@@ -96,7 +96,7 @@ impl Volume<'_> {
             self.export().force_close().await?;
             self.release().await?;
         }
-        let keys = self.take(epoch).await?;
+        let keys = self.supersede_holders(epoch).await?;
         let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
         // No wait in a live migration: the source has stopped writing, and the guest on this member holds the lock.
         if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
@@ -109,17 +109,18 @@ impl Volume<'_> {
     }
 
     /// Supersedes and fences all earlier holders. Returns the keys that they have left.
-    pub(crate) async fn take(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
+    pub(crate) async fn supersede_holders(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
         let node = self.pool.member.node;
         let register = self.register();
         // Write the record first, so that the key is eventually removed even if this member crashes after adding it.
         self.set_record(Some(Record { epoch, ..self.record() })).await?;
         register.put(&Key { epoch, entry: Entry::Holder(node) }, b"").await?;
         let keys = self.check_claim(epoch).await?;
-        let is_former = |key: &&Key| key.node().is_some_and(|of| key.epoch < epoch || key.epoch == epoch && of != node);
+        let is_former =
+            |key: &&Key| key.node().is_some_and(|key_node| key.epoch < epoch || key.epoch == epoch && key_node != node);
         self.fence_and_remove(keys.iter().filter(is_former).collect()).await?;
         // Continue the register's sequence numbers: the local record may have been lost with the state directory.
-        if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest(&keys)
+        if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest_manifest_key(&keys)
             && *sequence > self.record().sequence
         {
             self.set_record(Some(Record { sequence: *sequence, ..self.record() })).await?;
@@ -135,7 +136,7 @@ impl Volume<'_> {
     }
 
     async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
-        match self.register().manifest(keys).await {
+        match self.register().read_manifest(keys).await {
             // The current holder has just committed a newer manifest.
             Err(Error::NotFound { what }) => Err(Error::Busy { what, why: "its manifest has changed".into() }),
             found => found,
@@ -151,7 +152,7 @@ impl Volume<'_> {
     /// Gives up a volume, whose data stays in the storage. While a guest still writes to it, that is [`Error::Busy`].
     pub(crate) async fn release(&self) -> Result<(), Error> {
         let Some(record) = self.pool.records.get(self.id) else { return Ok(()) };
-        let is_superseded = register::claimed(&self.register().keys().await?) > record.epoch;
+        let is_superseded = register::highest_claim(&self.register().list_keys().await?) > record.epoch;
         let is_holder = !is_superseded && !record.is_joined && record.manifest.is_some();
         if is_holder {
             self.undo_failed_commit().await?;
@@ -161,16 +162,16 @@ impl Volume<'_> {
         self.export().force_close().await?;
         // If this member is superseded, its client keys stay: the next holder removes them after fencing the clients.
         let is_own = |key: &&Key| key.node() == Some(self.pool.member.node);
-        let is_done = |key: &&Key| key.address().is_none() || record.is_joined && !is_superseded;
-        let keys = self.register().keys().await?;
-        self.register().remove(keys.iter().filter(is_own).filter(is_done).collect()).await?;
-        self.forget().await
+        let is_removable = |key: &&Key| key.address().is_none() || record.is_joined && !is_superseded;
+        let keys = self.register().list_keys().await?;
+        self.register().remove(keys.iter().filter(is_own).filter(is_removable).collect()).await?;
+        self.remove_local_state().await
     }
 
     /// Destroys the volume if the cluster confirms that it is deleted or obsolete, and otherwise releases it.
     pub(crate) async fn destroy(&self) -> Result<(), Error> {
         const ALL: Epoch = Epoch(u64::MAX);
-        let up_to = match self.pool.member.custodian.confirm(self.id).await? {
+        let up_to = match self.pool.member.custodian.confirm_custody(self.id).await? {
             Custody::Delete => ALL,
             Custody::Discard(epoch) => epoch,
             Custody::None => return self.release().await,
@@ -178,21 +179,22 @@ impl Volume<'_> {
                 return Err(Error::Busy { what: format!("volume {}", self.id), why: "this member needs it".into() });
             }
         };
-        let keys = self.register().keys().await?;
-        if register::claimed(&keys) > up_to {
+        let keys = self.register().list_keys().await?;
+        if register::highest_claim(&keys) > up_to {
             return self.release().await;
         }
         self.export().discard().await?;
         // The register is not written before the images are removed, as the pool may be full.
-        let (ended, _) = self.fence_killed_clients().await.unwrap_or_else(|error| {
+        let (own_clients, _) = self.fence_killed_clients().await.unwrap_or_else(|error| {
             tracing::debug!(volume = %self.id, %error, "its clients are fenced like those of other members");
             (Vec::new(), Vec::new())
         });
         self.set_record(Some(Record { manifest: None, ..self.record() })).await?;
-        let mut keys = self.register().keys().await?;
+        let mut keys = self.register().list_keys().await?;
         keys.retain(|key| key.epoch <= up_to);
         // Remaining clients would keep the images from being removed.
-        let clients: Vec<&str> = keys.iter().filter(|key| !ended.contains(key)).filter_map(Key::address).collect();
+        let clients: Vec<&str> =
+            keys.iter().filter(|key| !own_clients.contains(key)).filter_map(Key::address).collect();
         self.fence_clients(&clients).await?;
         let begun = Instant::now();
         loop {
@@ -211,11 +213,11 @@ impl Volume<'_> {
             // Another member may be creating the volume again, under a later epoch.
             self.register().remove(keys.iter().collect()).await?;
         }
-        self.forget().await
+        self.remove_local_state().await
     }
 
     /// Removes the local directories and the record of a closed volume.
-    async fn forget(&self) -> Result<(), Error> {
+    async fn remove_local_state(&self) -> Result<(), Error> {
         // Clear the manifest first, so that a partly removed directory is never saved to the register.
         self.set_record(Some(Record { manifest: None, unpacked: None, ..self.record() })).await?;
         self.export().remove().await?;

@@ -9,25 +9,25 @@ use basalt_storage::Error;
 use crate::SharedPool;
 use crate::backend::Fence;
 use crate::claim::Access;
-use crate::commit::Volume;
+use crate::commit::LockedVolume;
 use crate::register::{Entry, Key};
 
 impl SharedPool {
     /// Prepares for QEMU to open a disk that no other process on this host has open. Returns the present clients.
     pub async fn before_open(&self, id: VolumeId) -> Result<Vec<String>, Error> {
-        let volume = self.enter(id, Access::Open).await?;
+        let volume = self.lock_and_claim(id, Access::Open).await?;
         // An interrupted resize may have left an export.
         volume.export().force_close().await?;
         volume.retire_clients().await
     }
 
     /// Records QEMU's client, which must not write before this has succeeded.
-    pub async fn after_open(&self, id: VolumeId, before: &[String]) -> Result<(), Error> {
-        self.lock(id).await.record_clients(before).await
+    pub async fn after_open(&self, id: VolumeId, earlier_watchers: &[String]) -> Result<(), Error> {
+        self.lock(id).await.record_clients(earlier_watchers).await
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     /// Fences recorded clients that may wake up at any time.
     pub(crate) async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
         match self.pool.backend.fence() {
@@ -38,8 +38,8 @@ impl Volume<'_> {
 
     /// Removes the keys of this host's clients, which must have exited. Returns the image's watchers.
     pub(crate) async fn retire_clients(&self) -> Result<Vec<String>, Error> {
-        let (own, watchers) = self.fence_killed_clients().await?;
-        self.register().remove(own.iter().collect()).await?;
+        let (own_clients, watchers) = self.fence_killed_clients().await?;
+        self.register().remove(own_clients.iter().collect()).await?;
         Ok(watchers)
     }
 
@@ -50,34 +50,38 @@ impl Volume<'_> {
         let Some(manifest) = &record.manifest else { return Ok((Vec::new(), Vec::new())) };
         let keys = self.check_claim(record.epoch).await?;
         let Fence::Blocklist(ceph) = self.pool.backend.fence() else { return Ok((Vec::new(), Vec::new())) };
-        let watchers = ceph.watchers(&manifest.current.image).await?;
-        let (own, others): (Vec<Key>, Vec<Key>) = keys
+        let watchers = ceph.list_watchers(&manifest.current.image).await?;
+        let (own_clients, others): (Vec<Key>, Vec<Key>) = keys
             .into_iter()
             .filter(|key| key.address().is_some())
             .partition(|key| key.node() == Some(self.pool.member.node));
-        for address in own.iter().filter_map(Key::address) {
+        for address in own_clients.iter().filter_map(Key::address) {
             // If two members have opened the image at once, each has recorded both clients.
             let is_foreign = others.iter().any(|key| key.address() == Some(address));
             if !is_foreign && watchers.iter().any(|watcher| watcher == address) {
-                ceph.fence_dead(address).await?;
+                ceph.fence_dead_client(address).await?;
             }
         }
-        Ok((own, watchers))
+        Ok((own_clients, watchers))
     }
 
-    /// Records the clients that have opened the image since `before` was listed. Then checks that no other member has
+    /// Records the clients that have opened the image since `earlier_watchers` was listed. Then checks that no other member has
     /// claimed the volume, since such a claim may not have fenced these clients.
-    pub(crate) async fn record_clients(&self, before: &[String]) -> Result<(), Error> {
+    pub(crate) async fn record_clients(&self, earlier_watchers: &[String]) -> Result<(), Error> {
         let epoch = self.record().epoch;
         let backend = &*self.pool.backend;
         let Fence::Blocklist(ceph) = backend.fence() else { return self.check_claim(epoch).await.map(drop) };
-        let mut new = ceph.watchers(&self.manifest()?.current.image).await?;
-        new.retain(|watcher| !before.contains(watcher));
-        if new.is_empty() {
+        let mut new_clients = ceph.list_watchers(&self.manifest()?.current.image).await?;
+        new_clients.retain(|watcher| !earlier_watchers.contains(watcher));
+        if new_clients.is_empty() {
             let source = "Ceph does not list it".into();
-            return Err(Error::Host { place: backend.place().into(), step: "record the new client".into(), source });
+            return Err(Error::Host {
+                place: backend.error_context().into(),
+                step: "record the new client".into(),
+                source,
+            });
         }
-        for address in new {
+        for address in new_clients {
             self.register().put(&Key { epoch, entry: Entry::Client(self.pool.member.node, address) }, b"").await?;
         }
         self.check_claim(epoch).await.map(drop)

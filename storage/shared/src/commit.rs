@@ -20,23 +20,23 @@ use crate::register::{self, Entry, Key, Register};
 
 /// A volume that is locked against other calls of this process.
 #[derive(Debug)]
-pub(crate) struct Volume<'a> {
+pub(crate) struct LockedVolume<'a> {
     pub(crate) pool: &'a SharedPool,
     pub(crate) id: VolumeId,
     guard: Arc<OwnedMutexGuard<()>>,
 }
 
 impl SharedPool {
-    pub(crate) async fn lock(&self, id: VolumeId) -> Volume<'_> {
-        Volume { pool: self, id, guard: Arc::new(self.locks.lock(id).await) }
+    pub(crate) async fn lock(&self, id: VolumeId) -> LockedVolume<'_> {
+        LockedVolume { pool: self, id, guard: Arc::new(self.locks.lock(id).await) }
     }
 
     pub(crate) fn register(&self, id: VolumeId) -> Register<'_> {
-        Register { backend: &*self.backend, object: format!("vol.{id}") }
+        Register { backend: &*self.backend, name: format!("vol.{id}") }
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     pub(crate) fn register(&self) -> Register<'_> {
         self.pool.register(self.id)
     }
@@ -50,7 +50,7 @@ impl Volume<'_> {
     }
 
     /// Runs blocking work. If the call is cancelled, the volume stays locked until the work has ended.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         step: &'static str,
         work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
@@ -60,19 +60,19 @@ impl Volume<'_> {
             let _guard = guard;
             work()
         };
-        self.pool.backend.blocking(step, locked).await
+        self.pool.backend.run_blocking(step, locked).await
     }
 
     pub(crate) async fn set_record(&self, record: Option<Record>) -> Result<(), Error> {
         let records = Arc::clone(&self.pool.records);
         let id = self.id;
-        self.blocking("write record", move || records.set(id, record)).await
+        self.run_blocking("write record", move || records.set(id, record)).await
     }
 
     /// Lists the register, and fails if another member has claimed the volume above this epoch.
     pub(crate) async fn check_claim(&self, epoch: Epoch) -> Result<Vec<Key>, Error> {
-        let keys = self.register().keys().await?;
-        match register::claimed(&keys) {
+        let keys = self.register().list_keys().await?;
+        match register::highest_claim(&keys) {
             found if found > epoch => Err(Error::Epoch { id: self.id, found, wanted: epoch }),
             _ => Ok(keys),
         }
@@ -83,22 +83,22 @@ impl Volume<'_> {
         self.commit_record(Record { manifest: Some(manifest), ..self.record() }).await
     }
 
-    /// Commits the manifest of `new`, and stores `new` as the local record. After an error, the old manifest remains
+    /// Commits the manifest of `new_record`, and stores `new_record` as the local record. After an error, the old manifest remains
     /// valid.
-    pub(crate) async fn commit_record(&self, new: Record) -> Result<(), Error> {
-        let old = self.record();
+    pub(crate) async fn commit_record(&self, new_record: Record) -> Result<(), Error> {
+        let old_record = self.record();
         let register = self.register();
-        let epoch = old.epoch.max(new.stamp().unwrap_or_default());
-        let sequence = old.sequence + 1;
-        let json =
-            serde_json::to_vec(&new.manifest).map_err(|error| self.pool.backend.failed("commit", error.into()))?;
-        self.set_record(Some(Record { epoch, sequence, is_in_doubt: true, ..old })).await?;
+        let epoch = old_record.epoch.max(new_record.stamped_epoch().unwrap_or_default());
+        let sequence = old_record.sequence + 1;
+        let json = serde_json::to_vec(&new_record.manifest)
+            .map_err(|error| self.pool.backend.io_error("commit", error.into()))?;
+        self.set_record(Some(Record { epoch, sequence, is_in_doubt: true, ..old_record })).await?;
         let key = Key { epoch, entry: Entry::Manifest(sequence) };
         register.put(&key, &json).await?;
         let keys = self.check_claim(epoch).await?;
-        let states = new.manifest.iter().flat_map(Manifest::states);
+        let states = new_record.manifest.iter().flat_map(Manifest::states);
         let archives: Vec<Key> = states.filter_map(|state| Some(state.files.as_ref()?.key())).collect();
-        self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new })).await?;
+        self.set_record(Some(Record { epoch, sequence, is_in_doubt: false, ..new_record })).await?;
         let is_obsolete = |found: &&Key| found.node().is_none() && **found != key && !archives.contains(found);
         if let Err(error) = register.remove(keys.iter().filter(is_obsolete).collect()).await {
             tracing::debug!(volume = %self.id, %error, "obsolete keys stay until the next commit");
@@ -126,9 +126,9 @@ impl Volume<'_> {
 
     /// Removes the volume's images up to an epoch, except those for which `is_kept` is true and those being built.
     pub(crate) async fn remove_images(&self, up_to: Epoch, is_kept: impl Fn(&str) -> bool) -> Result<(), Error> {
-        self.pool.sweep().await;
-        let object = self.register().object;
-        for image in self.pool.backend.images().await? {
+        self.pool.sweep_scratch().await;
+        let object = self.register().name;
+        for image in self.pool.backend.list_images().await? {
             let is_own = image_epoch(&object, &image).is_some_and(|epoch| epoch <= up_to);
             if is_own && !is_kept(&image) && !self.pool.scratch.is_building(&image) {
                 self.pool.backend.remove_image(&image).await?;

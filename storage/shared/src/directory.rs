@@ -23,9 +23,9 @@ use basalt_storage::{Error, Space, StorageHost};
 use serde_json::{Value, json};
 
 use crate::backend::{Backend, Fence, KernelClient, foreign_owner_message};
-use crate::link::{LONG_DEADLINE, Link, Outage};
+use crate::link::{LONG_DEADLINE, Outage, StorageLink};
 use crate::manifest::State;
-use crate::unique;
+use crate::random_suffix;
 
 const OUTAGE: Outage = Outage {
     fault: "the file server does not respond",
@@ -34,15 +34,15 @@ const OUTAGE: Outage = Outage {
 
 #[derive(Debug)]
 pub(crate) struct Directory {
-    link: Link,
+    link: StorageLink,
     /// An absolute path.
     source: String,
     /// The text in the marker.
-    owner: String,
+    marker_text: String,
 }
 
 /// Returns the checked `source` of a pool.
-pub(crate) fn source(config: &BTreeMap<String, String>) -> Result<String, Error> {
+pub(crate) fn configured_source(config: &BTreeMap<String, String>) -> Result<String, Error> {
     let why = "must be the absolute path of a directory that all members have mounted from NFS or CephFS";
     SOURCE.of(config).filter(|path| path.starts_with('/')).ok_or_else(|| Error::invalid(SOURCE.name(), why))
 }
@@ -55,7 +55,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 
 impl Directory {
     pub(crate) fn new(host: &StorageHost, name: &PoolName, source: String, owner: String) -> Self {
-        Directory { link: Link::new(host, name, OUTAGE), source, owner }
+        Directory { link: StorageLink::new(host, name, OUTAGE), source, marker_text: owner }
     }
 
     fn root(&self) -> String {
@@ -63,35 +63,36 @@ impl Directory {
     }
 
     /// Returns the command that copies a file to a new one, which a crash may leave incomplete.
-    fn copy(&self, from: &str, to: &str) -> Invocation {
+    fn copy_command(&self, from: &str, to: &str) -> Invocation {
         let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
-        self.script(script, &[from, to]).deadline(LONG_DEADLINE)
+        self.pool_command(script, &[from, to]).deadline(LONG_DEADLINE)
     }
 
     /// Returns the fields that `stat` prints in a format.
-    async fn inspect<const N: usize>(&self, image: &str, format: &str) -> Result<[u64; N], Error> {
+    async fn stat_image<const N: usize>(&self, image: &str, format: &str) -> Result<[u64; N], Error> {
         // Opening a file discards the attributes that the NFS client has cached.
         let step = "inspect image";
         let script = r#"head -c 0 "$1"; stat --format "$2" "$1""#;
-        self.numbers(step, &self.run(step, self.script(script, &[&file(image, None), format])).await?)
+        self.parse_numbers(step, &self.run(step, self.pool_command(script, &[&image_path(image, None), format])).await?)
     }
 
-    fn numbers<const N: usize>(&self, step: &str, output: &[u8]) -> Result<[u64; N], Error> {
+    fn parse_numbers<const N: usize>(&self, step: &str, output: &[u8]) -> Result<[u64; N], Error> {
         let text = String::from_utf8_lossy(output);
         let numbers: Vec<u64> = text.split_whitespace().map_while(|number| number.parse().ok()).collect();
-        let unexpected = |_| Error::io(&self.link.place, step, std::io::Error::other(format!("stat prints {text:?}")));
+        let unexpected =
+            |_| Error::io(&self.link.error_context, step, std::io::Error::other(format!("stat prints {text:?}")));
         numbers.try_into().map_err(unexpected)
     }
 }
 
 /// Returns the relative path of an image or of one of its snapshots.
-fn file(image: &str, snapshot: Option<&str>) -> String {
+fn image_path(image: &str, snapshot: Option<&str>) -> String {
     snapshot.map_or_else(|| format!("images/{image}"), |snapshot| format!("images/{image}@{snapshot}"))
 }
 
 #[async_trait]
 impl Backend for Directory {
-    fn link(&self) -> &Link {
+    fn link(&self) -> &StorageLink {
         &self.link
     }
 
@@ -103,9 +104,9 @@ impl Backend for Directory {
         None
     }
 
-    fn node(&self, image: &str, snapshot: Option<&str>) -> Value {
+    fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value {
         json!({
-            "driver": "file", "filename": format!("{}/{}", self.root(), file(image, snapshot)), "locking": "on",
+            "driver": "file", "filename": format!("{}/{}", self.root(), image_path(image, snapshot)), "locking": "on",
             // In a live migration, two hosts have the file open.
             "cache": { "direct": true }, "discard": "unmap",
             // Required for fencing: see the `locks` module.
@@ -113,45 +114,48 @@ impl Backend for Directory {
         })
     }
 
-    async fn prepare(&self, is_new: bool) -> Result<(), Error> {
+    async fn check_ownership(&self, is_new: bool) -> Result<(), Error> {
         self.check_mount().await?;
         let found = match self.read_marker().await? {
-            None if is_new || self.has_images().await? => self.mark().await?,
+            None if is_new || self.has_images().await? => self.create_marker().await?,
             found => found,
         };
         match found {
-            Some(found) if found == self.owner => Ok(()),
-            Some(found) => Err(self.refused(&foreign_owner_message(&found, &format!("rm {}/owner", self.root())))),
+            Some(found) if found == self.marker_text => Ok(()),
+            Some(found) => {
+                Err(self.invalid_source_error(&foreign_owner_message(&found, &format!("rm {}/owner", self.root()))))
+            }
             None => Err(self.missing_marker_error()),
         }
     }
 
-    async fn is_marked(&self) -> Result<bool, Error> {
-        Ok(self.read_marker().await?.as_ref() == Some(&self.owner))
+    async fn has_marker(&self) -> Result<bool, Error> {
+        Ok(self.read_marker().await?.as_ref() == Some(&self.marker_text))
     }
 
     async fn remove_marker(&self) -> Result<(), Error> {
-        self.run("remove marker", self.script("rm -f owner", &[])).await.map(drop)
+        self.run("remove marker", self.pool_command("rm -f owner", &[])).await.map(drop)
     }
 
     async fn space(&self) -> Result<Space, Error> {
         let step = "measure pool";
-        let output = self.probe(step, self.script("stat --file-system --format '%S %b %a' .", &[])).await?;
-        let [block, total, free] = self.numbers(step, &output.unwrap_or_default())?;
+        let output =
+            self.run_as_probe(step, self.pool_command("stat --file-system --format '%S %b %a' .", &[])).await?;
+        let [block, total, free] = self.parse_numbers(step, &output.unwrap_or_default())?;
         // Check the mount last, because this check can succeed without the server.
         self.check_mount().await?;
         Ok(Space { total: total.saturating_mul(block), used: total.saturating_sub(free).saturating_mul(block) })
     }
 
-    async fn keys(&self, register: &str) -> Result<Vec<u8>, Error> {
+    async fn list_keys(&self, register: &str) -> Result<Vec<u8>, Error> {
         // The NFS client caches a listing until the directory's timestamp changes, and can miss a second change within
         // one clock tick. `touch` invalidates the cache.
         let script = r#"touch --no-create "registers/$1" || :; ls "registers/$1""#;
-        Ok(self.run_if_exists("read register", self.script(script, &[register])).await?.unwrap_or_default())
+        Ok(self.run_if_exists("read register", self.pool_command(script, &[register])).await?.unwrap_or_default())
     }
 
     async fn get(&self, register: &str, key: &str) -> Result<Vec<u8>, Error> {
-        self.run("read register", self.script(r#"cat "registers/$1/$2""#, &[register, key])).await
+        self.run("read register", self.pool_command(r#"cat "registers/$1/$2""#, &[register, key])).await
     }
 
     async fn put(&self, register: &str, key: &str, value: &[u8]) -> Result<(), Error> {
@@ -159,54 +163,63 @@ impl Backend for Directory {
         let script = r#"place() { mkdir -p "registers/$1" && mv -fT "$3" "registers/$1/$2"; }
             dd of="$3" bs=1M conv=fsync status=none && { place "$@" || place "$@"; } || { rm -f "$3"; exit 1; }
             sync "registers/$1" registers"#;
-        let command = self.script(script, &[register, key, &format!("registers/.{}", unique())]);
+        let command = self.pool_command(script, &[register, key, &format!("registers/.{}", random_suffix())]);
         self.run("write register", command.stdin(value)).await.map(drop)
     }
 
     async fn remove_keys(&self, register: &str, keys: &[String]) -> Result<(), Error> {
         let script = r#"register=registers/$1; shift; for key; do rm -f "$register/$key"; done
             rmdir "$register" 2>/dev/null || :"#;
-        self.run("write register", self.script(script, &[register]).args(keys)).await.map(drop)
+        self.run("write register", self.pool_command(script, &[register]).args(keys)).await.map(drop)
     }
 
     async fn remove_register(&self, register: &str) -> Result<(), Error> {
-        self.run("remove register", self.script(r#"rm -rf "registers/$1""#, &[register])).await.map(drop)
+        self.run("remove register", self.pool_command(r#"rm -rf "registers/$1""#, &[register])).await.map(drop)
     }
 
-    async fn images(&self) -> Result<Vec<String>, Error> {
-        let listed = self.run("list images", self.script("ls images", &[])).await?;
+    async fn list_images(&self) -> Result<Vec<String>, Error> {
+        let listed = self.run("list images", self.pool_command("ls images", &[])).await?;
         Ok(String::from_utf8_lossy(&listed).lines().filter(|name| !name.contains('@')).map(str::to_owned).collect())
     }
 
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error> {
         let script = r#"truncate --size "$2" "$1"; sync "$1" images"#;
-        self.run("create image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
+        self.run("create image", self.pool_command(script, &[&image_path(image, None), &size.to_string()]))
+            .await
+            .map(drop)
     }
 
     async fn clone_image(&self, from: &State, snapshot: &str, image: &str) -> Result<u32, Error> {
-        self.run("copy image", self.copy(&file(&from.image, Some(snapshot)), &file(image, None))).await.map(|_| 0)
+        self.run("copy image", self.copy_command(&image_path(&from.image, Some(snapshot)), &image_path(image, None)))
+            .await
+            .map(|_| 0)
     }
 
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
         let script = r#"truncate --no-create --size "$2" "$1"; sync "$1""#;
-        self.run("resize image", self.script(script, &[&file(image, None), &size.to_string()]).deadline(LONG_DEADLINE))
-            .await
-            .map(drop)
+        self.run(
+            "resize image",
+            self.pool_command(script, &[&image_path(image, None), &size.to_string()]).deadline(LONG_DEADLINE),
+        )
+        .await
+        .map(drop)
     }
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
         // `truncate` is only the fallback for NFS 4.1, which lacks `fallocate`. It reads the size and then sets it,
         // which can shrink the file if the host is suspended in between.
         let script = r#"head -c 0 "$1"; fallocate --offset $(($2 - 1)) --length 1 "$1" || truncate --size ">$2" "$1"; sync "$1""#;
-        self.run("grow image", self.script(script, &[&file(image, None), &size.to_string()])).await.map(drop)
+        self.run("grow image", self.pool_command(script, &[&image_path(image, None), &size.to_string()]))
+            .await
+            .map(drop)
     }
 
     async fn image_size(&self, image: &str) -> Result<u64, Error> {
-        self.inspect(image, "%s").await.map(|[size]| size)
+        self.stat_image(image, "%s").await.map(|[size]| size)
     }
 
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
-        self.inspect(image, "%b %B").await.map(|[blocks, block]| blocks.saturating_mul(block))
+        self.stat_image(image, "%b %B").await.map(|[blocks, block]| blocks.saturating_mul(block))
     }
 
     async fn has_writer(&self, image: &str) -> Result<bool, Error> {
@@ -215,16 +228,20 @@ impl Backend for Directory {
 
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         // Remove the snapshots first: only the image is listed, so a retry would not find leftover snapshots.
-        let command = self.script(r#"rm -f "$1"@*; rm -f "$1""#, &[&file(image, None)]);
-        self.run_at_once("remove image", command.deadline(LONG_DEADLINE)).await
+        let command = self.pool_command(r#"rm -f "$1"@*; rm -f "$1""#, &[&image_path(image, None)]);
+        self.run_without_queueing("remove image", command.deadline(LONG_DEADLINE)).await
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
-        self.run_at_once("take snapshot", self.copy(&file(image, None), &file(image, Some(snapshot)))).await
+        self.run_without_queueing(
+            "take snapshot",
+            self.copy_command(&image_path(image, None), &image_path(image, Some(snapshot))),
+        )
+        .await
     }
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
-        let command = self.script(r#"rm -f "$1""#, &[&file(image, Some(snapshot))]);
-        self.run_at_once("remove snapshot", command.deadline(LONG_DEADLINE)).await
+        let command = self.pool_command(r#"rm -f "$1""#, &[&image_path(image, Some(snapshot))]);
+        self.run_without_queueing("remove snapshot", command.deadline(LONG_DEADLINE)).await
     }
 }

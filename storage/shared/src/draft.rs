@@ -12,7 +12,7 @@ use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, copy, disk, file
 
 use crate::backend::Backend;
 use crate::export::{Export, Source};
-use crate::manifest::{Archive, Snapshot, State, image_name, snapshot_name};
+use crate::manifest::{ArchiveName, Snapshot, State, image_name, snapshot_name};
 use crate::register::Register;
 use crate::scratch::Scratch;
 use crate::{SharedPool, files};
@@ -20,27 +20,27 @@ use crate::{SharedPool, files};
 /// The smallest ext4 with a journal.
 const MIN_FILE_SYSTEM_BYTES: u64 = 8 << 20;
 /// Names the origin of a volume that is made from other content, in errors.
-pub(crate) const ORIGIN: &str = "the volume's origin";
+pub(crate) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(crate) scratch: Scratch,
     /// The register and the epoch that name its images and archives.
-    object: String,
+    register_name: String,
     epoch: Epoch,
     pub(crate) content: Content,
     /// `None` until the draft has an image.
     state: Option<State>,
     /// Archives that are not in the register yet.
-    archives: Vec<(Archive, Vec<u8>)>,
+    archives: Vec<(ArchiveName, Vec<u8>)>,
     /// Whether the small files of a disk are unpacked, and may have changed.
-    has_files: bool,
+    has_unpacked_files: bool,
 }
 
 impl Draft {
-    pub(crate) fn new(pool: &SharedPool, object: String, epoch: Epoch, content: Content) -> Self {
+    pub(crate) fn new(pool: &SharedPool, register_name: String, epoch: Epoch, content: Content) -> Self {
         let scratch = Scratch::new(pool);
-        Draft { scratch, object, epoch, content, state: None, archives: Vec::new(), has_files: false }
+        Draft { scratch, register_name, epoch, content, state: None, archives: Vec::new(), has_unpacked_files: false }
     }
 
     fn backend(&self) -> &dyn Backend {
@@ -64,20 +64,20 @@ impl Draft {
         self.export().close().await?;
         self.export().remove().await?;
         self.state = None;
-        self.has_files = false;
+        self.has_unpacked_files = false;
         Ok(())
     }
 
     async fn new_image(&mut self) -> Result<String, Error> {
         self.scratch.pool.check_space().await?;
-        let image = image_name(&self.object, self.epoch);
+        let image = image_name(&self.register_name, self.epoch);
         self.scratch.add_image(&image);
         Ok(image)
     }
 
     /// Makes an empty disk or an empty file system the current state. A disk keeps its directory of small files.
     pub(crate) async fn create(&mut self, size: u64) -> Result<(), Error> {
-        let size = disk::rounded(size);
+        let size = disk::aligned_size(size);
         if self.content != Content::Block && size < MIN_FILE_SYSTEM_BYTES {
             return Err(Error::invalid("size", "a file system on shared storage needs at least 8MiB"));
         }
@@ -85,20 +85,20 @@ impl Draft {
         self.backend().create_image(&image, size).await?;
         self.state = Some(State { image, depth: 0, size, files: None });
         if self.content == Content::Block {
-            self.has_files = true;
-            let directory = self.export().volume;
-            return self.backend().blocking("make directory", move || make_directory(&directory, 0o700)).await;
+            self.has_unpacked_files = true;
+            let directory = self.export().volume_directory;
+            return self.backend().run_blocking("make directory", move || make_directory(&directory, 0o700)).await;
         }
-        self.start().await?;
+        self.start_export().await?;
         self.export().format().await?;
         self.export().mount(true).await?;
-        let directory = self.export().volume;
-        let close = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
-        self.backend().blocking("create file system", close).await
+        let directory = self.export().volume_directory;
+        let restrict_mode = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
+        self.backend().run_blocking("create file system", restrict_mode).await
     }
 
     /// Makes a clone of a snapshot of `from` the current state. The archives of `from` are read from `register`.
-    pub(crate) async fn clone_of(
+    pub(crate) async fn clone_snapshot(
         &mut self,
         register: &Register<'_>,
         from: &State,
@@ -115,13 +115,13 @@ impl Draft {
         Ok(())
     }
 
-    fn add_archive(&mut self, bytes: Vec<u8>) -> Archive {
-        let archive = Archive::new(self.epoch);
+    fn add_archive(&mut self, bytes: Vec<u8>) -> ArchiveName {
+        let archive = ArchiveName::new(self.epoch);
         self.archives.push((archive.clone(), bytes));
         archive
     }
 
-    async fn start(&self) -> Result<(), Error> {
+    async fn start_export(&self) -> Result<(), Error> {
         let export = self.export();
         if export.is_up() {
             return Ok(());
@@ -131,7 +131,7 @@ impl Draft {
     }
 
     pub(crate) async fn attach(&mut self) -> Result<Attached, Error> {
-        self.start().await?;
+        self.start_export().await?;
         if self.content != Content::Block {
             if !self.export().is_mounted() {
                 self.export().mount(true).await?;
@@ -141,38 +141,38 @@ impl Draft {
         let state = self.state()?;
         let packed = self.archives.iter().find(|(archive, _)| Some(archive) == state.files.as_ref());
         if let Some((_, bytes)) = packed
-            && !self.has_files
+            && !self.has_unpacked_files
         {
             let bytes = bytes.clone();
-            let directory = self.export().volume;
-            self.backend().blocking("unpack files of disk", move || files::unpack(&bytes, &directory)).await?;
+            let directory = self.export().volume_directory;
+            self.backend().run_blocking("unpack files of disk", move || files::unpack(&bytes, &directory)).await?;
         }
-        self.has_files = true;
+        self.has_unpacked_files = true;
         self.export().attached_disk(self.export().device(), state.size)
     }
 
     /// Copies the disk file in the draft's directory into a new image, which becomes the current state.
-    pub(crate) async fn upload(&mut self) -> Result<(), Error> {
-        let directory = self.export().volume;
-        let size = disk::check(&directory, Content::Block, ORIGIN)?;
+    pub(crate) async fn upload_disk_file(&mut self) -> Result<(), Error> {
+        let directory = self.export().volume_directory;
+        let size = disk::check_directory(&directory, Content::Block, ORIGIN_IN_ERRORS)?;
         self.export().close().await?;
         self.create(size).await?;
-        self.start().await?;
-        let file = directory.join(disk::DISK);
+        self.start_export().await?;
+        let file = directory.join(disk::DISK_FILE);
         let device = self.export().device();
         let write = move || {
             disk::copy_data(&File::open(&file)?, &File::options().write(true).open(device)?, size)?;
             std::fs::remove_file(file)
         };
-        self.backend().blocking("write disk", write).await
+        self.backend().run_blocking("write disk", write).await
     }
 
     /// Makes a new file system of this size the current state, and copies a directory into it.
-    pub(crate) async fn copy_of(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
+    pub(crate) async fn copy_directory(&mut self, from: PathBuf, size: u64) -> Result<(), Error> {
         self.create(size).await?;
-        let to = self.export().volume;
+        let to = self.export().volume_directory;
         let copy = move || copy::volume(&from, &to, &[], &mut |_| {}).and_then(|()| filesystem::sync(&to));
-        self.backend().blocking("copy files", copy).await.map_err(|error| match error.kind() {
+        self.backend().run_blocking("copy files", copy).await.map_err(|error| match error.kind() {
             ErrorKind::NoSpace => Error::invalid("size", format!("the files do not fit into {} MiB", size >> 20)),
             ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
                 error
@@ -183,7 +183,7 @@ impl Draft {
     /// Changes the size of the image. Shrinking discards the data beyond the new size.
     pub(crate) async fn set_size(&mut self, size: u64) -> Result<(), Error> {
         let state = self.state()?;
-        let size = disk::rounded(size);
+        let size = disk::aligned_size(size);
         if size != state.size {
             self.flush_and_close().await?;
             self.backend().set_image_size(&state.image, size).await?;
@@ -193,17 +193,17 @@ impl Draft {
     }
 
     /// Gives a disk or a file system this size, and adapts its content.
-    pub(crate) async fn fit(&mut self, size: u64) -> Result<(), Error> {
-        let found = self.state()?.size;
-        let size = disk::rounded(size);
-        if size < found {
+    pub(crate) async fn resize_with_content(&mut self, size: u64) -> Result<(), Error> {
+        let current_size = self.state()?.size;
+        let size = disk::aligned_size(size);
+        if size < current_size {
             return self.shrink(size).await;
         }
-        if size == found {
+        if size == current_size {
             return Ok(());
         }
         self.set_size(size).await?;
-        self.start().await?;
+        self.start_export().await?;
         match self.content {
             Content::Block => self.export().extend_partition_table(size).await,
             Content::Files | Content::Iso => self.export().grow_file_system().await,
@@ -213,8 +213,8 @@ impl Draft {
     /// Copies the files to a smaller file system. `resize2fs` could not shrink the journal and the inode tables.
     async fn shrink(&mut self, size: u64) -> Result<(), Error> {
         self.attach().await?;
-        let mut smaller = Draft::new(&self.scratch.pool, self.object.clone(), self.epoch, self.content);
-        smaller.copy_of(self.export().volume, size).await?;
+        let mut smaller = Draft::new(&self.scratch.pool, self.register_name.clone(), self.epoch, self.content);
+        smaller.copy_directory(self.export().volume_directory, size).await?;
         smaller.flush_and_close().await?;
         self.reset().await?;
         self.scratch.adopt_images(&mut smaller.scratch);
@@ -234,9 +234,9 @@ impl Draft {
     /// Closes the image, and returns the complete state.
     pub(crate) async fn seal(&mut self) -> Result<State, Error> {
         self.flush_and_close().await?;
-        if std::mem::take(&mut self.has_files) {
-            let directory = self.export().volume;
-            let bytes = self.backend().blocking("pack files of disk", move || files::pack(&directory)).await?;
+        if std::mem::take(&mut self.has_unpacked_files) {
+            let directory = self.export().volume_directory;
+            let bytes = self.backend().run_blocking("pack files of disk", move || files::pack(&directory)).await?;
             let files = Some(self.add_archive(bytes));
             self.state = Some(State { files, ..self.state()? });
         }
@@ -247,7 +247,7 @@ impl Draft {
         let state = self.seal().await?;
         let name = snapshot_name(id, self.epoch);
         self.backend().take_snapshot(&state.image, &name).await?;
-        Ok(Snapshot { id, name, guid, begun: filesystem::now(), state })
+        Ok(Snapshot { id, name, guid, begun: filesystem::unix_time(), state })
     }
 
     /// Prepares for a commit: stores the archives that `states` refer to, and gives up ownership of the draft's images.
@@ -267,16 +267,16 @@ impl Export<'_> {
     pub(crate) async fn extend_partition_table(&self, size: u64) -> Result<(), Error> {
         let device = self.device();
         let extend = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
-        self.backend.blocking("grow disk", extend).await
+        self.backend.run_blocking("grow disk", extend).await
     }
 }
 
 /// Makes an empty local directory.
-pub(crate) async fn empty_directory(backend: &dyn Backend, directory: &Path) -> Result<(), Error> {
+pub(crate) async fn make_empty_directory(backend: &dyn Backend, directory: &Path) -> Result<(), Error> {
     let directory = directory.to_owned();
     let make = move || -> io::Result<()> {
         ignore_missing(std::fs::remove_dir_all(&directory))?;
         make_directory(&directory, 0o700)
     };
-    spawn_blocking("make directory", make).await?.map_err(|error| backend.failed("make directory", error))
+    spawn_blocking("make directory", make).await?.map_err(|error| backend.io_error("make directory", error))
 }

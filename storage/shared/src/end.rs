@@ -10,7 +10,7 @@ use basalt_storage::StorageHost;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::export::{BUSY_PAUSE, daemons, is_mount, text};
+use crate::export::{BUSY_PAUSE, find_daemons, is_mount_point, path_text};
 use crate::mapping::Mapping;
 
 /// Timeouts for flushing and for closing an export: after the member's lease has expired, and at host shutdown.
@@ -19,7 +19,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ends the export of a volume, and with that its lock, so that another member can take over.
 pub async fn end_export(runner: &dyn CommandRunner, state_dir: &Path, pool: &PoolName, id: VolumeId) -> io::Result<()> {
-    end(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, LEASE_END_TIMEOUT).await
+    close_export(runner, &StorageHost::pools_dir(state_dir).join(pool.as_str()), id, LEASE_END_TIMEOUT).await
 }
 
 /// Ends the exports of all volumes. Must run early in the host's shutdown, while the network is up for flushing.
@@ -30,29 +30,30 @@ pub async fn end_exports(runner: &dyn CommandRunner, state_dir: &Path) {
         let ids = entries(&pool.path().join("devices")).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         ends.extend(ids.map(|id| (pool.path(), id)));
     }
-    for ended in join_all(ends.iter().map(|(pool, id)| end(runner, pool, *id, SHUTDOWN_TIMEOUT))).await {
+    for ended in join_all(ends.iter().map(|(pool, id)| close_export(runner, pool, *id, SHUTDOWN_TIMEOUT))).await {
         if let Err(error) = ended {
             tracing::warn!(%error, "cannot close a shared volume");
         }
     }
 }
 
-async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Duration) -> io::Result<()> {
+async fn close_export(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, step_timeout: Duration) -> io::Result<()> {
     let base = fs::canonicalize(pool)?;
     let [directory, volume] = ["devices", "volumes"].map(|name| base.join(name).join(id.to_string()));
-    let found = daemons(&directory)?;
+    let running_daemons = find_daemons(&directory)?;
     let mapping = Mapping(&directory);
-    if (!found.is_empty() || mapping.device().is_some()) && is_mount(&volume) {
+    if (!running_daemons.is_empty() || mapping.device().is_some()) && is_mount_point(&volume) {
         // Removing the mount point makes writes through an old path fail.
         let script = r#"sync -f "$0" && umount --no-canonicalize "$0" && rmdir "$0""#;
         // Use a timeout instead of a command deadline, because the command cannot be killed while the storage hangs.
-        let unmounted = timeout(limit, runner.run(Invocation::new("sh").args(["-c", script, &text(&volume)]))).await;
+        let unmounted =
+            timeout(step_timeout, runner.run(Invocation::new("sh").args(["-c", script, &path_text(&volume)]))).await;
         if !matches!(unmounted, Ok(Ok(_))) {
             tracing::warn!(volume = %id, "closing a volume that cannot be unmounted");
         }
     }
-    for daemon in found {
-        if !daemon.terminate(limit).await? {
+    for daemon in running_daemons {
+        if !daemon.terminate(step_timeout).await? {
             daemon.kill()?;
         }
     }
@@ -62,7 +63,7 @@ async fn end(runner: &dyn CommandRunner, pool: &Path, id: VolumeId, limit: Durat
         }
     };
     // If the mapping remains, the next holder fences it.
-    if timeout(limit, unmap).await.is_err() || mapping.find().is_some() {
+    if timeout(step_timeout, unmap).await.is_err() || mapping.find_device_number().is_some() {
         tracing::warn!(volume = %id, "cannot unmap a volume");
     }
     Ok(())

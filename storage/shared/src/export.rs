@@ -24,7 +24,7 @@ use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, umount2};
 use serde_json::{Value, json};
 
-pub(crate) use mount::is_mount;
+pub(crate) use mount::is_mount_point;
 use mount::{Mount, mount};
 
 use crate::backend::Backend;
@@ -45,7 +45,7 @@ pub(crate) struct Export<'a> {
     pub(crate) backend: &'a dyn Backend,
     pub(crate) directory: PathBuf,
     /// The volume's own directory: the mount point of a file system, or the small files of a disk.
-    pub(crate) volume: PathBuf,
+    pub(crate) volume_directory: PathBuf,
 }
 
 /// What is exported.
@@ -58,12 +58,12 @@ pub(crate) enum Source<'a> {
     Overlay(&'a State),
 }
 
-pub(crate) fn text(path: &Path) -> String {
+pub(crate) fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
 impl Export<'_> {
-    pub(crate) fn file(&self) -> PathBuf {
+    pub(crate) fn fuse_file(&self) -> PathBuf {
         self.directory.join("export")
     }
 
@@ -81,18 +81,19 @@ impl Export<'_> {
     pub(crate) fn is_up(&self) -> bool {
         block_in_place(|| {
             let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
-            let is_served = || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount(&self.file());
+            let is_served =
+                || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount_point(&self.fuse_file());
             self.device().is_symlink() && (self.mapping().device().is_some() || is_served())
         })
     }
 
     /// Maps an image through the kernel's client. Returns `false` if that is not possible. The export must be closed.
-    pub(crate) async fn map(&self, image: &str) -> Result<bool, Error> {
+    pub(crate) async fn try_map(&self, image: &str) -> Result<bool, Error> {
         let Some(client) = self.backend.kernel_client() else { return Ok(false) };
-        let failed = |error| self.backend.failed("map image", error);
-        make_directory(&self.directory, 0o700).and_then(|()| self.mapping().begin(image)).map_err(failed)?;
+        let failed = |error| self.backend.io_error("map image", error);
+        make_directory(&self.directory, 0o700).and_then(|()| self.mapping().record_image(image)).map_err(failed)?;
         match client.map(image).await {
-            Ok(device) => self.mapping().complete(&device).map(|()| true).map_err(failed),
+            Ok(device) => self.mapping().record_device(&device).map(|()| true).map_err(failed),
             Err(error) => {
                 tracing::warn!(image, error = chain(&error), "cannot use the kernel's RBD client; using FUSE instead");
                 self.unmap(true).await.map(|_| false)
@@ -102,26 +103,26 @@ impl Export<'_> {
 
     async fn unmap(&self, is_forced: bool) -> Result<bool, Error> {
         let unmapped = self.mapping().unmap(self.backend.runner(), is_forced).await;
-        unmapped.map_err(|error| Error::exec(self.backend.place(), "unmap image", error))
+        unmapped.map_err(|error| Error::exec(self.backend.error_context(), "unmap image", error))
     }
 
     /// Starts the daemon. The export must be closed.
     pub(crate) async fn start(&self, source: Source<'_>) -> Result<(), Error> {
         let step = "export image";
         self.backend.link().check_reachable()?;
-        let made = make_directory(&self.directory, 0o700).and_then(|()| fs::write(self.file(), b""));
-        made.map_err(|error| self.backend.failed(step, error))?;
+        let made = make_directory(&self.directory, 0o700).and_then(|()| fs::write(self.fuse_file(), b""));
+        made.map_err(|error| self.backend.io_error(step, error))?;
         let (mut node, writable) = match source {
-            Source::Writable(image) => (self.backend.node(image, None), true),
-            Source::ReadOnly(image, snapshot) => (self.backend.node(image, snapshot), false),
-            Source::Overlay(state) => (self.overlay(state).await?, true),
+            Source::Writable(image) => (self.backend.block_node(image, None), true),
+            Source::ReadOnly(image, snapshot) => (self.backend.block_node(image, snapshot), false),
+            Source::Overlay(state) => (self.create_overlay(state).await?, true),
         };
         node["node-name"] = "image".into();
         node["read-only"] = (!writable).into();
         // `allow-other` is needed because QEMU inspects its disks after dropping privileges. Only root can open the
         // file.
         let export = json!({
-            "type": "fuse", "id": "image", "node-name": "image", "mountpoint": text(&self.file()),
+            "type": "fuse", "id": "image", "node-name": "image", "mountpoint": path_text(&self.fuse_file()),
             "writable": writable, "allow-other": "on",
         });
         let command = Invocation::new(DAEMON)
@@ -135,17 +136,18 @@ impl Export<'_> {
             ])
             .directory("/");
         self.backend.runner().run(command).await.map(drop).map_err(|error| match error.stderr().trim() {
-            stderr if stderr.contains("Unknown driver") => {
-                Error::unsupported(self.backend.place(), "QEMU has no RBD client: apt-get install qemu-block-extra")
-            }
-            _ => Error::exec(self.backend.place(), step, error),
+            stderr if stderr.contains("Unknown driver") => Error::unsupported(
+                self.backend.error_context(),
+                "QEMU has no RBD client: apt-get install qemu-block-extra",
+            ),
+            _ => Error::exec(self.backend.error_context(), step, error),
         })
     }
 
     /// Creates an empty overlay on an image, and returns its node.
-    async fn overlay(&self, state: &State) -> Result<Value, Error> {
-        let file = text(&self.directory.join("overlay"));
-        let mut backing = self.backend.node(&state.image, None);
+    async fn create_overlay(&self, state: &State) -> Result<Value, Error> {
+        let file = path_text(&self.directory.join("overlay"));
+        let mut backing = self.backend.block_node(&state.image, None);
         let create = Invocation::new("qemu-img").args(["create", "-q", "-f", "qcow2", &file, &state.size.to_string()]);
         self.backend.run_on_host("create overlay", create).await?;
         // A former holder may still have the image locked.
@@ -158,14 +160,18 @@ impl Export<'_> {
     pub(crate) fn publish(&self) -> Result<(), Error> {
         block_in_place(|| {
             std::os::unix::fs::symlink("export", self.device())
-                .map_err(|error| self.backend.failed("export image", error))
+                .map_err(|error| self.backend.io_error("export image", error))
         })
     }
 
     /// Flushes the host's cache of the file system or the device.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
-        let device = self.mapping().device().unwrap_or_else(|| self.file());
-        let args = if self.is_mounted() { ["-f".into(), text(&self.volume)] } else { ["--".into(), text(&device)] };
+        let device = self.mapping().device().unwrap_or_else(|| self.fuse_file());
+        let args = if self.is_mounted() {
+            ["-f".into(), path_text(&self.volume_directory)]
+        } else {
+            ["--".into(), path_text(&device)]
+        };
         self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).deadline(LONG_DEADLINE)).await
     }
 
@@ -175,33 +181,34 @@ impl Export<'_> {
         let (device, flag) = match self.mapping().device() {
             Some(device) => (device, Some("iflag=direct")),
             // No direct I/O is needed: opening the FUSE file drops its page cache.
-            None => (self.file(), None),
+            None => (self.fuse_file(), None),
         };
-        let read = Invocation::new("dd").args([&format!("if={}", text(&device)), "of=/dev/null", "count=1"]).args(flag);
+        let read =
+            Invocation::new("dd").args([&format!("if={}", path_text(&device)), "of=/dev/null", "count=1"]).args(flag);
         if self.backend.runner().run(read.deadline(LONG_DEADLINE)).await.is_err_and(|error| error.exit_code().is_some())
         {
             return true;
         }
         // Only a write reveals an aborted journal: not all kernels show it in the mount options.
-        let directory = self.volume.clone();
+        let directory = self.volume_directory.clone();
         let is_aborted = move || {
             let created = File::options().write(true).custom_flags(OFlag::O_TMPFILE.bits()).open(directory);
             Ok(created.is_err_and(|error| matches!(Errno::try_from(error), Ok(Errno::EROFS | Errno::EIO))))
         };
-        is_writable && self.is_mounted() && self.backend.blocking("test volume", is_aborted).await.unwrap_or(false)
+        is_writable && self.is_mounted() && self.backend.run_blocking("test volume", is_aborted).await.unwrap_or(false)
     }
 
     /// Closes the export. If it is still in use on this host, returns [`Error::Busy`] and leaves it usable.
     pub(crate) async fn close(&self) -> Result<(), Error> {
-        let mounted = mount(&self.volume);
+        let mounted = mount(&self.volume_directory);
         // An interrupted mount may have left a loop device.
         self.release_loop_devices().await?;
         self.unmount(&[]).await?;
         for _ in 0..BUSY_ATTEMPTS {
             if self.unmap(false).await?
-                && block_in_place(|| umount2(&self.file(), MntFlags::UMOUNT_NOFOLLOW)) != Err(Errno::EBUSY)
+                && block_in_place(|| umount2(&self.fuse_file(), MntFlags::UMOUNT_NOFOLLOW)) != Err(Errno::EBUSY)
             {
-                return self.stop().await;
+                return self.stop_daemon_and_unmap().await;
             }
             tokio::time::sleep(BUSY_PAUSE).await;
         }
@@ -218,10 +225,10 @@ impl Export<'_> {
             return Ok(());
         }
         if let Err(error) = self.sync().await {
-            tracing::warn!(volume = %self.volume.display(), %error, "closing a volume that cannot be flushed");
+            tracing::warn!(volume = %self.volume_directory.display(), %error, "closing a volume that cannot be flushed");
         }
         self.unmount(&["--lazy"]).await?;
-        self.stop().await
+        self.stop_daemon_and_unmap().await
     }
 
     /// Closes the export of a volume whose data is no longer needed, even if it cannot be flushed, as in a full pool.
@@ -229,15 +236,15 @@ impl Export<'_> {
         if let Ok(closed) = tokio::time::timeout(DISCARD_TIMEOUT, self.force_close()).await {
             return closed;
         }
-        for daemon in daemons(&self.directory).map_err(|error| self.backend.failed("close image", error))? {
-            daemon.kill().map_err(|error| self.backend.failed("close image", error))?;
+        for daemon in find_daemons(&self.directory).map_err(|error| self.backend.io_error("close image", error))? {
+            daemon.kill().map_err(|error| self.backend.io_error("close image", error))?;
         }
         // The pending writes of a kernel mapping cannot be aborted, so this may time out too.
         tokio::time::timeout(CLOSE_TIMEOUT, self.force_close()).await.unwrap_or_else(|_| Err(storage_hangs_error()))
     }
 
-    async fn stop(&self) -> Result<(), Error> {
-        let failed = |error| self.backend.failed("close image", error);
+    async fn stop_daemon_and_unmap(&self) -> Result<(), Error> {
+        let failed = |error| self.backend.io_error("close image", error);
         if fs::read_dir(&self.directory).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(());
         }
@@ -245,25 +252,28 @@ impl Export<'_> {
         if !self.unmap(true).await? {
             return Err(storage_hangs_error());
         }
-        for daemon in daemons(&self.directory).map_err(failed)? {
+        for daemon in find_daemons(&self.directory).map_err(failed)? {
             if !daemon.terminate(CLOSE_TIMEOUT).await.map_err(failed)? {
                 daemon.kill().map_err(failed)?;
-                daemon.ended().await.map_err(failed)?;
+                daemon.wait_for_exit().await.map_err(failed)?;
             }
         }
         // Remove all stacked mounts. The call fails once none is left.
-        while block_in_place(|| umount2(&self.file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)).is_ok() {}
+        while block_in_place(|| umount2(&self.fuse_file(), MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)).is_ok() {}
         Ok(())
     }
 
     /// Removes both directories of an export that is closed.
     pub(crate) async fn remove(&self) -> Result<(), Error> {
         if self.is_mounted() {
-            return Err(Error::Busy { what: self.volume.display().to_string(), why: "it is still mounted".into() });
+            return Err(Error::Busy {
+                what: self.volume_directory.display().to_string(),
+                why: "it is still mounted".into(),
+            });
         }
-        let all = [self.volume.clone(), self.directory.clone()];
+        let all = [self.volume_directory.clone(), self.directory.clone()];
         let remove = move || all.iter().try_for_each(|directory| ignore_missing(fs::remove_dir_all(directory)));
-        self.backend.blocking("remove directories", remove).await
+        self.backend.run_blocking("remove directories", remove).await
     }
 }
 
@@ -276,14 +286,15 @@ fn pid_option(directory: &Path) -> String {
 }
 
 fn is_daemon(directory: &Path, pid: u32) -> bool {
-    let line = fs::read(format!("/proc/{pid}/cmdline"));
-    let own = pid_option(directory);
-    line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|argument| argument == own.as_bytes()))
+    let command_line = fs::read(format!("/proc/{pid}/cmdline"));
+    let option = pid_option(directory);
+    command_line
+        .is_ok_and(|command_line| command_line.split(|byte| *byte == 0).any(|argument| argument == option.as_bytes()))
 }
 
 /// Finds the daemons of an export by command line, including any whose start was interrupted before it wrote its pid
 /// file.
-pub(crate) fn daemons(directory: &Path) -> io::Result<Vec<Process>> {
+pub(crate) fn find_daemons(directory: &Path) -> io::Result<Vec<Process>> {
     let pids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())
 }

@@ -8,9 +8,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use basalt_model::instance::VM_GENERATED;
+use basalt_model::instance::VM_GENERATED_FILES;
 use basalt_runtime::ignore_missing;
-use basalt_storage::disk::STATE;
+use basalt_storage::disk::STATE_DIRECTORY;
 use basalt_storage::{filesystem, make_directory};
 
 const MAX_BYTES: u64 = 16 << 20;
@@ -18,7 +18,7 @@ const MAX_BYTES: u64 = 16 << 20;
 const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// Returns the entries below a directory, parents first, with relative paths.
-fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
     let mut found = Vec::new();
     let mut pending = vec![PathBuf::new()];
     let mut bytes = 0;
@@ -26,7 +26,8 @@ fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
         for entry in std::fs::read_dir(directory.join(&parent))? {
             let entry = entry?;
             let path = parent.join(entry.file_name());
-            let is_generated = parent == Path::new(STATE) && VM_GENERATED.iter().any(|name| entry.file_name() == *name);
+            let is_generated = parent == Path::new(STATE_DIRECTORY)
+                && VM_GENERATED_FILES.iter().any(|name| entry.file_name() == *name);
             let metadata = match entry.metadata() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata?,
@@ -51,7 +52,7 @@ fn entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
 pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let now = SystemTime::now();
-    for (path, metadata) in entries(directory)? {
+    for (path, metadata) in list_entries(directory)? {
         path.hash(&mut hasher);
         if !metadata.is_dir() {
             let modified = metadata.modified()?;
@@ -64,7 +65,7 @@ pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
 
 pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 0)?);
-    for (path, metadata) in entries(directory)? {
+    for (path, metadata) in list_entries(directory)? {
         let mut header = tar::Header::new_gnu();
         let source = directory.join(&path);
         header.set_metadata(&metadata);
@@ -99,7 +100,7 @@ pub(crate) fn unpack(bytes: &[u8], directory: &Path) -> io::Result<()> {
 
 /// Like `unpack`, but durable, and returns the digest. Otherwise files damaged by a host crash would later be saved
 /// over the archive.
-pub(crate) fn install(bytes: &[u8], directory: &Path) -> io::Result<u64> {
+pub(crate) fn unpack_durably(bytes: &[u8], directory: &Path) -> io::Result<u64> {
     unpack(bytes, directory)?;
     filesystem::sync(directory)?;
     digest(directory)

@@ -9,43 +9,44 @@ use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, SnapshotId};
 use basalt_runtime::fs;
 use basalt_storage::confined::{Tree, Visit};
-use basalt_storage::image::{ImageFiles, Job, Limits, reserve, unpack};
+use basalt_storage::image::{ImageFiles, Limits, UnpackJob, reserve, unpack};
 use basalt_storage::{Content, Error, Images, Progress, disk};
 use uuid::Uuid;
 
 use crate::SharedPool;
 use crate::backend::Backend;
-use crate::draft::{Draft, empty_directory};
+use crate::draft::{Draft, make_empty_directory};
 use crate::manifest::{Manifest, Version, image_epoch, snapshot_name};
 use crate::register::{self, Entry, Key, Register};
 use crate::scratch::Scratch;
 
-const SNAPSHOT: SnapshotId = SnapshotId(Uuid::nil());
-const PREFIX: &str = "img.";
+const BASE_SNAPSHOT: SnapshotId = SnapshotId(Uuid::nil());
+const REGISTER_PREFIX: &str = "img.";
 
-fn register_of<'a>(backend: &'a dyn Backend, fingerprint: &Fingerprint) -> Register<'a> {
-    Register { backend, object: format!("{PREFIX}{fingerprint}") }
+fn image_register<'a>(backend: &'a dyn Backend, fingerprint: &Fingerprint) -> Register<'a> {
+    Register { backend, name: format!("{REGISTER_PREFIX}{fingerprint}") }
 }
 
 /// Returns the fingerprints of the unpacked images among these backend image names.
 pub(crate) fn fingerprints(images: &[String]) -> BTreeSet<Fingerprint> {
-    let of = |image: &String| Fingerprint::new(image.strip_prefix(PREFIX)?.split_once('.')?.0).ok();
-    images.iter().filter_map(of).collect()
+    let parse_fingerprint =
+        |image: &String| Fingerprint::new(image.strip_prefix(REGISTER_PREFIX)?.split_once('.')?.0).ok();
+    images.iter().filter_map(parse_fingerprint).collect()
 }
 
 pub(crate) async fn destroy(backend: &dyn Backend, fingerprint: &Fingerprint) -> Result<(), Error> {
     // List before removing the register, so that a copy that another member registers concurrently is not removed.
-    let images = backend.images().await?;
-    let register = register_of(backend, fingerprint);
+    let images = backend.list_images().await?;
+    let register = image_register(backend, fingerprint);
     register.destroy().await?;
-    for image in images.iter().filter(|image| image_epoch(&register.object, image).is_some()) {
+    for image in images.iter().filter(|image| image_epoch(&register.name, image).is_some()) {
         backend.remove_image(image).await?;
     }
     Ok(())
 }
 
 /// Returns the size of a file system for a directory, with room for a journal that suits a larger one. Blocks.
-fn space_for(directory: &Path) -> io::Result<u64> {
+fn file_system_size_for(directory: &Path) -> io::Result<u64> {
     // The default bytes-per-inode ratio of ext4.
     const INODE: u64 = 16 << 10;
     let mut bytes: u64 = 0;
@@ -60,43 +61,48 @@ fn space_for(directory: &Path) -> io::Result<u64> {
 
 impl SharedPool {
     pub(crate) async fn clone_image(&self, fingerprint: &Fingerprint, draft: &mut Draft) -> Result<(), Error> {
-        let register = register_of(&*self.backend, fingerprint);
+        let register = image_register(&*self.backend, fingerprint);
         let origin = format!("image {fingerprint}");
-        let keys = register.keys().await?;
-        let cloned = match register.manifest(&keys).await? {
+        let keys = register.list_keys().await?;
+        let cloned = match register.read_manifest(&keys).await? {
             Some(manifest) => {
                 disk::check_content(manifest.content, draft.content, &origin)?;
-                draft.clone_of(&register, &manifest.current, &snapshot_name(SNAPSHOT, manifest.epoch)).await
+                draft.clone_snapshot(&register, &manifest.current, &snapshot_name(BASE_SNAPSHOT, manifest.epoch)).await
             }
-            None => Err(Error::not_found(format!("{origin} in {}", self.backend.place()))),
+            None => Err(Error::not_found(format!("{origin} in {}", self.backend.error_context()))),
         };
         if matches!(cloned, Err(Error::NotFound { .. })) {
             // The image was removed, or the agent was killed, during registration. The next request unpacks the image
             // again.
-            register.remove(register::latest(&keys).into_iter().collect()).await?;
+            register.remove(register::latest_manifest_key(&keys).into_iter().collect()).await?;
         }
         cloned
     }
 
     /// Unpacks an image on the host, where its size and kind are found, and writes it into a draft.
-    async fn unpack(&self, object: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
+    async fn unpack(&self, register_name: String, files: &ImageFiles, progress: &Progress) -> Result<Draft, Error> {
         let backend = &*self.backend;
         let staging = Scratch::new(self);
-        let into = staging.export().volume;
-        empty_directory(backend, &into).await?;
-        let limits = Limits { bytes: reserve::spare(&into).await?, ..Limits::default() };
-        let job = Job { place: "the state directory", files, into: &into, limits, progress };
+        let into = staging.export().volume_directory;
+        make_empty_directory(backend, &into).await?;
+        let limits = Limits { bytes: reserve::spare_bytes(&into).await?, ..Limits::default() };
+        let job = UnpackJob { error_context: "the state directory", files, target: &into, limits, progress };
         unpack::unpack(backend.runner(), job).await?;
-        let content = if fs::exists(into.join(disk::DISK)) { Content::Block } else { Content::Files };
-        let mut draft = Draft::new(self, object, Epoch::default(), content);
+        let content = if fs::exists(into.join(disk::DISK_FILE)) { Content::Block } else { Content::Files };
+        let mut draft = Draft::new(self, register_name, Epoch::default(), content);
         if content == Content::Block {
-            let to = draft.export().volume;
-            empty_directory(backend, &to).await?;
-            backend.blocking("unpack image", move || std::fs::rename(into, to)).await?;
-            draft.upload().await?;
+            let to = draft.export().volume_directory;
+            make_empty_directory(backend, &to).await?;
+            backend.run_blocking("unpack image", move || std::fs::rename(into, to)).await?;
+            draft.upload_disk_file().await?;
         } else {
             let measured = into.clone();
-            draft.copy_of(into, backend.blocking("measure image", move || space_for(&measured)).await?).await?;
+            draft
+                .copy_directory(
+                    into,
+                    backend.run_blocking("measure image", move || file_system_size_for(&measured)).await?,
+                )
+                .await?;
         }
         Ok(draft)
     }
@@ -105,17 +111,17 @@ impl SharedPool {
 #[async_trait]
 impl Images for SharedPool {
     async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
-        Ok(register::latest(&register_of(&*self.backend, fingerprint).keys().await?).is_some())
+        Ok(register::latest_manifest_key(&image_register(&*self.backend, fingerprint).list_keys().await?).is_some())
     }
 
     async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
         if self.has(fingerprint).await? {
             return Ok(());
         }
-        let register = register_of(&*self.backend, fingerprint);
+        let register = image_register(&*self.backend, fingerprint);
         let stored = async {
-            let mut draft = self.unpack(register.object.clone(), files, progress).await?;
-            let current = draft.snapshot(SNAPSHOT, SNAPSHOT.into()).await?.state;
+            let mut draft = self.unpack(register.name.clone(), files, progress).await?;
+            let current = draft.snapshot(BASE_SNAPSHOT, BASE_SNAPSHOT.into()).await?.state;
             if self.has(fingerprint).await? {
                 return Ok(());
             }
@@ -132,11 +138,11 @@ impl Images for SharedPool {
                 snapshots: Vec::new(),
             };
             let json =
-                serde_json::to_vec(&manifest).map_err(|error| self.backend.failed("store image", error.into()))?;
+                serde_json::to_vec(&manifest).map_err(|error| self.backend.io_error("store image", error.into()))?;
             register.put(&Key { epoch, entry: Entry::Manifest(Uuid::new_v4().as_u64_pair().0) }, &json).await
         };
         let stored = Box::pin(stored).await;
-        self.sweep().await;
+        self.sweep_scratch().await;
         stored
     }
 
@@ -145,6 +151,6 @@ impl Images for SharedPool {
     }
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
-        Ok(fingerprints(&self.backend.images().await?).into_iter().collect())
+        Ok(fingerprints(&self.backend.list_images().await?).into_iter().collect())
     }
 }

@@ -62,7 +62,7 @@ use backend::Backend;
 pub use end::{end_export, end_exports};
 use records::Records;
 pub use settings::Settings;
-pub use survey::Stored;
+pub use survey::StoredVolume;
 
 /// Answers from the cluster state which member may use the volumes of one pool.
 #[async_trait]
@@ -71,7 +71,7 @@ pub trait Custodian: Send + Sync + Debug {
     fn custody(&self, id: VolumeId) -> Custody;
 
     /// Like `custody`, but from a linearizable read that a quorum has confirmed.
-    async fn confirm(&self, id: VolumeId) -> Result<Custody, Error>;
+    async fn confirm_custody(&self, id: VolumeId) -> Result<Custody, Error>;
 
     /// Whether another member can be expected to release its volumes by itself.
     fn can_release(&self, node: NodeId) -> bool;
@@ -90,9 +90,9 @@ pub struct Member {
     pub node: NodeId,
     pub custodian: Arc<dyn Custodian>,
     /// Path of a configuration file that replaces the default Ceph cluster's file.
-    pub conf: Option<String>,
+    pub ceph_config_file: Option<String>,
     /// Whether file systems on Ceph may use the kernel's RBD client.
-    pub may_map: bool,
+    pub may_use_kernel_client: bool,
 }
 
 /// An open shared pool. A process must have only one instance per pool directory.
@@ -106,7 +106,7 @@ pub struct SharedPool {
     base: PathBuf,
     records: Arc<Records>,
     locks: KeyedLocks<VolumeId>,
-    scratch: scratch::Registry,
+    scratch: scratch::ScratchRegistry,
     capacity: capacity::Capacity,
     activity: Mutex<BTreeMap<VolumeId, upkeep::Activity>>,
     _upkeep: Task<()>,
@@ -115,12 +115,12 @@ pub struct SharedPool {
 impl SharedPool {
     /// Opens a pool, and creates it if it does not exist.
     pub async fn open(host: &StorageHost, settings: Settings, member: Member) -> Result<Arc<Self>, Error> {
-        let backend = settings.backend(host);
+        let backend = settings.new_backend(host);
         let directory = host.pool_dir(&settings.name);
         let records =
-            Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
+            Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
         // A member that has mounted another export must not begin a second pool there.
-        backend.prepare(records.all().is_empty() && !member.custodian.is_open_elsewhere()).await?;
+        backend.check_ownership(records.volume_ids().is_empty() && !member.custodian.is_open_elsewhere()).await?;
         let prepare = move || {
             // `volumes` must be searchable by the unprivileged user ids of guests.
             for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {
@@ -129,7 +129,7 @@ impl SharedPool {
             // Canonicalize, because paths are compared with those in the mount table.
             directory.canonicalize()
         };
-        let base = backend.blocking("make directories", prepare).await?;
+        let base = backend.run_blocking("make directories", prepare).await?;
         let pool = Arc::new_cyclic(|this: &Weak<Self>| SharedPool {
             this: this.clone(),
             settings,
@@ -138,7 +138,7 @@ impl SharedPool {
             base,
             records: Arc::new(records),
             locks: KeyedLocks::default(),
-            scratch: scratch::Registry::default(),
+            scratch: scratch::ScratchRegistry::default(),
             capacity: capacity::Capacity::default(),
             activity: Mutex::default(),
             _upkeep: spawn("shared pool", upkeep::run(this.clone())),
@@ -171,19 +171,19 @@ impl SharedPool {
 /// Every member calls this function, possibly much later. The empty OSD pool or directory is therefore kept: it may be
 /// in use again by then.
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
-    let backend = settings.backend(host);
+    let backend = settings.new_backend(host);
     let directory = host.pool_dir(&settings.name);
-    let busy = |why: &str| Error::Busy { what: backend.place().into(), why: why.into() };
-    let records = Records::read(directory.join("records")).map_err(|error| backend.failed("read records", error))?;
-    if !records.all().is_empty() {
+    let busy = |why: &str| Error::Busy { what: backend.error_context().into(), why: why.into() };
+    let records = Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
+    if !records.volume_ids().is_empty() {
         return Err(busy("this member still has volumes of it"));
     }
-    if backend.is_marked().await? {
-        let found = backend.images().await?;
-        if found.iter().any(|image| image.starts_with("vol.")) {
+    if backend.has_marker().await? {
+        let stored_images = backend.list_images().await?;
+        if stored_images.iter().any(|image| image.starts_with("vol.")) {
             return Err(busy("it holds volumes"));
         }
-        for fingerprint in images::fingerprints(&found) {
+        for fingerprint in images::fingerprints(&stored_images) {
             images::destroy(&*backend, &fingerprint).await?;
         }
         backend.remove_marker().await?;
@@ -193,7 +193,7 @@ pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error
         let all = ["records", "volumes", "devices", "tmp", ""].map(|name| directory.join(name));
         all.iter().try_for_each(|directory| ignore_missing(std::fs::remove_dir(directory)))
     };
-    backend.blocking("remove directories", remove).await
+    backend.run_blocking("remove directories", remove).await
 }
 
 /// Returns the version of each driver, or why this host cannot use it.
@@ -203,6 +203,6 @@ pub async fn probe(runner: &dyn CommandRunner) -> [(PoolKind, Result<String, Str
 }
 
 /// Returns a random suffix for object names.
-fn unique() -> String {
+fn random_suffix() -> String {
     format!("{:012x}", Uuid::new_v4().as_u128() & 0xffff_ffff_ffff)
 }

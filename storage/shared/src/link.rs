@@ -22,21 +22,21 @@ pub(crate) struct Outage {
 }
 
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct StorageLink {
     pub(crate) runner: Arc<dyn CommandRunner>,
     /// Names the pool in errors.
-    pub(crate) place: String,
+    pub(crate) error_context: String,
     outage: Outage,
     is_unreachable: AtomicBool,
     short_calls: Semaphore,
     long_calls: Semaphore,
 }
 
-impl Link {
+impl StorageLink {
     pub(crate) fn new(host: &StorageHost, name: &PoolName, outage: Outage) -> Self {
-        Link {
+        StorageLink {
             runner: Arc::clone(&host.runner),
-            place: format!("pool {name}"),
+            error_context: format!("pool {name}"),
             outage,
             is_unreachable: AtomicBool::new(false),
             short_calls: Semaphore::new(MAX_CONCURRENT_CALLS),
@@ -50,11 +50,11 @@ impl Link {
     }
 
     pub(crate) fn check_reachable(&self) -> Result<(), Error> {
-        self.fault().map_or(Ok(()), |_| Err(self.unreachable()))
+        self.fault().map_or(Ok(()), |_| Err(self.unreachable_error()))
     }
 
     /// Waits until a command may run.
-    pub(crate) async fn admit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
+    pub(crate) async fn acquire_permit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
         let calls = if command.deadline == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
         self.check_reachable()?;
         let permit = calls.acquire().await.ok();
@@ -62,21 +62,25 @@ impl Link {
     }
 
     /// Marks the storage as reachable again.
-    pub(crate) fn note_answer(&self) {
+    pub(crate) fn mark_reachable(&self) {
         self.is_unreachable.store(false, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_timeout(&self, step: &str, error: &ExecError) -> Error {
-        tracing::warn!(place = self.place, step, %error, "{}", self.outage.fault);
+    pub(crate) fn mark_unreachable(&self, step: &str, error: &ExecError) -> Error {
+        tracing::warn!(place = self.error_context, step, %error, "{}", self.outage.fault);
         self.is_unreachable.store(true, Ordering::Relaxed);
-        self.unreachable()
+        self.unreachable_error()
     }
 
-    fn unreachable(&self) -> Error {
-        Error::Host { place: self.place.clone(), step: self.outage.fault.into(), source: self.outage.advice.into() }
+    fn unreachable_error(&self) -> Error {
+        Error::Host {
+            place: self.error_context.clone(),
+            step: self.outage.fault.into(),
+            source: self.outage.advice.into(),
+        }
     }
 
-    pub(crate) fn parse<T: serde::de::DeserializeOwned>(&self, step: &str, json: &[u8]) -> Result<T, Error> {
-        serde_json::from_slice(json).map_err(|error| Error::io(&self.place, step, error))
+    pub(crate) fn parse_json<T: serde::de::DeserializeOwned>(&self, step: &str, json: &[u8]) -> Result<T, Error> {
+        serde_json::from_slice(json).map_err(|error| Error::io(&self.error_context, step, error))
     }
 }

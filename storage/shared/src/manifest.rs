@@ -60,12 +60,12 @@ pub(crate) struct State {
     /// Size of the image in bytes.
     pub(crate) size: u64,
     /// The small files of a disk.
-    pub(crate) files: Option<Archive>,
+    pub(crate) files: Option<ArchiveName>,
 }
 
 /// Names an archive in the register.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Archive(pub(crate) Epoch, pub(crate) String);
+pub(crate) struct ArchiveName(pub(crate) Epoch, pub(crate) String);
 
 /// A snapshot of the state's image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,9 +79,9 @@ pub(crate) struct Snapshot {
     pub(crate) state: State,
 }
 
-impl Archive {
+impl ArchiveName {
     pub(crate) fn new(epoch: Epoch) -> Self {
-        Archive(epoch, crate::unique())
+        ArchiveName(epoch, crate::random_suffix())
     }
 }
 
@@ -114,7 +114,7 @@ impl Manifest {
 
 /// Returns a new name for an image of the volume with this register.
 pub(crate) fn image_name(register: &str, epoch: Epoch) -> String {
-    format!("{register}.e{}.{}", epoch.0, crate::unique())
+    format!("{register}.e{}.{}", epoch.0, crate::random_suffix())
 }
 
 /// Returns the name of a snapshot.

@@ -13,9 +13,9 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, fs, i
 
 use crate::link::LONG_DEADLINE;
 
-const BUS: &str = "/sys/bus/rbd";
-const PREFIX: &str = "/dev/rbd";
-const BUSY: [&str; 2] = ["Device or resource busy", "Operation now in progress"];
+const SYSFS_BUS: &str = "/sys/bus/rbd";
+const DEVICE_PREFIX: &str = "/dev/rbd";
+const BUSY_MESSAGES: [&str; 2] = ["Device or resource busy", "Operation now in progress"];
 
 /// The mapping in the directory of an export.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
 impl Mapping<'_> {
     /// Records the image's name before mapping, so that the device can be found even if the agent is killed before it
     /// learns the device's path.
-    pub(crate) fn begin(self, image: &str) -> io::Result<()> {
+    pub(crate) fn record_image(self, image: &str) -> io::Result<()> {
         block_in_place(|| {
             ignore_missing(std::fs::remove_file(self.0.join("mapped")))?;
             ignore_missing(std::fs::remove_file(self.0.join("image")))?;
@@ -32,37 +32,37 @@ impl Mapping<'_> {
         })
     }
 
-    pub(crate) fn complete(self, device: &str) -> io::Result<()> {
+    pub(crate) fn record_device(self, device: &str) -> io::Result<()> {
         block_in_place(|| std::os::unix::fs::symlink(device, self.0.join("mapped")))
     }
 
     pub(crate) fn device(self) -> Option<PathBuf> {
         let device = fs::read_link(self.0.join("mapped")).ok()?;
-        self.has_image(device.to_str()?.strip_prefix(PREFIX)?).then_some(device)
+        self.has_image(device.to_str()?.strip_prefix(DEVICE_PREFIX)?).then_some(device)
     }
 
     fn has_image(self, number: &str) -> bool {
-        let read = |name| fs::read_to_string(format!("{BUS}/devices/{number}/{name}")).unwrap_or_default();
+        let read = |name| fs::read_to_string(format!("{SYSFS_BUS}/devices/{number}/{name}")).unwrap_or_default();
         let image = fs::read_link(self.0.join("image"));
         image.is_ok_and(|image| image.as_os_str() == read("name").trim_end()) && read("current_snap").trim_end() == "-"
     }
 
     /// Returns the number of any device of the image.
-    pub(crate) fn find(self) -> Option<String> {
-        let devices = fs::read_dir(format!("{BUS}/devices")).into_iter().flatten().flatten();
+    pub(crate) fn find_device_number(self) -> Option<String> {
+        let devices = fs::read_dir(format!("{SYSFS_BUS}/devices")).into_iter().flatten().flatten();
         devices.filter_map(|device| device.file_name().into_string().ok()).find(|number| self.has_image(number))
     }
 
     /// Removes all devices of the image. Returns `false` if one is being removed, or is in use and not `is_forced`.
     pub(crate) async fn unmap(self, runner: &dyn CommandRunner, is_forced: bool) -> Result<bool, ExecError> {
-        while let Some(number) = self.find() {
+        while let Some(number) = self.find_device_number() {
             // Unlike `rbd unmap`, this needs neither Ceph's configuration nor udev, which may have ended in a shutdown.
-            let single = format!("{BUS}/remove_single_major");
-            let file = if fs::exists(&single) { single } else { format!("{BUS}/remove") };
+            let single = format!("{SYSFS_BUS}/remove_single_major");
+            let file = if fs::exists(&single) { single } else { format!("{SYSFS_BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
             match runner.run(command.deadline(LONG_DEADLINE)).await {
-                Err(error) if BUSY.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
+                Err(error) if BUSY_MESSAGES.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
                 Err(error) if self.has_image(&number) => return Err(error),
                 // The guard process may have removed the device first.
                 Ok(_) | Err(_) => {}

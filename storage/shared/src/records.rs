@@ -12,7 +12,7 @@ use basalt_storage::{FoundVolume, Owner};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::manifest::{Archive, Manifest};
+use crate::manifest::{ArchiveName, Manifest};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -27,21 +27,21 @@ pub(crate) struct Record {
     /// `None` while the volume is being claimed, created or destroyed.
     pub(crate) manifest: Option<Manifest>,
     /// The archive that the directory of a disk was made from, or last saved as.
-    pub(crate) unpacked: Option<Archive>,
+    pub(crate) unpacked: Option<ArchiveName>,
     /// Digest of the names, sizes and times in that directory when it was unpacked or saved.
     pub(crate) digest: u64,
 }
 
 impl Record {
     /// Returns the epoch that is stamped on the volume, or `None` if the volume is incomplete.
-    pub(crate) fn stamp(&self) -> Option<Epoch> {
+    pub(crate) fn stamped_epoch(&self) -> Option<Epoch> {
         self.manifest.as_ref().map(|manifest| if self.is_joined { self.epoch } else { manifest.epoch })
     }
 
-    pub(crate) fn found(&self, id: VolumeId) -> FoundVolume {
+    pub(crate) fn to_found_volume(&self, id: VolumeId) -> FoundVolume {
         let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.custom);
         let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
-        let epoch = self.stamp().unwrap_or_default();
+        let epoch = self.stamped_epoch().unwrap_or_default();
         let complete = self.manifest.is_some();
         FoundVolume { id, owner, epoch, bytes_used: None, complete }
     }
@@ -50,7 +50,7 @@ impl Record {
 #[derive(Debug)]
 pub(crate) struct Records {
     directory: PathBuf,
-    all: Mutex<BTreeMap<VolumeId, Record>>,
+    records: Mutex<BTreeMap<VolumeId, Record>>,
 }
 
 impl Records {
@@ -68,15 +68,15 @@ impl Records {
                 all.insert(id, serde_json::from_slice(&fs::read(entry.path())?)?);
             }
         }
-        Ok(Records { directory, all: Mutex::new(all) })
+        Ok(Records { directory, records: Mutex::new(all) })
     }
 
     pub(crate) fn get(&self, id: VolumeId) -> Option<Record> {
-        self.all.lock().get(&id).cloned()
+        self.records.lock().get(&id).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<VolumeId> {
-        self.all.lock().keys().copied().collect()
+    pub(crate) fn volume_ids(&self) -> Vec<VolumeId> {
+        self.records.lock().keys().copied().collect()
     }
 
     /// Writes or removes a record, first on disk and then in memory. Does blocking I/O.
@@ -89,8 +89,8 @@ impl Records {
         }
         let synced = std::fs::File::open(&self.directory).and_then(|directory| directory.sync_all());
         match record {
-            Some(record) => self.all.lock().insert(id, record),
-            None => self.all.lock().remove(&id),
+            Some(record) => self.records.lock().insert(id, record),
+            None => self.records.lock().remove(&id),
         };
         synced
     }

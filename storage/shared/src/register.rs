@@ -10,7 +10,7 @@ use basalt_model::{Epoch, NodeId};
 use basalt_storage::Error;
 
 use crate::backend::Backend;
-use crate::manifest::{Archive, Manifest};
+use crate::manifest::{ArchiveName, Manifest};
 
 /// A key in a register. Each key is written by only one member.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +80,7 @@ impl Key {
     }
 }
 
-impl Archive {
+impl ArchiveName {
     pub(crate) fn key(&self) -> Key {
         Key { epoch: self.0, entry: Entry::Files(self.1.clone()) }
     }
@@ -88,54 +88,54 @@ impl Archive {
 
 /// Returns the highest epoch under which the volume was claimed. Client keys are not claims: the target of a live
 /// migration adds one before it claims the volume.
-pub(crate) fn claimed(keys: &[Key]) -> Epoch {
+pub(crate) fn highest_claim(keys: &[Key]) -> Epoch {
     let claims = keys.iter().filter(|key| matches!(key.entry, Entry::Manifest(_) | Entry::Holder(_)));
     claims.map(|key| key.epoch).max().unwrap_or_default()
 }
 
 /// Returns the key of the latest manifest.
-pub(crate) fn latest(keys: &[Key]) -> Option<&Key> {
+pub(crate) fn latest_manifest_key(keys: &[Key]) -> Option<&Key> {
     keys.iter().filter(|key| key.is_manifest()).max()
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Register<'a> {
     pub(crate) backend: &'a dyn Backend,
-    pub(crate) object: String,
+    pub(crate) name: String,
 }
 
 impl Register<'_> {
-    pub(crate) async fn keys(&self) -> Result<Vec<Key>, Error> {
-        Ok(String::from_utf8_lossy(&self.backend.keys(&self.object).await?).lines().filter_map(Key::parse).collect())
+    pub(crate) async fn list_keys(&self) -> Result<Vec<Key>, Error> {
+        Ok(String::from_utf8_lossy(&self.backend.list_keys(&self.name).await?).lines().filter_map(Key::parse).collect())
     }
 
     pub(crate) async fn get(&self, key: &Key) -> Result<Vec<u8>, Error> {
-        self.backend.get(&self.object, &key.to_string()).await
+        self.backend.get(&self.name, &key.to_string()).await
     }
 
     /// Reads the latest complete manifest among the keys. An agent that is killed while it writes one may leave a part
     /// of it.
-    pub(crate) async fn manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
+    pub(crate) async fn read_manifest(&self, keys: &[Key]) -> Result<Option<Manifest>, Error> {
         let manifests: BTreeSet<&Key> = keys.iter().filter(|key| key.is_manifest()).collect();
         for key in manifests.into_iter().rev() {
             match serde_json::from_slice(&self.get(key).await?) {
                 Err(error) if error.is_eof() => {}
-                parsed => return parsed.map_err(|error| self.backend.failed("read manifest", error.into())),
+                parsed => return parsed.map_err(|error| self.backend.io_error("read manifest", error.into())),
             }
         }
         Ok(None)
     }
 
     pub(crate) async fn put(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
-        self.backend.put(&self.object, &key.to_string(), value).await
+        self.backend.put(&self.name, &key.to_string(), value).await
     }
 
     pub(crate) async fn remove(&self, keys: Vec<&Key>) -> Result<(), Error> {
         let keys: Vec<String> = keys.into_iter().map(Key::to_string).collect();
-        if keys.is_empty() { Ok(()) } else { self.backend.remove_keys(&self.object, &keys).await }
+        if keys.is_empty() { Ok(()) } else { self.backend.remove_keys(&self.name, &keys).await }
     }
 
     pub(crate) async fn destroy(&self) -> Result<(), Error> {
-        self.backend.remove_register(&self.object).await
+        self.backend.remove_register(&self.name).await
     }
 }

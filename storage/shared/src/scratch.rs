@@ -10,25 +10,25 @@ use basalt_storage::Error;
 use parking_lot::Mutex;
 
 use crate::export::Export;
-use crate::{SharedPool, unique};
+use crate::{SharedPool, random_suffix};
 
 #[derive(Debug, Default)]
-pub(crate) struct Registry {
+pub(crate) struct ScratchRegistry {
     /// Images that no manifest names yet.
-    building: Mutex<BTreeSet<String>>,
-    dropped: Mutex<Vec<Dropped>>,
+    building_images: Mutex<BTreeSet<String>>,
+    dropped: Mutex<Vec<DroppedScratch>>,
     sweeping: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Clone)]
-struct Dropped {
+struct DroppedScratch {
     directory: PathBuf,
     images: Vec<String>,
 }
 
-impl Registry {
+impl ScratchRegistry {
     pub(crate) fn is_building(&self, image: &str) -> bool {
-        self.building.lock().contains(image)
+        self.building_images.lock().contains(image)
     }
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Scratch {
 
 impl Scratch {
     pub(crate) fn new(pool: &SharedPool) -> Self {
-        Scratch { pool: pool.arc(), directory: pool.base.join("tmp").join(unique()), images: Vec::new() }
+        Scratch { pool: pool.arc(), directory: pool.base.join("tmp").join(random_suffix()), images: Vec::new() }
     }
 
     pub(crate) fn export(&self) -> Export<'_> {
@@ -51,7 +51,7 @@ impl Scratch {
 
     /// Takes ownership of an image that is about to be created.
     pub(crate) fn add_image(&mut self, image: &str) {
-        self.pool.scratch.building.lock().insert(image.to_owned());
+        self.pool.scratch.building_images.lock().insert(image.to_owned());
         self.images.push(image.to_owned());
     }
 
@@ -59,7 +59,7 @@ impl Scratch {
     /// even if it fails.
     pub(crate) fn disown_images(&mut self) {
         let images = std::mem::take(&mut self.images);
-        self.pool.scratch.building.lock().retain(|image| !images.contains(image));
+        self.pool.scratch.building_images.lock().retain(|image| !images.contains(image));
     }
 
     /// Takes ownership of the images of `other`.
@@ -70,7 +70,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let dropped = Dropped { directory: self.directory.clone(), images: self.images.clone() };
+        let dropped = DroppedScratch { directory: self.directory.clone(), images: self.images.clone() };
         self.disown_images();
         self.pool.scratch.dropped.lock().push(dropped);
     }
@@ -78,31 +78,31 @@ impl Drop for Scratch {
 
 impl SharedPool {
     fn export_in(&self, directory: PathBuf) -> Export<'_> {
-        Export { backend: &*self.backend, volume: directory.join("volume"), directory }
+        Export { backend: &*self.backend, volume_directory: directory.join("volume"), directory }
     }
 
     /// Queues the temporary directories of an earlier process for the next sweep. The corresponding images are left to
     /// the garbage collection of their volumes.
     pub(crate) fn adopt_scratch(&self) -> Result<(), Error> {
-        let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.failed("open", error))?;
-        let left = entries.flatten().map(|entry| Dropped { directory: entry.path(), images: Vec::new() });
-        self.scratch.dropped.lock().extend(left);
+        let entries = fs::read_dir(self.base.join("tmp")).map_err(|error| self.backend.io_error("open", error))?;
+        let leftovers = entries.flatten().map(|entry| DroppedScratch { directory: entry.path(), images: Vec::new() });
+        self.scratch.dropped.lock().extend(leftovers);
         Ok(())
     }
 
     /// Closes and removes the dropped exports. Failures are retried by the next sweep.
-    pub(crate) async fn sweep(&self) {
+    pub(crate) async fn sweep_scratch(&self) {
         let _guard = self.scratch.sweeping.lock().await;
         let all = self.scratch.dropped.lock().clone();
         for dropped in all {
-            match self.clear(&dropped).await {
+            match self.remove_scratch(&dropped).await {
                 Ok(()) => self.scratch.dropped.lock().retain(|other| other.directory != dropped.directory),
                 Err(error) => tracing::debug!(%error, "cannot remove a temporary image yet"),
             }
         }
     }
 
-    async fn clear(&self, dropped: &Dropped) -> Result<(), Error> {
+    async fn remove_scratch(&self, dropped: &DroppedScratch) -> Result<(), Error> {
         let export = self.export_in(dropped.directory.clone());
         export.force_close().await?;
         export.remove().await?;

@@ -16,7 +16,7 @@ use crate::directory::{self, Directory};
 pub struct Settings {
     pub(crate) name: PoolName,
     /// The text in the pool's marker.
-    owner: String,
+    marker_text: String,
     storage: Storage,
 }
 
@@ -34,17 +34,21 @@ impl Settings {
         member: &Member,
     ) -> Result<Self, Error> {
         let storage = match kind {
-            PoolKind::Ceph => Storage::Ceph(ceph::Settings::of(name, config, member)?),
-            PoolKind::Shared => Storage::Directory(directory::source(config)?),
+            PoolKind::Ceph => Storage::Ceph(ceph::Settings::from_config(name, config, member)?),
+            PoolKind::Shared => Storage::Directory(directory::configured_source(config)?),
             PoolKind::Dir | PoolKind::Zfs | PoolKind::Btrfs => {
                 return Err(Error::unsupported(format!("driver {}", kind.as_str()), "its pools are not shared"));
             }
         };
-        Ok(Settings { name: name.clone(), owner: format!("pool {name} of Basalt cluster {}", member.cluster), storage })
+        Ok(Settings {
+            name: name.clone(),
+            marker_text: format!("pool {name} of Basalt cluster {}", member.cluster),
+            storage,
+        })
     }
 
-    pub(crate) fn backend(&self, host: &StorageHost) -> Box<dyn Backend> {
-        let Settings { name, owner, storage } = self.clone();
+    pub(crate) fn new_backend(&self, host: &StorageHost) -> Box<dyn Backend> {
+        let Settings { name, marker_text: owner, storage } = self.clone();
         match storage {
             Storage::Ceph(settings) => Box::new(Ceph::new(host, &name, settings, owner)),
             Storage::Directory(source) => Box::new(Directory::new(host, &name, source, owner)),

@@ -9,13 +9,13 @@ use basalt_storage::volume::ROOTFS;
 use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, Point, Snapshots, TreeView, filesystem, shift};
 
 use crate::claim::Access;
-use crate::commit::Volume;
+use crate::commit::LockedVolume;
 use crate::export::Source;
 use crate::manifest::{Manifest, Snapshot, State, snapshot_name};
 use crate::scratch::Scratch;
 use crate::{SharedPool, files};
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     /// Takes a snapshot of the current image, and returns the state in it.
     pub(crate) async fn snapshot_current(&self, snapshot: &str) -> Result<State, Error> {
         let manifest = self.manifest()?;
@@ -27,9 +27,9 @@ impl Volume<'_> {
         }
         // Mounting also replays the journal that a lost holder has left.
         let root = self.attach().await?.volume().join(ROOTFS);
-        self.blocking("finish id map", move || Ok(shift::recover(&root))).await??;
-        self.pool.note_frozen(self.id);
-        let taken = match self.export().freeze(true).await {
+        self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
+        self.pool.record_frozen(self.id);
+        let taken = match self.export().set_frozen(true).await {
             Ok(()) => self.pool.backend.take_snapshot(&manifest.current.image, snapshot).await,
             failed => failed,
         };
@@ -43,11 +43,11 @@ impl Volume<'_> {
         if point == Point::Now && !manifest.is_disk() {
             let directory = self.attach().await?.volume().to_owned();
             let root = directory.join(ROOTFS);
-            let held = directory.clone();
+            let open_directory = directory.clone();
             // An open directory keeps the file system mounted.
-            let held = backend.blocking("view volume", move || File::open(held)).await?;
-            let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
-            return Ok(TreeView::new(directory, map, Some(Box::new(held))));
+            let open_directory = backend.run_blocking("view volume", move || File::open(open_directory)).await?;
+            let map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
+            return Ok(TreeView::new(directory, map, Some(Box::new(open_directory))));
         }
         let snapshot = match point {
             Point::Now => self.flush().await.map(|()| None)?,
@@ -69,21 +69,23 @@ impl SharedPool {
         let export = scratch.export();
         let name = snapshot.map(|snapshot| snapshot.name.as_str());
         // Only the file system of a snapshot is certain to have an empty journal.
-        let replays = snapshot.is_none() && state.files.is_none();
-        export.start(if replays { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) }).await?;
+        let replays_journal = snapshot.is_none() && state.files.is_none();
+        export
+            .start(if replays_journal { Source::Overlay(state) } else { Source::ReadOnly(&state.image, name) })
+            .await?;
         export.publish()?;
-        let directory = export.volume.clone();
+        let directory = export.volume_directory.clone();
         let device = export.device();
         let Some(archive) = &state.files else {
-            export.mount(replays).await?;
+            export.mount(replays_journal).await?;
             let root = directory.join(ROOTFS);
-            let map = spawn_blocking("read id map", move || shift::recover(&root)).await??;
+            let map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
             let view = TreeView::new(directory, map, Some(Box::new(scratch)));
-            return Ok(view.begun_at(snapshot.map(|snapshot| snapshot.begun)));
+            return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.begun)));
         };
         let bytes = self.register(id).get(&archive.key()).await?;
         let into = directory.clone();
-        self.backend.blocking("unpack files of disk", move || files::unpack(&bytes, &into)).await?;
+        self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &into)).await?;
         Ok(TreeView::new(directory, None, Some(Box::new(scratch))).with_device(device))
     }
 }
@@ -91,8 +93,8 @@ impl SharedPool {
 #[async_trait]
 impl Snapshots for SharedPool {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        let volume = self.enter(id, Access::Change).await?;
-        let begun = filesystem::now();
+        let volume = self.lock_and_claim(id, Access::Change).await?;
+        let begun = filesystem::unix_time();
         if volume.manifest()?.snapshot(snapshot).is_ok() {
             return Ok(());
         }
@@ -113,29 +115,32 @@ impl Snapshots for SharedPool {
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
-        let volume = self.enter(id, Access::Change).await?;
+        let volume = self.lock_and_claim(id, Access::Change).await?;
         let manifest = volume.manifest()?;
-        let mut draft = volume.draft(manifest.content);
+        let mut draft = volume.new_draft(manifest.content);
         volume.clone_into(&mut draft, Point::Snapshot(snapshot)).await?;
         if manifest.content == Content::Files {
-            match draft.fit(manifest.current.size).await {
+            match draft.resize_with_content(manifest.current.size).await {
                 // If the files do not fit into the current size, the volume keeps the snapshot's size.
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 fitted => fitted?,
             }
         }
         let current = draft.seal().await?;
-        volume.replace(draft, Manifest { current, ..manifest }).await
+        volume.commit_draft(draft, Manifest { current, ..manifest }).await
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         // A commit may have failed because the pool is full. Free the snapshot's space first, so that it can be
         // repeated.
-        let doubted = self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
-        if let Some(Ok(Snapshot { name, state, .. })) = doubted.as_ref().map(|manifest| manifest.snapshot(snapshot)) {
+        let manifest_in_doubt =
+            self.records.get(id).filter(|record| record.is_in_doubt).and_then(|record| record.manifest);
+        if let Some(Ok(Snapshot { name, state, .. })) =
+            manifest_in_doubt.as_ref().map(|manifest| manifest.snapshot(snapshot))
+        {
             self.backend.remove_snapshot(&state.image, name).await?;
         }
-        let volume = self.enter(id, Access::Change).await?;
+        let volume = self.lock_and_claim(id, Access::Change).await?;
         let Some(mut manifest) = volume.record().manifest else { return Ok(()) };
         let Ok(Snapshot { name, state, .. }) = manifest.snapshot(snapshot).cloned() else { return Ok(()) };
         // Remove the snapshot before the commit, after which a retry could no longer find the image.
@@ -159,6 +164,6 @@ impl Snapshots for SharedPool {
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        self.enter(id, Access::Change).await?.view(point).await
+        self.lock_and_claim(id, Access::Change).await?.view(point).await
     }
 }

@@ -9,7 +9,7 @@ use crate::SharedPool;
 
 /// A volume as it is in the storage.
 #[derive(Debug)]
-pub struct Stored {
+pub struct StoredVolume {
     /// The epoch that is stamped on the volume.
     pub epoch: Epoch,
     /// The lowest epoch under which a claim fences all of its holders and clients.
@@ -22,7 +22,7 @@ impl SharedPool {
     /// Returns the ids of all volumes that have images, whoever holds them.
     pub async fn stored_ids(&self) -> Result<BTreeSet<VolumeId>, Error> {
         let id = |image: &String| image.strip_prefix("vol.")?.split_once('.')?.0.parse().ok();
-        Ok(self.backend.images().await?.iter().filter_map(id).collect())
+        Ok(self.backend.list_images().await?.iter().filter_map(id).collect())
     }
 
     /// Claims a volume that the cluster does not know yet. This member then lists it, like one in a local pool.
@@ -31,15 +31,15 @@ impl SharedPool {
     }
 
     /// Opens a volume for reading. `None` if it was never complete.
-    pub async fn stored(&self, id: VolumeId) -> Result<Option<Stored>, Error> {
+    pub async fn open_stored(&self, id: VolumeId) -> Result<Option<StoredVolume>, Error> {
         // Otherwise, the exports of all earlier views could still be running.
-        self.sweep().await;
+        self.sweep_scratch().await;
         let register = self.register(id);
-        let keys = register.keys().await?;
-        let Some(manifest) = register.manifest(&keys).await? else { return Ok(None) };
+        let keys = register.list_keys().await?;
+        let Some(manifest) = register.read_manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
         let snapshots = manifest.snapshots.iter().map(|taken| taken.id).collect();
         let view = self.view_state(id, &manifest.current, None).await;
-        Ok(Some(Stored { epoch: manifest.epoch, next_epoch, snapshots, view }))
+        Ok(Some(StoredVolume { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }
 }

@@ -12,10 +12,10 @@ use basalt_storage::Error;
 
 use crate::SharedPool;
 use crate::claim::Access;
-use crate::commit::Volume;
+use crate::commit::LockedVolume;
 use crate::export::Export;
 
-const TICK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the export of a volume without guests stays open. Its daemon takes about 45 MB, and holds a lock.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ const USAGE_CACHE_TIME: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     /// When the volume was last attached. `None` if it has been closed since.
-    used: Option<Instant>,
+    last_attached: Option<Instant>,
     /// Whether a snapshot may have left the volume's file system frozen.
     is_frozen: bool,
     /// An image, its usage in bytes, and when that was measured.
@@ -37,17 +37,17 @@ pub(crate) async fn run(pool: Weak<SharedPool>) {
     // The key `None` belongs to the task that sweeps temporary images.
     let mut tasks: BTreeMap<Option<VolumeId>, Task<()>> = BTreeMap::new();
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(pool) = pool.upgrade() else { continue };
         tasks.retain(|_, task| !task.is_finished());
-        for id in pool.records.all().into_iter().map(Some).chain([None]) {
+        for id in pool.records.volume_ids().into_iter().map(Some).chain([None]) {
             tasks.entry(id).or_insert_with(|| spawn("shared volume", maintain(Arc::clone(&pool), id)));
         }
     }
 }
 
 async fn maintain(pool: Arc<SharedPool>, id: Option<VolumeId>) {
-    let Some(id) = id else { return pool.sweep().await };
+    let Some(id) = id else { return pool.sweep_scratch().await };
     if let Err(error) = Box::pin(pool.maintain(id)).await {
         tracing::warn!(volume = %id, error = chain(&error), "cannot save or close a shared volume; trying again");
         drop(pool);
@@ -60,31 +60,33 @@ impl SharedPool {
         change(self.activity.lock().entry(id).or_default())
     }
 
-    pub(crate) fn note_use(&self, id: VolumeId) {
-        self.with_activity(id, |activity| activity.used = Some(Instant::now()));
+    pub(crate) fn record_use(&self, id: VolumeId) {
+        self.with_activity(id, |activity| activity.last_attached = Some(Instant::now()));
     }
 
-    pub(crate) fn note_frozen(&self, id: VolumeId) {
+    pub(crate) fn record_frozen(&self, id: VolumeId) {
         self.with_activity(id, |activity| activity.is_frozen = true);
     }
 
-    pub(crate) fn note_usage(&self, id: VolumeId, image: String, bytes: u64) {
+    pub(crate) fn cache_usage(&self, id: VolumeId, image: String, bytes: u64) {
         self.with_activity(id, |activity| activity.usage = Some((image, bytes, Instant::now())));
     }
 
-    pub(crate) fn known_usage(&self, id: VolumeId, image: &str) -> Option<u64> {
-        let (of, bytes, at) = self.with_activity(id, |activity| activity.usage.clone())?;
-        (of == image && at.elapsed() < USAGE_CACHE_TIME).then_some(bytes)
+    pub(crate) fn cached_usage(&self, id: VolumeId, image: &str) -> Option<u64> {
+        let (cached_image, bytes, at) = self.with_activity(id, |activity| activity.usage.clone())?;
+        (cached_image == image && at.elapsed() < USAGE_CACHE_TIME).then_some(bytes)
     }
 
     /// Takes over the exports and temporary directories of an earlier process. That process may have been killed during
     /// a snapshot, so mounted file systems are assumed to be frozen.
     pub(crate) fn adopt_leftovers(&self) -> Result<(), Error> {
-        let is_open = |export: Export<'_>| export.is_up() || export.is_mounted() || export.mapping().find().is_some();
-        for id in self.records.all().into_iter().filter(|id| is_open(self.export(*id))) {
-            self.note_use(id);
+        let is_open = |export: Export<'_>| {
+            export.is_up() || export.is_mounted() || export.mapping().find_device_number().is_some()
+        };
+        for id in self.records.volume_ids().into_iter().filter(|id| is_open(self.export(*id))) {
+            self.record_use(id);
             if self.export(id).is_mounted() {
-                self.note_frozen(id);
+                self.record_frozen(id);
             }
         }
         self.adopt_scratch()
@@ -99,11 +101,12 @@ impl SharedPool {
         if !is_held || self.backend.link().fault().is_some() {
             return Ok(());
         }
-        if record.is_joined || record.is_in_doubt || volume.unsaved_files().await?.is_some() {
+        if record.is_joined || record.is_in_doubt || volume.unsaved_files_digest().await?.is_some() {
             drop(volume);
-            return self.enter(id, Access::Change).await?.save_files().await;
+            return self.lock_and_claim(id, Access::Change).await?.save_files().await;
         }
-        let is_due = self.with_activity(id, |activity| activity.used.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT));
+        let is_due =
+            self.with_activity(id, |activity| activity.last_attached.is_some_and(|at| at.elapsed() > IDLE_TIMEOUT));
         if is_due && !manifest.remote {
             volume.close_if_idle().await?;
         }
@@ -111,23 +114,23 @@ impl SharedPool {
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     /// Thaws the file system if a snapshot has frozen it.
     pub(crate) async fn thaw(&self) {
         if self.pool.with_activity(self.id, |activity| activity.is_frozen) {
             // Thawing fails harmlessly if the file system is not frozen.
-            let _ = self.export().freeze(false).await;
+            let _ = self.export().set_frozen(false).await;
             self.pool.with_activity(self.id, |activity| activity.is_frozen = false);
         }
     }
 
     async fn close_if_idle(&self) -> Result<(), Error> {
-        self.pool.note_use(self.id);
+        self.pool.record_use(self.id);
         if !self.pool.member.custodian.is_idle(self.id) {
             return Ok(());
         }
         match self.detach().await {
-            Ok(()) => self.pool.with_activity(self.id, |activity| activity.used = None),
+            Ok(()) => self.pool.with_activity(self.id, |activity| activity.last_attached = None),
             Err(Error::Busy { .. }) => {}
             Err(error) => return Err(error),
         }

@@ -9,8 +9,8 @@ use basalt_storage::{
 
 use crate::SharedPool;
 use crate::claim::Access;
-use crate::commit::Volume;
-use crate::draft::ORIGIN;
+use crate::commit::LockedVolume;
+use crate::draft::ORIGIN_IN_ERRORS;
 use crate::manifest::{Manifest, State};
 use crate::records::Record;
 
@@ -18,7 +18,7 @@ impl SharedPool {
     /// Returns the record of a volume. Unless a claim is due, this waits neither for the storage nor for other calls.
     pub(crate) async fn current_record(&self, id: VolumeId) -> Result<Option<Record>, Error> {
         if self.required_claim(id, Access::Read).is_some() {
-            self.enter(id, Access::Read).await?;
+            self.lock_and_claim(id, Access::Read).await?;
         }
         Ok(self.records.get(id))
     }
@@ -29,7 +29,7 @@ impl SharedPool {
     }
 }
 
-impl Volume<'_> {
+impl LockedVolume<'_> {
     /// Grows a disk in place, even under a running guest.
     async fn grow_disk(&self, manifest: Manifest, size: u64) -> Result<(), Error> {
         let backend = &*self.pool.backend;
@@ -45,7 +45,7 @@ impl Volume<'_> {
                 let file = std::fs::File::options().write(true).open(device)?;
                 if file.metadata()?.len() < size { file.set_len(size) } else { Ok(()) }
             };
-            self.blocking("grow disk", grow).await?;
+            self.run_blocking("grow disk", grow).await?;
             export.extend_partition_table(size).await?;
         } else {
             // An interrupted call may have left an export.
@@ -54,7 +54,7 @@ impl Volume<'_> {
             backend.grow_image(image, size).await?;
             // A running guest moves its backup partition table itself.
             if is_unused {
-                let extended = match self.export_recorded(image, &[]).await {
+                let extended = match self.export_and_record_client(image, &[]).await {
                     Ok(()) => export.extend_partition_table(size).await,
                     failed => failed,
                 };
@@ -78,75 +78,82 @@ impl Volume<'_> {
             }
             detached => detached?,
         }
-        let mut draft = self.draft(manifest.content);
+        let mut draft = self.new_draft(manifest.content);
         self.clone_into(&mut draft, Point::Now).await?;
-        draft.fit(size).await?;
+        draft.resize_with_content(size).await?;
         let current = draft.seal().await?;
-        self.replace(draft, Manifest { current, ..manifest }).await.map(drop)
+        self.commit_draft(draft, Manifest { current, ..manifest }).await.map(drop)
     }
 }
 
 #[async_trait]
 impl Volumes for SharedPool {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        Ok(self.records.all().into_iter().filter_map(|id| Some(self.records.get(id)?.found(id))).collect())
+        Ok(self
+            .records
+            .volume_ids()
+            .into_iter()
+            .filter_map(|id| Some(self.records.get(id)?.to_found_volume(id)))
+            .collect())
     }
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
         let record = match self.current_record(id).await? {
             // A volume can be deleted before this member has ever used it, so check the register.
             None if self.member.custodian.custody(id) == Custody::Delete => {
-                (!self.register(id).keys().await?.is_empty()).then(Record::default)
+                (!self.register(id).list_keys().await?.is_empty()).then(Record::default)
             }
             record => record,
         };
-        Ok(record.map(|record| record.found(id)))
+        Ok(record.map(|record| record.to_found_volume(id)))
     }
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
-        let mut build = match self.begin(volume).await? {
+        let mut build = match self.begin_build(volume).await? {
             Ok(build) => build,
             Err(attached) => return Ok(attached),
         };
         match origin {
             Origin::Empty => {
-                let least = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
-                build.empty(volume.size.or(least)).await?;
-                build.fit(0, ORIGIN).await?;
+                let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
+                build.reset_to_empty(volume.size.or(default_size)).await?;
+                build.fit(0, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {
                 self.clone_image(fingerprint, &mut build.draft).await?;
                 build.fit(disk::DEFAULT_SIZE, &format!("image {fingerprint}")).await?;
             }
         }
-        build.install().await
+        build.commit_as_content().await
     }
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
-        let volume = self.enter(id, Access::Open).await?;
+        let volume = self.lock_and_claim(id, Access::Open).await?;
         if volume.record().manifest.is_none() { Ok(None) } else { volume.attach().await.map(Some) }
     }
 
-    fn limits_files(&self) -> bool {
+    fn can_limit_files(&self) -> bool {
         true
     }
 
-    fn formats_files(&self) -> bool {
+    fn has_file_system_per_volume(&self) -> bool {
         true
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         // Return early without a claim if the size is unchanged: every start calls this, even on the target of an
         // uncommitted live migration.
-        let found = self.current_manifest(id).await?;
-        let is_new = |size: &u64| found.content == Content::Iso || disk::rounded(*size) != found.current.size;
+        let current = self.current_manifest(id).await?;
+        let is_new = |size: &u64| current.content == Content::Iso || disk::aligned_size(*size) != current.current.size;
         let Some(size) = size.filter(is_new) else { return Ok(()) };
-        let volume = self.enter(id, Access::Change).await?;
+        let volume = self.lock_and_claim(id, Access::Change).await?;
         let manifest = volume.manifest()?;
-        let rounded = disk::rounded(size);
+        let rounded = disk::aligned_size(size);
         match manifest.content {
             Content::Iso => disk::grow(volume.attach().await?.volume(), size),
-            Content::Block if rounded < manifest.current.size => Err(disk::cannot_shrink(manifest.current.size, size)),
+            Content::Block if rounded < manifest.current.size => {
+                Err(disk::cannot_shrink_error(manifest.current.size, size))
+            }
             Content::Block => volume.grow_disk(manifest, rounded).await,
             Content::Files => volume.resize_files(manifest, rounded).await,
         }
@@ -160,23 +167,23 @@ impl Volumes for SharedPool {
         let State { image, size, .. } = self.current_manifest(id).await?.current;
         let export = self.export(id);
         if export.is_mounted() {
-            let directory = export.volume;
-            return Ok(self.backend.blocking("measure volume", move || filesystem::space(&directory)).await?.used);
+            let directory = export.volume_directory;
+            return Ok(self.backend.run_blocking("measure volume", move || filesystem::space(&directory)).await?.used);
         }
-        if let Some(bytes) = self.known_usage(id, &image) {
+        if let Some(bytes) = self.cached_usage(id, &image) {
             return Ok(bytes);
         }
         let bytes = self.backend.image_usage(&image).await?.min(size);
-        self.note_usage(id, image, bytes);
+        self.cache_usage(id, image, bytes);
         Ok(bytes)
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        self.measure().await
+        self.measure_space().await
     }
 
     /// Images and disks of unknown size are staged in the pool's local directory.
-    fn on_state_disk(&self) -> Option<&std::path::Path> {
+    fn directory_on_state_disk(&self) -> Option<&std::path::Path> {
         Some(&self.base)
     }
 

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::Custody;
 use basalt_model::{Epoch, MemberName, NodeId, PoolName, SnapshotId, VolumeId};
-use basalt_runtime::{CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
+use basalt_runtime::{CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, StreamingCommand};
 use basalt_shared::{Custodian, Member, Settings, SharedPool};
 use basalt_storage::{Attached, Content, Error, NewVolume, Origin, StorageHost, Store};
 use parking_lot::Mutex;
@@ -41,7 +41,13 @@ impl Hosts {
         // All members share one kernel, in which a mapping would outlive the test's Ceph.
         let custodian = script.clone();
         let may_map = false;
-        let member = Member { cluster: Uuid::from_u128(1), node: NodeId(node), custodian, conf, may_map };
+        let member = Member {
+            cluster: Uuid::from_u128(1),
+            node: NodeId(node),
+            custodian,
+            ceph_config_file: conf,
+            may_use_kernel_client: may_map,
+        };
         Host { storage, member, kind: self.kind, config: self.config.clone(), script, runner }
     }
 }
@@ -140,7 +146,7 @@ impl Custodian for Script {
         self.custody.lock().get(&id).copied().unwrap_or(Custody::Discard(Epoch(u64::MAX)))
     }
 
-    async fn confirm(&self, id: VolumeId) -> Result<Custody, Error> {
+    async fn confirm_custody(&self, id: VolumeId) -> Result<Custody, Error> {
         Ok(self.custody(id))
     }
 
@@ -188,11 +194,15 @@ impl CommandRunner for Failing {
         output.unwrap_or(Err(ExecError::Io { program, source: std::io::Error::other("killed") }))
     }
 
-    async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError> {
+    async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         HostRunner.stream(invocation).await
     }
 
-    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<basalt_runtime::Attached, ExecError> {
+    async fn attach(
+        &self,
+        invocation: Invocation,
+        stdio: [OwnedFd; 3],
+    ) -> Result<basalt_runtime::AttachedCommand, ExecError> {
         HostRunner.attach(invocation, stdio).await
     }
 }

@@ -10,7 +10,7 @@ use basalt_model::pool::PoolKind;
 use basalt_model::volume::Custody;
 use basalt_model::{Epoch, SnapshotId};
 use basalt_runtime::chain;
-use basalt_storage::testing::{self, Subject, make_files};
+use basalt_storage::testing::{self, Subject, make_container_volume};
 use basalt_storage::{Accounting, Error, ErrorKind, Origin, Store};
 use uuid::Uuid;
 
@@ -131,7 +131,7 @@ async fn a_file_system_that_a_container_has_is_not_mounted_a_second_time() {
     let bed = Bed::new();
     let id = id();
     let store = bed.host(1).open().await;
-    let root = make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap().path;
+    let root = make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap().path;
     let container = bed.hosts.directory.path().join("container");
     std::fs::create_dir(&container).unwrap();
     nix::mount::mount(Some(&root), &container, None::<&str>, nix::mount::MsFlags::MS_BIND, None::<&str>).unwrap();
@@ -158,7 +158,7 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
         assert!(refusal(bed.host(3).with(&[("source", source)])).await.contains(why), "{source}");
     }
 
-    make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
+    make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
     assert_eq!(bed.host(3).remove().await.unwrap_err().kind(), ErrorKind::Busy);
     let other = bed.host(4);
     let second = other.open().await;
@@ -199,7 +199,7 @@ async fn a_full_pool_recovers_when_snapshots_are_removed_and_guests_restart() {
     ));
     let pool = hosts.host(1).with(&[("source", &mount)]).open_pool().await.unwrap();
     let store = Store::new(pool.clone());
-    let root = make_files(&store, id, Epoch(1), Origin::Empty, Some(256 << 20)).await.unwrap();
+    let root = make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(256 << 20)).await.unwrap();
     let flushed = |name: &str, bytes: usize| {
         std::fs::write(root.path.join(name), vec![7; bytes])?;
         std::fs::File::open(root.path.join(name))?.sync_all()

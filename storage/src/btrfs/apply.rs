@@ -11,10 +11,10 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{FallocateFlags, copy_file_range};
 use rustix::io::Errno;
 
-use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
+use super::stream::{Attribute, Command, Kind, Stream, StreamHeader, malformed_error};
 use crate::confined::{Node, NodeKind, Tree, acl};
 use crate::image::pack::is_unsupported_xattr;
-use crate::shift::Ids;
+use crate::shift::ForeignIdMap;
 use crate::{sparse, transfer};
 
 /// The directory that a stream is applied to.
@@ -24,46 +24,46 @@ pub(crate) struct Target<'a> {
     pub(crate) directory: &'a Path,
     /// An unmodified copy of the parent state. Clone commands may refer to data that the stream has removed or
     /// overwritten.
-    pub(crate) before: Option<&'a Path>,
+    pub(crate) parent_state: Option<&'a Path>,
     /// Whether `directory` is the top of a volume, which keeps its owner and mode and must not receive stamp files.
     pub(crate) is_volume: bool,
 }
 
 /// Applies all commands up to the end mark of a stream.
-pub(crate) fn apply(target: Target<'_>, head: Head, stream: &mut Stream<impl Read>) -> io::Result<()> {
-    let before = target.before.map(Tree::open).transpose()?;
+pub(crate) fn apply(target: Target<'_>, head: StreamHeader, stream: &mut Stream<impl Read>) -> io::Result<()> {
+    let parent_state = target.parent_state.map(Tree::open).transpose()?;
     let tree = Tree::open(target.directory)?;
-    let mut changes = Changes { tree, before, is_volume: target.is_volume, head, written: None };
+    let mut applier = CommandApplier { tree, parent_state, is_volume: target.is_volume, head, open_file: None };
     loop {
         match stream.next_command()? {
             Command { kind: Kind::End, .. } => return Ok(()),
-            command => changes.make(command)?,
+            command => applier.apply_command(command)?,
         }
     }
 }
 
-struct Changes {
+struct CommandApplier {
     tree: Tree,
-    before: Option<Tree>,
+    parent_state: Option<Tree>,
     is_volume: bool,
-    head: Head,
+    head: StreamHeader,
     /// The file that was written last: most commands write to the same one as the command before.
-    written: Option<(PathBuf, File)>,
+    open_file: Option<(PathBuf, File)>,
 }
 
-impl Changes {
-    fn make(&mut self, command: Command<'_>) -> io::Result<()> {
+impl CommandApplier {
+    fn apply_command(&mut self, command: Command<'_>) -> io::Result<()> {
         let path = self.check_not_stamp(command.path(Attribute::Path)?)?;
         let tree = &self.tree;
         match command.kind {
-            Kind::Write => return write(self.file(path)?, command),
+            Kind::Write => return write(self.open_for_write(path)?, command),
             Kind::Flags => Ok(()),
-            Kind::Allocate => return punch(self.file(path)?, command),
-            Kind::Truncate => return self.file(path)?.set_len(command.number(Attribute::Size)?),
+            Kind::Allocate => return punch_hole(self.open_for_write(path)?, command),
+            Kind::Truncate => return self.open_for_write(path)?.set_len(command.number(Attribute::Size)?),
             Kind::Clone => return self.clone_range(path, command),
             Kind::File => tree.create(path, 0o600).map(drop),
             Kind::Directory => tree.mkdir(path, 0o700),
-            Kind::Device => device(tree, path, command),
+            Kind::Device => create_device(tree, path, command),
             Kind::Fifo => tree.mknod(path, NodeKind::Fifo, 0o600, 0),
             Kind::Socket => tree.mknod(path, NodeKind::Socket, 0o600, 0),
             Kind::Symlink => tree.symlink(command.path(Attribute::PathLink)?, path),
@@ -72,14 +72,14 @@ impl Changes {
             Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
             Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
-            Kind::Owner => owner(&tree.node(path)?, command, &Ids::default()),
+            Kind::Owner => set_owner(&tree.node(path)?, command, &ForeignIdMap::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
-            Kind::SetXattr | Kind::RemoveXattr => match xattr(&tree.node(path)?, command)? {
+            Kind::SetXattr | Kind::RemoveXattr => match apply_xattr(&tree.node(path)?, command)? {
                 // The transfer then falls back to sending files, which can drop ACLs.
-                Some(_) => Err(bad("has an ACL that the pool cannot store")),
+                Some(_) => Err(malformed_error("has an ACL that the pool cannot store")),
                 None => Ok(()),
             },
-            Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("restarts before its end")),
+            Kind::Subvolume | Kind::Snapshot | Kind::End => Err(malformed_error("restarts before its end")),
         }?;
         // Remove inherited ACLs. Entries are created in the top directory, which can have a default ACL only in a
         // guest's own subvolume.
@@ -88,37 +88,41 @@ impl Changes {
             tree.node(path)?.remove_acls()?;
         }
         // Close the cached file: its path may refer to another file now.
-        self.written = None;
+        self.open_file = None;
         Ok(())
     }
 
     /// Returns `path`, unless it names a stamp file. Only this host may write the stamps of a volume.
     fn check_not_stamp<'b>(&self, path: &'b Path) -> io::Result<&'b Path> {
-        let is = |stamp: &&str| {
+        let is_stamp = |stamp: &&str| {
             path.components().filter(|part| *part != Component::CurDir).eq(Path::new(stamp).components())
         };
-        if self.is_volume && transfer::STAMPS.iter().any(is) { Err(bad("contains a stamp")) } else { Ok(path) }
+        if self.is_volume && transfer::STAMPS.iter().any(is_stamp) {
+            Err(malformed_error("contains a stamp"))
+        } else {
+            Ok(path)
+        }
     }
 
     /// Opens the regular file at `path` for writing, or returns the cached one.
-    fn file(&mut self, path: &Path) -> io::Result<&File> {
-        let written = match self.written.take().filter(|(written, _)| written == path) {
+    fn open_for_write(&mut self, path: &Path) -> io::Result<&File> {
+        let written = match self.open_file.take().filter(|(written, _)| written == path) {
             Some(written) => written,
             None => (path.to_owned(), self.tree.open_for_write(path)?),
         };
-        Ok(&self.written.insert(written).1)
+        Ok(&self.open_file.insert(written).1)
     }
 
     /// Applies a clone command, which copies a range from a file of the new state or of the parent state.
     fn clone_range(&mut self, path: &Path, command: Command<'_>) -> io::Result<()> {
-        let name = command.uuid(Attribute::CloneUuid)?;
+        let source_uuid = command.uuid(Attribute::CloneUuid)?;
         let source = command.path(Attribute::ClonePath)?;
-        let from = match &self.before {
-            _ if name == self.head.state => self.tree.open_file(source)?,
-            Some(before) if Some(name) == self.head.parent => before.open_file(source)?,
-            Some(_) | None => return Err(bad("shares data with another volume")),
+        let from = match &self.parent_state {
+            _ if source_uuid == self.head.state => self.tree.open_file(source)?,
+            Some(parent_state) if Some(source_uuid) == self.head.parent => parent_state.open_file(source)?,
+            Some(_) | None => return Err(malformed_error("shares data with another volume")),
         };
-        share(&from, self.file(path)?, command)
+        copy_range(&from, self.open_for_write(path)?, command)
     }
 }
 
@@ -129,39 +133,39 @@ pub fn write(file: &File, command: Command<'_>) -> io::Result<()> {
     if !sparse::is_zero(data) {
         return sparse::write_data(file, at, data);
     }
-    sparse::punch(file, at, data.len() as u64)?;
+    sparse::punch_hole(file, at, data.len() as u64)?;
     let end = at.saturating_add(data.len() as u64);
     if file.metadata()?.len() < end { file.set_len(end) } else { Ok(()) }
 }
 
 /// Applies a fallocate command. Only hole punching is supported, as the kernel sends no other mode.
-pub fn punch(file: &File, command: Command<'_>) -> io::Result<()> {
+pub fn punch_hole(file: &File, command: Command<'_>) -> io::Result<()> {
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     if command.value(Attribute::AllocateMode)? != hole.bits().to_le_bytes() {
-        return Err(bad("preallocates space, which is not supported"));
+        return Err(malformed_error("preallocates space, which is not supported"));
     }
-    sparse::punch(file, command.number(Attribute::Offset)?, command.number(Attribute::Size)?)
+    sparse::punch_hole(file, command.number(Attribute::Offset)?, command.number(Attribute::Size)?)
 }
 
 /// Copies the range of a clone command, with a reflink if the file system supports that.
-pub fn share(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
+pub fn copy_range(from: &File, to: &File, command: Command<'_>) -> io::Result<()> {
     let mut read_at = command.number(Attribute::CloneOffset)?;
     let mut write_at = command.number(Attribute::Offset)?;
-    let mut left = command.number(Attribute::CloneLength)?;
-    while left > 0 {
-        let want = usize::try_from(left).unwrap_or(usize::MAX).min(1 << 30);
-        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), want)? {
-            0 => return Err(bad("shares data that is not there")),
-            copied => left = left.saturating_sub(copied as u64),
+    let mut remaining = command.number(Attribute::CloneLength)?;
+    while remaining > 0 {
+        let chunk_bytes = usize::try_from(remaining).unwrap_or(usize::MAX).min(1 << 30);
+        match copy_file_range(from, Some(&mut read_at), to, Some(&mut write_at), chunk_bytes)? {
+            0 => return Err(malformed_error("shares data that is not there")),
+            copied => remaining = remaining.saturating_sub(copied as u64),
         }
     }
     Ok(())
 }
 
 /// Applies a chown command. `ids` translates the IDs that the sending server has shifted.
-pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
+pub fn set_owner(node: &Node, command: Command<'_>, ids: &ForeignIdMap) -> io::Result<()> {
     let id = |attribute| match command.small(attribute)? {
-        u32::MAX => Err(bad("has an invalid owner")),
+        u32::MAX => Err(malformed_error("has an invalid owner")),
         id => Ok(id),
     };
     node.chown(ids.user(id(Attribute::Uid)?), ids.group(id(Attribute::Gid)?))?;
@@ -174,7 +178,7 @@ pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
 
 /// Sets or removes an extended attribute, if it is one that transfers include. For an ACL that the file system cannot
 /// store, returns the mask of the mode bits that are safe to keep.
-pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
+pub fn apply_xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
     let name = command.path(Attribute::XattrName)?.as_os_str();
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
         return Ok(None);
@@ -196,11 +200,11 @@ pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<Option<u32>> {
     }
 }
 
-fn device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
+fn create_device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
     let kind = match command.small(Attribute::Mode)? & 0o170_000 {
         0o020_000 => NodeKind::CharDevice,
         0o060_000 => NodeKind::BlockDevice,
-        _ => return Err(bad("has a device of an unknown type")),
+        _ => return Err(malformed_error("has a device of an unknown type")),
     };
     tree.mknod(path, kind, 0o600, command.number(Attribute::Device)?)
 }
@@ -209,7 +213,7 @@ fn device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
-    use super::super::stream::sample::{ONE, Step, TWO, stream};
+    use super::super::stream::sample::{PARENT_UUID, STATE_UUID, Step, stream};
     use super::{Attribute as A, Kind as C, *};
 
     /// Makes the changes in `directory`, with a copy of the state before.
@@ -217,7 +221,7 @@ mod tests {
         let bytes = stream(true, steps);
         let mut stream = Stream::new(bytes.as_slice());
         let head = stream.begin()?;
-        apply(Target { directory, before: Some(before), is_volume: true }, head, &mut stream)
+        apply(Target { directory, parent_state: Some(before), is_volume: true }, head, &mut stream)
     }
 
     #[test]
@@ -248,7 +252,7 @@ mod tests {
                 &[
                     (A::Path, b"d/f"),
                     (A::Offset, &none),
-                    (A::CloneUuid, TWO.as_bytes()),
+                    (A::CloneUuid, PARENT_UUID.as_bytes()),
                     (A::ClonePath, b"old"),
                     (A::CloneOffset, &none),
                     (A::CloneLength, &three),
@@ -259,7 +263,7 @@ mod tests {
                 &[
                     (A::Path, b"d/f"),
                     (A::Offset, &number(6)),
-                    (A::CloneUuid, ONE.as_bytes()),
+                    (A::CloneUuid, STATE_UUID.as_bytes()),
                     (A::ClonePath, b"d/f"),
                     (A::CloneOffset, &none),
                     (A::CloneLength, &three),
@@ -303,7 +307,7 @@ mod tests {
             let taken: [(A, &[u8]); 6] = [
                 (A::Path, b"f"),
                 (A::Offset, &none),
-                (A::CloneUuid, ONE.as_bytes()),
+                (A::CloneUuid, STATE_UUID.as_bytes()),
                 (A::ClonePath, path),
                 (A::CloneOffset, &none),
                 (A::CloneLength, &[1, 0, 0, 0, 0, 0, 0, 0]),

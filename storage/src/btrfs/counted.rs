@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 
 use super::call::{self, Limit};
-use super::subvolumes::{Pool, Subvolumes};
+use super::subvolumes::{FileSystem, Subvolumes};
 use crate::dir::Limits;
 
 /// The id of the quota tree, and the key types of its items.
@@ -24,27 +24,32 @@ const INCONSISTENT: u64 = 4;
 
 /// The accounted space of a subvolume.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Counted {
+pub(super) struct QgroupUsage {
     /// Referenced bytes, including shared extents.
-    pub(super) all: u64,
+    pub(super) referenced: u64,
     /// Bytes that no other subvolume references.
-    pub(super) own: u64,
+    pub(super) exclusive: u64,
 }
 
-impl Pool {
+impl FileSystem {
     /// Returns the space of a subvolume and its nested subvolumes as of the last commit, or `None` without accounting.
-    pub(super) fn counted(&self, top: u64) -> io::Result<Option<Counted>> {
-        let Some(mut sum) = self.counted_alone(top)? else { return Ok(None) };
-        for nested in self.below(top)? {
-            let Counted { all, own } = self.counted_alone(nested.id)?.unwrap_or_default();
-            sum = Counted { all: sum.all.saturating_add(all), own: sum.own.saturating_add(own) };
+    pub(super) fn tree_usage(&self, top_id: u64) -> io::Result<Option<QgroupUsage>> {
+        let Some(mut sum) = self.subvolume_usage(top_id)? else { return Ok(None) };
+        for nested in self.list_nested(top_id)? {
+            let QgroupUsage { referenced: all, exclusive: own } = self.subvolume_usage(nested.id)?.unwrap_or_default();
+            sum = QgroupUsage {
+                referenced: sum.referenced.saturating_add(all),
+                exclusive: sum.exclusive.saturating_add(own),
+            };
         }
         Ok(Some(sum))
     }
 
-    fn counted_alone(&self, id: u64) -> io::Result<Option<Counted>> {
+    fn subvolume_usage(&self, id: u64) -> io::Result<Option<QgroupUsage>> {
         let item = self.quota_item(USAGE_ITEM, id)?;
-        Ok(item.and_then(|item| Some(Counted { all: call::number(&item, 8)?, own: call::number(&item, 24)? })))
+        Ok(item.and_then(|item| {
+            Some(QgroupUsage { referenced: call::number(&item, 8)?, exclusive: call::number(&item, 24)? })
+        }))
     }
 
     fn limit(&self, id: u64) -> io::Result<Limit> {
@@ -55,8 +60,8 @@ impl Pool {
     }
 
     /// Returns the total limit of a subvolume and its nested subvolumes.
-    fn size(&self, top: u64) -> io::Result<Option<u64>> {
-        self.limit(top).map(|limit| limit.exclusive.or(limit.referenced))
+    fn total_limit(&self, top_id: u64) -> io::Result<Option<u64>> {
+        self.limit(top_id).map(|limit| limit.exclusive.or(limit.referenced))
     }
 
     /// Changes the limit of one subvolume.
@@ -65,17 +70,18 @@ impl Pool {
     }
 
     /// Limits a subvolume and each nested subvolume to the part of `size` that the others do not use.
-    fn distribute_limit(&self, top: u64, size: Option<u64>) -> io::Result<()> {
-        let ids: Vec<u64> = std::iter::once(top).chain(self.below(top)?.iter().map(|nested| nested.id)).collect();
-        let used_bytes = ids.iter().map(|id| Ok(self.counted_alone(*id)?.unwrap_or_default().all));
+    fn distribute_limit(&self, top_id: u64, size: Option<u64>) -> io::Result<()> {
+        let ids: Vec<u64> =
+            std::iter::once(top_id).chain(self.list_nested(top_id)?.iter().map(|nested| nested.id)).collect();
+        let used_bytes = ids.iter().map(|id| Ok(self.subvolume_usage(*id)?.unwrap_or_default().referenced));
         let used_bytes = used_bytes.collect::<io::Result<Vec<u64>>>()?;
         let total = used_bytes.iter().copied().fold(0, u64::saturating_add);
         for (&id, used_bytes) in ids.iter().zip(used_bytes) {
             let referenced = size.map(|size| size.saturating_sub(total - used_bytes));
-            let exclusive = if id == top && ids.len() > 1 { size } else { None };
+            let exclusive = if id == top_id && ids.len() > 1 { size } else { None };
             match self.set_limit(id, Limit { referenced, exclusive }) {
                 // The guest has removed the nested subvolume concurrently.
-                Err(error) if id != top && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if id != top_id && error.kind() == io::ErrorKind::NotFound => {}
                 set => set?,
             }
         }
@@ -83,7 +89,7 @@ impl Pool {
     }
 
     fn quota_item(&self, kind: u32, id: u64) -> io::Result<Option<Vec<u8>>> {
-        match call::items(&self.directory, QUOTA_TREE, 0, kind, id..=id) {
+        match call::search_items(&self.directory, QUOTA_TREE, 0, kind, id..=id) {
             // The quota tree does not exist until accounting is enabled.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             items => Ok(items?.pop().map(|item| item.content)),
@@ -91,46 +97,46 @@ impl Pool {
     }
 }
 
-fn id_of(directory: &Path) -> io::Result<u64> {
-    Ok(call::subvolume(File::open(directory)?)?.id)
+fn subvolume_id(directory: &Path) -> io::Result<u64> {
+    Ok(call::subvolume_info(File::open(directory)?)?.id)
 }
 
 impl Limits for Subvolumes {
     fn used(&self, directory: &Path) -> io::Result<u64> {
-        if let Some(counted) = self.counted(directory)? {
+        if let Some(counted) = self.used_if_accounted(directory)? {
             return Ok(counted);
         }
         tracing::info!(pool = %directory.display(), "btrfs starts space accounting for subvolumes");
-        call::enable_quotas(&self.pool()?.directory)?;
-        Ok(self.counted(directory)?.unwrap_or(0))
+        call::enable_quotas(&self.open_file_system()?.directory)?;
+        Ok(self.used_if_accounted(directory)?.unwrap_or(0))
     }
 
-    fn counted(&self, directory: &Path) -> io::Result<Option<u64>> {
-        Ok(self.pool()?.counted(id_of(directory)?)?.map(|counted| counted.all))
+    fn used_if_accounted(&self, directory: &Path) -> io::Result<Option<u64>> {
+        Ok(self.open_file_system()?.tree_usage(subvolume_id(directory)?)?.map(|counted| counted.referenced))
     }
 
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
-        self.pool()?.size(id_of(directory)?)
+        self.open_file_system()?.total_limit(subvolume_id(directory)?)
     }
 
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let _limits = self.limits.lock();
-        self.pool()?.distribute_limit(id_of(directory)?, bytes)
+        let _limits = self.limits_lock.lock();
+        self.open_file_system()?.distribute_limit(subvolume_id(directory)?, bytes)
     }
 
     fn adjust(&self, volumes: &Path) -> io::Result<()> {
-        let pool = self.pool()?;
+        let pool = self.open_file_system()?;
         let Some(status) = pool.quota_item(STATUS_ITEM, 0)?.and_then(|item| call::number(&item, 16)) else {
             return Ok(());
         };
         let mut is_limited = false;
         for volume in std::fs::read_dir(volumes)? {
-            let _limits = self.limits.lock();
+            let _limits = self.limits_lock.lock();
             // The volume may have been removed concurrently.
-            let Ok(top) = id_of(&volume?.path()) else { continue };
-            if let Some(size) = pool.size(top)? {
+            let Ok(top_id) = subvolume_id(&volume?.path()) else { continue };
+            if let Some(size) = pool.total_limit(top_id)? {
                 is_limited = true;
-                pool.distribute_limit(top, Some(size))?;
+                pool.distribute_limit(top_id, Some(size))?;
             }
         }
         // The kernel stops accounting after the removal of a very large subvolume, for example. Limits are not enforced

@@ -15,7 +15,7 @@ use basalt_runtime::{CommandRunner, Invocation, block_in_place, fs, ignore_missi
 use super::send::BtrfsStreams;
 use super::source::{self, Content, Source};
 use super::subvolumes::Subvolumes;
-use crate::dir::{self, Base, make_directory};
+use crate::dir::{self, PoolBase, make_directory};
 use crate::memory::LocationRecord;
 use crate::{Error, StorageHost, Store, filesystem, loop_file};
 
@@ -34,11 +34,11 @@ pub(crate) async fn open(
     name: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<Store, Error> {
-    let setup = Setup::read(host, name, config)?;
+    let setup = PoolSetup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
-    if !was_mounted && !setup.has_data()? {
+    if !was_mounted && !setup.has_file_system()? {
         setup.location.check_not_lost()?;
-        setup.make().await?;
+        setup.make_file_system().await?;
     }
     setup.mount(was_mounted).await?;
     let store = match dir::open_in(host, name, setup.base()).await {
@@ -46,9 +46,9 @@ pub(crate) async fn open(
         Ok(store) => store,
     };
     if let Err(error) = setup.use_direct_io().await {
-        tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.place);
+        tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.error_context);
     }
-    let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.place);
+    let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.error_context);
     Ok(Store { native: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn update(
     name: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
-    let setup = Setup::read(host, name, config)?;
+    let setup = PoolSetup::read(host, name, config)?;
     if setup.is_mounted()? {
         setup.remount().await.map_err(|error| match error {
             Error::Host { .. } => Error::invalid(keys::pool::BTRFS_MOUNT_OPTIONS.name(), basalt_runtime::chain(&error)),
@@ -70,14 +70,18 @@ pub(crate) async fn update(
 }
 
 /// Transfers an existing pool to this state directory, unless its current owner still uses it.
-pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
-    let setup = Setup::read(host, name, config)?;
+pub(crate) async fn take_over(
+    host: &StorageHost,
+    name: &PoolName,
+    config: &BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let setup = PoolSetup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
-    if !was_mounted && !setup.has_data()? {
-        return Err(Error::not_found(format!("the file system of {}", setup.place)));
+    if !was_mounted && !setup.has_file_system()? {
+        return Err(Error::not_found(format!("the file system of {}", setup.error_context)));
     }
     setup.mount(was_mounted).await?;
-    match dir::take_from(host, name, setup.base()).await {
+    match dir::take_over_from(host, name, setup.base()).await {
         Err(error) => Err(setup.unmount_after_error(was_mounted, error).await),
         Ok(()) => Ok(()),
     }
@@ -89,9 +93,9 @@ pub(crate) async fn remove(
     name: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
-    let setup = Setup::read(host, name, config)?;
+    let setup = PoolSetup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
-    if was_mounted || setup.has_data()? {
+    if was_mounted || setup.has_file_system()? {
         setup.mount(was_mounted).await?;
         if let Err(error) = dir::remove_from(host, name, setup.base()).await {
             return Err(setup.unmount_after_error(was_mounted, error).await);
@@ -99,7 +103,7 @@ pub(crate) async fn remove(
         setup.unmount().await?;
     }
     setup.location.forget()?;
-    setup.remove_files().map_err(|error| setup.io("remove files", error))
+    setup.remove_files().map_err(|error| setup.io_error("remove files", error))
 }
 
 /// The version of the tools, or why this host cannot have such pools.
@@ -107,7 +111,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     if !fs::exists("/dev/btrfs-control") {
         return Err("the kernel does not support btrfs".to_owned());
     }
-    if !filesystem::kernel().is_ok_and(|found| found >= MIN_KERNEL) {
+    if !filesystem::kernel_version().is_ok_and(|found| found >= MIN_KERNEL) {
         return Err(format!("btrfs pools require Linux {}.{}", MIN_KERNEL.0, MIN_KERNEL.1));
     }
     let done = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
@@ -116,7 +120,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
     Ok(version.unwrap_or("btrfs").to_owned())
 }
 
-struct Setup {
+struct PoolSetup {
     source: Source,
     /// The mount point, unless the source is a directory that the operator has mounted.
     directory: PathBuf,
@@ -125,38 +129,43 @@ struct Setup {
     location: LocationRecord,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
-    place: String,
+    error_context: String,
 }
 
-impl Setup {
+impl PoolSetup {
     fn read(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let source = source::read(host, name, config)?;
-        Ok(Setup {
+        Ok(PoolSetup {
             location: LocationRecord::new(host, name, source.path()),
             source,
             directory: host.pool_dir(name),
             options: keys::pool::BTRFS_MOUNT_OPTIONS.text(config).map(str::to_owned),
             runner: host.runner.clone(),
-            place: format!("pool {name}"),
+            error_context: format!("pool {name}"),
         })
     }
 
-    fn io(&self, step: &str, error: io::Error) -> Error {
-        Error::io(&self.place, step, error)
+    fn io_error(&self, step: &str, error: io::Error) -> Error {
+        Error::io(&self.error_context, step, error)
     }
 
     async fn run(&self, step: &str, command: Invocation) -> Result<(), Error> {
         let done = self.runner.run(command.deadline(COMMAND_DEADLINE)).await;
-        done.map(|_| ()).map_err(|error| Error::exec(&self.place, step, error))
+        done.map(|_| ()).map_err(|error| Error::exec(&self.error_context, step, error))
     }
 
-    fn base(&self) -> Base {
-        let (path, own) = match &self.source {
+    fn base(&self) -> PoolBase {
+        let (path, is_own) = match &self.source {
             Source::Directory(path) => (path, false),
             Source::Device(_) => (&self.directory, false),
-            Source::File { own, .. } => (&self.directory, *own),
+            Source::File { own: is_own, .. } => (&self.directory, *is_own),
         };
-        Base { path: path.clone(), own, disk: self.disk().map(Path::to_owned), find: Subvolumes::find }
+        PoolBase {
+            path: path.clone(),
+            is_in_state_dir: is_own,
+            disk: self.disk().map(Path::to_owned),
+            detect_capabilities: Subvolumes::capabilities,
+        }
     }
 
     /// The file or device with the file system, unless the operator has mounted that.
@@ -169,49 +178,51 @@ impl Setup {
 
     fn is_mounted(&self) -> Result<bool, Error> {
         match self.disk() {
-            Some(_) => filesystem::is_mount_point(&self.directory).map_err(|error| self.io("look for mount", error)),
+            Some(_) => {
+                filesystem::is_mount_point(&self.directory).map_err(|error| self.io_error("look for mount", error))
+            }
             None => Ok(true),
         }
     }
 
     /// Whether the file or device holds a file system.
-    fn has_data(&self) -> Result<bool, Error> {
+    fn has_file_system(&self) -> Result<bool, Error> {
         let Some(disk) = self.disk() else { return Ok(true) };
-        match (Content::of(disk).map_err(|error| self.io("look at source", error))?, &self.source) {
+        match (Content::detect(disk).map_err(|error| self.io_error("look at source", error))?, &self.source) {
             (Content::Btrfs, _) => Ok(true),
             (Content::Nothing, _) | (Content::Other, Source::Device(_) | Source::Directory(_)) => Ok(false),
             (Content::Other, Source::File { .. }) => {
                 let why =
                     format!("{} contains no btrfs file system: restore it, or remove it to start over", disk.display());
-                Err(Error::invalid(&self.place, why))
+                Err(Error::invalid(&self.error_context, why))
             }
         }
     }
 
     /// Creates the file system. A loop file is renamed to its final path only once the file system is complete.
-    async fn make(&self) -> Result<(), Error> {
+    async fn make_file_system(&self) -> Result<(), Error> {
         let mkfs = |disk: &Path| Invocation::new("mkfs.btrfs").arg("-q").arg(disk.display().to_string());
-        let (path, size, own) = match &self.source {
+        let (path, size, is_own) = match &self.source {
             Source::Device(device) if !fs::exists(device) => {
                 return Err(Error::not_found(device.display().to_string()));
             }
             // `mkfs.btrfs` refuses a device that has an existing signature.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
             Source::Directory(_) => return Ok(()),
-            Source::File { path, size, own } => (path, *size, *own),
+            Source::File { path, size, own: is_own } => (path, *size, *is_own),
         };
         let new = temporary_path(path);
         let parent = path.parent().unwrap_or(path);
-        let made = if own { make_directory(parent, 0o700) } else { Ok(()) };
-        made.and_then(|()| loop_file::make(&new, size)).map_err(|error| self.io("make file", error))?;
+        let made = if is_own { make_directory(parent, 0o700) } else { Ok(()) };
+        made.and_then(|()| loop_file::create(&new, size)).map_err(|error| self.io_error("make file", error))?;
         if let Err(error) = self.run("make file system", mkfs(&new)).await {
             // If the removal fails, the next attempt truncates the file.
             let _ = fs::remove_file(&new);
             return Err(error);
         }
         let stored = fs::rename(&new, path).and_then(|()| block_in_place(|| File::open(parent)?.sync_all()));
-        stored.map_err(|error| self.io("make file", error))?;
-        tracing::info!(file = %path.display(), "created a btrfs file system for {}", self.place);
+        stored.map_err(|error| self.io_error("make file", error))?;
+        tracing::info!(file = %path.display(), "created a btrfs file system for {}", self.error_context);
         Ok(())
     }
 
@@ -227,11 +238,11 @@ impl Setup {
         let directory = self.directory.display().to_string();
         if is_mounted {
             if let Err(error) = self.remount().await {
-                tracing::warn!(%error, "{} keeps its previous mount options", self.place);
+                tracing::warn!(%error, "{} keeps its previous mount options", self.error_context);
             }
             return Ok(());
         }
-        make_directory(&self.directory, 0o711).map_err(|error| self.io("make directory", error))?;
+        make_directory(&self.directory, 0o711).map_err(|error| self.io_error("make directory", error))?;
         let options = self.options.as_deref().unwrap_or(DEFAULT_MOUNT_OPTIONS);
         let options = match self.source {
             Source::File { .. } => format!("loop,{options}"),
@@ -256,7 +267,7 @@ impl Setup {
     async fn change_loop_devices(&self, step: &str, file: &Path, option: &str) -> Result<(), Error> {
         let find = Invocation::new("losetup").args(["--noheadings", "--output", "NAME", "--associated"]);
         let found = self.runner.run(find.arg(file.display().to_string())).await;
-        let devices = found.map_err(|error| Error::exec(&self.place, "find loop device", error))?.text();
+        let devices = found.map_err(|error| Error::exec(&self.error_context, "find loop device", error))?.text();
         for device in devices.split_whitespace() {
             self.run(step, Invocation::new("losetup").args([option, device])).await?;
         }

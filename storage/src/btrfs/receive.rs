@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
-use basalt_runtime::feed::{self, Feed};
+use basalt_runtime::feed::{self, BlockingReader};
 use basalt_runtime::{fs, spawn_blocking};
 use rustix::fs::renameat;
 use rustix::io::Errno;
@@ -23,8 +23,8 @@ use uuid::Uuid;
 
 use super::apply::{Target, apply};
 use super::call;
-use super::stream::{Head, Stream, bad};
-use super::subvolumes::{Nested, Subvolumes};
+use super::stream::{Stream, StreamHeader, malformed_error};
+use super::subvolumes::{NestedSubvolume, Subvolumes};
 use crate::confined::Tree;
 use crate::dir::{Trees, make_directory};
 use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
@@ -33,23 +33,23 @@ use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
 #[derive(Debug)]
 pub(super) struct BtrfsBuild {
     pub(super) build: Box<dyn Build>,
-    pub(super) trees: Subvolumes,
+    pub(super) subvolumes: Subvolumes,
     /// `pool NAME`, for errors.
-    pub(super) place: String,
+    pub(super) error_context: String,
     /// The UUIDs by which streams may refer to the current state. Empty after it was changed in another way.
-    pub(super) names: Vec<Uuid>,
+    pub(super) state_uuids: Vec<Uuid>,
 }
 
 #[async_trait]
 impl Build for BtrfsBuild {
-    async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
-        self.names.clear();
-        self.build.state(keep, size).await
+    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+        self.state_uuids.clear();
+        self.build.begin_state(keep, size).await
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         self.build.snapshot(id, guid).await?;
-        self.names = vec![guid.0];
+        self.state_uuids = vec![guid.0];
         Ok(())
     }
 
@@ -68,33 +68,36 @@ impl NativeBuild for BtrfsBuild {
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let (chunks, feed) = feed::feed();
+        let (chunks, feed) = feed::blocking_channel();
         // `pump` never returns: it forwards read errors to `fill`.
         let received = tokio::select! {
-            done = self.fill(Stream::new(feed)) => done,
+            done = self.receive_state(Stream::new(feed)) => done,
             never = feed::pump(input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
-        let name = received?;
+        let stream_uuid = received?;
         self.build.snapshot(point, guid).await?;
         // Streams of other servers identify states by their own UUIDs.
-        self.names = vec![guid.0, name];
+        self.state_uuids = vec![guid.0, stream_uuid];
         Ok(())
     }
 }
 
 impl BtrfsBuild {
     /// Builds the next state from a stream. Returns the state's UUID in the stream.
-    async fn fill(&mut self, mut stream: Stream<Feed>) -> Result<Uuid, Error> {
+    async fn receive_state(&mut self, mut stream: Stream<BlockingReader>) -> Result<Uuid, Error> {
         let (head, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
-        let head = head.map_err(|error| refused(&self.place, error))?;
-        if let Some(parent) = head.parent.filter(|parent| !self.names.contains(parent)) {
+        let head = head.map_err(|error| classify_stream_error(&self.error_context, error))?;
+        if let Some(parent) = head.parent.filter(|parent| !self.state_uuids.contains(parent)) {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
-        let attached = self.build.state(head.parent.is_some(), None).await?;
-        let trees = self.trees.clone();
+        let attached = self.build.begin_state(head.parent.is_some(), None).await?;
+        let subvolumes = self.subvolumes.clone();
         let directory = attached.volume().to_owned();
-        let receive = move || Receiver::new(&trees, &directory).and_then(|receiver| receiver.run(head, &mut stream));
-        spawn_blocking("receive volume", receive).await?.map_err(|error| refused(&self.place, error))?;
+        let receive =
+            move || Receiver::new(&subvolumes, &directory).and_then(|receiver| receiver.run(head, &mut stream));
+        spawn_blocking("receive volume", receive)
+            .await?
+            .map_err(|error| classify_stream_error(&self.error_context, error))?;
         match attached.root() {
             Some(root) if !fs::is_dir(&root.path) => {
                 Err(Error::invalid("stream", "does not contain the files of a volume"))
@@ -105,7 +108,7 @@ impl BtrfsBuild {
 }
 
 /// Classifies an error: errors that only a malformed stream can cause become [`Error::Invalid`].
-fn refused(place: &str, error: io::Error) -> Error {
+fn classify_stream_error(error_context: &str, error: io::Error) -> Error {
     const STREAM_ERRORS: [Errno; 13] = [
         Errno::EXIST,
         Errno::FBIG,
@@ -122,102 +125,113 @@ fn refused(place: &str, error: io::Error) -> Error {
         Errno::XDEV,
     ];
     match Errno::from_io_error(&error) {
-        Some(errno) if !STREAM_ERRORS.contains(&errno) => Error::io(place, "receive volume", error),
+        Some(errno) if !STREAM_ERRORS.contains(&errno) => Error::io(error_context, "receive volume", error),
         Some(_) | None => Error::invalid("volume refused", error.to_string()),
     }
 }
 
 /// Makes a state from a stream. Everything here blocks.
 struct Receiver<'a> {
-    trees: &'a Subvolumes,
+    subvolumes: &'a Subvolumes,
     /// The volume's directory, and its parent, which holds the temporary subvolumes.
     volume: &'a Path,
     staging: &'a Path,
 }
 
 impl<'a> Receiver<'a> {
-    fn new(trees: &'a Subvolumes, volume: &'a Path) -> io::Result<Self> {
+    fn new(subvolumes: &'a Subvolumes, volume: &'a Path) -> io::Result<Self> {
         let staging = volume.parent().ok_or(io::ErrorKind::InvalidInput)?;
         make_directory(&staging.join("inner"), 0o700)?;
-        Ok(Receiver { trees, volume, staging })
+        Ok(Receiver { subvolumes, volume, staging })
     }
 
-    fn run(&self, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
-        let mut known = match head.parent {
+    fn run(&self, head: StreamHeader, stream: &mut Stream<BlockingReader>) -> io::Result<()> {
+        let mut moved_aside = match head.parent {
             Some(_) => self.move_nested_aside()?,
             None => Tree::open(self.volume)?.clear().map(|()| HashMap::new())?,
         };
         self.apply(self.volume, true, head, stream)?;
-        let mut number = known.len();
+        let mut number = moved_aside.len();
         let mut read_only = Vec::new();
-        while let Some((frame, head)) = stream.begin_inner()? {
-            let inner = match (known.remove(&frame.path), head.parent) {
+        while let Some((frame, head)) = stream.read_nested_header()? {
+            let inner = match (moved_aside.remove(&frame.path), head.parent) {
                 (Some(inner), Some(_)) => inner,
-                (None, Some(_)) => return Err(bad("changes a subvolume that is not there")),
+                (None, Some(_)) => return Err(malformed_error("changes a subvolume that is not there")),
                 (_, None) => {
-                    let inner = self.inner(number);
+                    let inner = self.staged_subvolume_path(number);
                     number += 1;
-                    self.trees.make(&inner)?;
+                    self.subvolumes.make(&inner)?;
                     inner
                 }
             };
             self.apply(&inner, false, head, stream)?;
             let name = inner.file_name().unwrap_or_default();
-            let place = Path::new(self.volume.file_name().unwrap_or_default()).join(&frame.path);
+            let destination = Path::new(self.volume.file_name().unwrap_or_default()).join(&frame.path);
             let staging = Tree::open(self.staging)?;
-            let holder = staging.node(place.parent().unwrap_or(&place))?;
-            staging.rename(Path::new("inner").join(name), &place)?;
-            holder.set_modified(holder.attributes().modified)?;
-            read_only.extend(frame.read_only.then_some(place));
+            let parent_directory = staging.node(destination.parent().unwrap_or(&destination))?;
+            staging.rename(Path::new("inner").join(name), &destination)?;
+            parent_directory.set_modified(parent_directory.attributes().modified)?;
+            read_only.extend(frame.read_only.then_some(destination));
         }
         // Set the read-only flags last, after nested subvolumes have been moved into their parents.
-        for place in read_only {
-            call::set_read_only(Tree::open(self.staging)?.subtree(place)?.reopen()?, true)?;
+        for destination in read_only {
+            call::set_read_only(Tree::open(self.staging)?.subtree(destination)?.reopen()?, true)?;
         }
-        self.trees.remove(&self.staging.join("inner"))
+        self.subvolumes.remove(&self.staging.join("inner"))
     }
 
-    fn inner(&self, number: usize) -> PathBuf {
+    fn staged_subvolume_path(&self, number: usize) -> PathBuf {
         self.staging.join("inner").join(number.to_string())
     }
 
     /// Applies one stream to a subvolume that has no nested subvolumes.
-    fn apply(&self, directory: &Path, is_volume: bool, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
-        let before = self.staging.join("before");
+    fn apply(
+        &self,
+        directory: &Path,
+        is_volume: bool,
+        head: StreamHeader,
+        stream: &mut Stream<BlockingReader>,
+    ) -> io::Result<()> {
+        let parent_state = self.staging.join("before");
         if head.parent.is_some() {
-            self.trees.copy(directory, &before, &[], &mut |_| {})?;
+            self.subvolumes.copy(directory, &parent_state, &[], &mut |_| {})?;
         }
-        let target = Target { directory, before: head.parent.is_some().then_some(&*before), is_volume };
+        let target = Target { directory, parent_state: head.parent.is_some().then_some(&*parent_state), is_volume };
         apply(target, head, stream)?;
-        self.trees.remove(&before)
+        self.subvolumes.remove(&parent_state)
     }
 
     /// Moves the nested subvolumes out of the volume, because streams neither mention nor expect them. Returns their
     /// new locations by their paths in the volume.
     fn move_nested_aside(&self) -> io::Result<HashMap<PathBuf, PathBuf>> {
-        let pool = self.trees.pool()?;
-        let found = pool.below(call::subvolume(File::open(self.volume)?)?.id)?;
-        let paths = found.iter().map(|nested| path_in(self.volume, &pool.holder(nested)?, nested));
+        let pool = self.subvolumes.open_file_system()?;
+        let found = pool.list_nested(call::subvolume_info(File::open(self.volume)?)?.id)?;
+        let paths =
+            found.iter().map(|nested| path_in_volume(self.volume, &pool.open_parent_directory(nested)?, nested));
         let paths = paths.collect::<io::Result<Vec<_>>>()?;
         let inner = File::open(self.staging.join("inner"))?;
-        let mut places = HashMap::new();
+        let mut locations = HashMap::new();
         for (number, (nested, path)) in found.iter().zip(paths).enumerate() {
             for id in [nested.parent, nested.id] {
-                pool.unlock(id)?;
+                pool.make_writable(id)?;
             }
-            let holder = File::from(pool.holder(nested)?);
-            let modified = holder.metadata()?.modified()?;
-            renameat(&holder, nested.name.as_os_str(), &inner, number.to_string())?;
-            holder.set_modified(modified)?;
-            places.insert(path, self.inner(number));
+            let parent_directory = File::from(pool.open_parent_directory(nested)?);
+            let modified = parent_directory.metadata()?.modified()?;
+            renameat(&parent_directory, nested.name.as_os_str(), &inner, number.to_string())?;
+            parent_directory.set_modified(modified)?;
+            locations.insert(path, self.staged_subvolume_path(number));
         }
-        Ok(places)
+        Ok(locations)
     }
 }
 
 /// The path of a subvolume in a volume.
-pub(super) fn path_in(volume: &Path, holder: &OwnedFd, nested: &Nested) -> io::Result<PathBuf> {
-    let holder = fs::read_link(format!("/proc/self/fd/{}", holder.as_raw_fd()))?;
-    let holder = holder.strip_prefix(fs::canonicalize(volume)?).map_err(io::Error::other)?;
-    Ok(holder.join(&nested.name))
+pub(super) fn path_in_volume(
+    volume: &Path,
+    parent_directory: &OwnedFd,
+    nested: &NestedSubvolume,
+) -> io::Result<PathBuf> {
+    let parent_directory = fs::read_link(format!("/proc/self/fd/{}", parent_directory.as_raw_fd()))?;
+    let parent_directory = parent_directory.strip_prefix(fs::canonicalize(volume)?).map_err(io::Error::other)?;
+    Ok(parent_directory.join(&nested.name))
 }

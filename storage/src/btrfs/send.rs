@@ -19,26 +19,26 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::OnceCell;
 
 use super::call;
-use super::receive::{BtrfsBuild, path_in};
+use super::receive::{BtrfsBuild, path_in_volume};
 use super::stream::Frame;
 use super::subvolumes::Subvolumes;
 use crate::dir::DirStore;
 use crate::{
-    Built, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Snapshots, Streams, TreeView, transfer,
+    BuildStart, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Snapshots, Streams, TreeView, transfer,
 };
 
 /// Longest time for one stream.
 const SEND_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// The streams of one pool.
 #[derive(Debug, Clone)]
 pub(super) struct BtrfsStreams {
     store: DirStore,
-    trees: Subvolumes,
+    subvolumes: Subvolumes,
     runner: Arc<dyn CommandRunner>,
     /// `pool NAME`, for errors.
-    place: String,
+    error_context: String,
     /// Whether the receiver reads version 2, in which a hole takes one command.
     wants_v2: bool,
     /// Whether this host's kernel and `btrfs` can write version 2.
@@ -47,14 +47,21 @@ pub(super) struct BtrfsStreams {
 
 /// A subvolume to send: the volume itself, or a nested subvolume that a guest has created.
 #[derive(Debug)]
-struct Part {
+struct SendPart {
     frame: Frame,
-    copy: PathBuf,
+    snapshot_path: PathBuf,
 }
 
 impl BtrfsStreams {
-    pub(super) fn new(store: DirStore, base: &Path, runner: Arc<dyn CommandRunner>, place: String) -> Self {
-        BtrfsStreams { store, trees: Subvolumes::new(base), runner, place, wants_v2: false, has_v2: Arc::default() }
+    pub(super) fn new(store: DirStore, base: &Path, runner: Arc<dyn CommandRunner>, error_context: String) -> Self {
+        BtrfsStreams {
+            store,
+            subvolumes: Subvolumes::new(base),
+            runner,
+            error_context,
+            wants_v2: false,
+            has_v2: Arc::default(),
+        }
     }
 
     async fn sends_v2(&self) -> bool {
@@ -72,27 +79,33 @@ impl BtrfsStreams {
     }
 
     /// Prepares a snapshot for sending by copying its subvolumes into `directory`. The volume itself is the first part.
-    async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, directory: PathBuf) -> Result<Vec<Part>, Error> {
+    async fn prepare_parts(
+        &self,
+        id: VolumeId,
+        snapshot: SnapshotId,
+        directory: PathBuf,
+    ) -> Result<Vec<SendPart>, Error> {
         let guid = self.guid(id, snapshot).await?;
         let view = self.store.view(id, Point::Snapshot(snapshot)).await?;
-        if view.shifted().is_some() {
+        if view.id_map().is_some() {
             let why = "its owner IDs are shifted and would be transferred that way";
             return Err(Error::unsupported(format!("snapshot {snapshot} as a btrfs stream"), why));
         }
-        let trees = self.trees.clone();
-        let parts = spawn_blocking("prepare stream", move || parts(&trees, &view, guid, &directory)).await?;
-        parts.map_err(|error| Error::io(&self.place, "prepare stream", error))
+        let subvolumes = self.subvolumes.clone();
+        let parts =
+            spawn_blocking("prepare stream", move || snapshot_parts(&subvolumes, &view, guid, &directory)).await?;
+        parts.map_err(|error| Error::io(&self.error_context, "prepare stream", error))
     }
 
-    /// Sends the parts, each incrementally if `earlier` has a part with the same path.
+    /// Sends the parts, each incrementally if `base_parts` has a part with the same path.
     async fn send_parts(
         &self,
-        parts: &[Part],
-        earlier: &[Part],
+        parts: &[SendPart],
+        base_parts: &[SendPart],
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let failed = |error| Error::io(&self.place, "write volume to stream", error);
+        let failed = |error| Error::io(&self.error_context, "write volume to stream", error);
         for part in parts {
             if !part.frame.path.as_os_str().is_empty() {
                 let frame = part.frame.encode().map_err(failed)?;
@@ -103,23 +116,23 @@ impl BtrfsStreams {
             if self.sends_v2().await {
                 command = command.args(["--proto", "2"]);
             }
-            if let Some(earlier) = earlier.iter().find(|earlier| earlier.frame.path == part.frame.path) {
-                command = command.arg("-p").arg(earlier.copy.display().to_string());
+            if let Some(base_parts) = base_parts.iter().find(|base_parts| base_parts.frame.path == part.frame.path) {
+                command = command.arg("-p").arg(base_parts.snapshot_path.display().to_string());
             }
-            let sending = self.runner.stream(command.arg(part.copy.display().to_string())).await;
-            let mut sending = sending.map_err(|error| Error::exec(&self.place, "send", error))?;
+            let sending = self.runner.stream(command.arg(part.snapshot_path.display().to_string())).await;
+            let mut sending = sending.map_err(|error| Error::exec(&self.error_context, "send", error))?;
             if let Some(mut stream) = sending.stdout.take() {
                 // Enlarge the pipe, which by default holds only half a command, so that both ends can run in parallel.
                 // A failure only costs speed.
                 let _ = fcntl(&stream, FcntlArg::F_SETPIPE_SZ(1 << 20));
-                let mut buffer = Vec::with_capacity(BUFFER);
+                let mut buffer = Vec::with_capacity(BUFFER_BYTES);
                 while stream.read_buf(&mut buffer).await.map_err(failed)? > 0 {
                     out.write_all(&buffer).await.map_err(failed)?;
                     progress.add(buffer.len() as u64);
                     buffer.clear();
                 }
             }
-            sending.wait().await.map_err(|error| Error::exec(&self.place, "send", error))?;
+            sending.wait().await.map_err(|error| Error::exec(&self.error_context, "send", error))?;
         }
         out.flush().await.map_err(failed)
     }
@@ -131,7 +144,7 @@ impl Native for BtrfsStreams {
         if self.wants_v2 { "btrfs-2" } else { "btrfs" }
     }
 
-    fn newer(&self) -> Option<Arc<dyn Native>> {
+    fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
         Some(Arc::new(BtrfsStreams { wants_v2: true, ..self.clone() }))
     }
 
@@ -144,12 +157,12 @@ impl Native for BtrfsStreams {
         progress: &Progress,
     ) -> Result<(), Error> {
         let directory = self.store.temp_directory().await?;
-        let earlier = match base {
-            Some(base) => self.prepare(id, base, directory.path.join("earlier")).await?,
+        let base_parts = match base {
+            Some(base) => self.prepare_parts(id, base, directory.path.join("earlier")).await?,
             None => Vec::new(),
         };
-        let parts = self.prepare(id, point, directory.path.join("state")).await?;
-        let sent = self.send_parts(&parts, &earlier, out, progress).await;
+        let parts = self.prepare_parts(id, point, directory.path.join("state")).await?;
+        let sent = self.send_parts(&parts, &base_parts, out, progress).await;
         drop(directory);
         self.store.remove_unused().await?;
         sent
@@ -161,41 +174,46 @@ impl Native for BtrfsStreams {
             None => Vec::new(),
         };
         match self.store.build(to, base).await? {
-            Built::New(build) => {
-                Ok(Box::new(BtrfsBuild { build, trees: self.trees.clone(), place: self.place.clone(), names }))
+            BuildStart::New(build) => Ok(Box::new(BtrfsBuild {
+                build,
+                subvolumes: self.subvolumes.clone(),
+                error_context: self.error_context.clone(),
+                state_uuids: names,
+            })),
+            BuildStart::Already(_) => {
+                Err(Error::Busy { what: format!("volume {}", to.id), why: "it is complete".into() })
             }
-            Built::Already(_) => Err(Error::Busy { what: format!("volume {}", to.id), why: "it is complete".into() }),
         }
     }
 }
 
 /// Snapshots the subvolumes of a state into a new directory, and sets their received UUID to `guid`.
-fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<Part>> {
+fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<SendPart>> {
     std::fs::create_dir(directory)?;
-    let pool = trees.pool()?;
-    let holder = File::open(directory)?;
+    let pool = subvolumes.open_file_system()?;
+    let parent_directory = File::open(directory)?;
     let source = File::open(view.volume())?;
-    let top = call::subvolume(&source)?.id;
+    let top = call::subvolume_info(&source)?.id;
     let mut parts = Vec::new();
     let mut add = |source: File, frame: Frame| -> io::Result<()> {
         let name = parts.len().to_string();
         let copy = directory.join(&name);
-        call::snapshot(source, &holder, OsStr::new(&name))?;
+        call::snapshot(source, &parent_directory, OsStr::new(&name))?;
         if parts.is_empty() {
             remove_stamps(&copy)?;
         }
         let subvolume = File::open(&copy)?;
-        call::set_received(&subvolume, guid.0)?;
+        call::set_received_uuid(&subvolume, guid.0)?;
         // Only read-only subvolumes can be sent.
         call::set_read_only(&subvolume, true)?;
-        parts.push(Part { frame, copy });
+        parts.push(SendPart { frame, snapshot_path: copy });
         Ok(())
     };
     add(source, Frame { path: PathBuf::new(), read_only: false })?;
-    for nested in pool.below(top)? {
-        let source = File::from(pool.top(nested.id)?);
-        let path = path_in(view.volume(), &pool.holder(&nested)?, &nested)?;
-        let read_only = call::subvolume(&source)?.read_only;
+    for nested in pool.list_nested(top)? {
+        let source = File::from(pool.open_subvolume(nested.id)?);
+        let path = path_in_volume(view.volume(), &pool.open_parent_directory(&nested)?, &nested)?;
+        let read_only = call::subvolume_info(&source)?.read_only;
         add(source, Frame { path, read_only })?;
     }
     Ok(parts)

@@ -35,10 +35,10 @@ impl Source {
 
 /// Determines the pool's source from its configuration and from the type of the configured path.
 pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String, String>) -> Result<Source, Error> {
-    let bad = |why: String| Error::invalid(format!("pool {pool}"), why);
+    let invalid_error = |why: String| Error::invalid(format!("pool {pool}"), why);
     let size = loop_file::configured_size(pool, config)?;
     if size.is_some_and(|size| size < MIN_SIZE) {
-        return Err(bad(format!("size must be at least {} MiB for btrfs", MIN_SIZE >> 20)));
+        return Err(invalid_error(format!("size must be at least {} MiB for btrfs", MIN_SIZE >> 20)));
     }
     let Some(source) = keys::pool::SOURCE.text(config) else {
         return Ok(Source::File { path: host.state_dir.join("disks").join(format!("{pool}.btrfs")), size, own: true });
@@ -47,17 +47,19 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
     let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
     let parent = if is_plain { path.parent() } else { None };
     let Some(parent) = parent else {
-        return Err(bad(format!("source {source:?} is not an absolute path to a directory, a device or a file")));
+        return Err(invalid_error(format!(
+            "source {source:?} is not an absolute path to a directory, a device or a file"
+        )));
     };
     let is_btrfs = |directory: &Path| filesystem::is_btrfs(directory).unwrap_or(false);
     match fs::metadata(&path) {
         Ok(found) if found.is_dir() && is_btrfs(&path) => Ok(Source::Directory(path)),
         Ok(found) if found.is_dir() => {
-            Err(bad(format!("the directory {source} is not on btrfs: is its disk mounted?")))
+            Err(invalid_error(format!("the directory {source} is not on btrfs: is its disk mounted?")))
         }
         Ok(found) if found.file_type().is_block_device() => Ok(Source::Device(path)),
         Ok(found) if found.is_file() => Ok(Source::File { path, size, own: false }),
-        Ok(_) => Err(bad(format!("source {source} is neither a directory nor a device nor a file"))),
+        Ok(_) => Err(invalid_error(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
         // Use a directory: a loop file on Btrfs would only be slower.
@@ -67,9 +69,9 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
 }
 
 /// The pools whose file systems are in the default files of a state directory.
-pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
-    let mut found = loop_file::found(state_dir, "btrfs")?;
-    found.retain(|(_, path)| Content::of(path).is_ok_and(|content| content == Content::Btrfs));
+pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
+    let mut found = loop_file::list_files(state_dir, "btrfs")?;
+    found.retain(|(_, path)| Content::detect(path).is_ok_and(|content| content == Content::Btrfs));
     Ok(found.into_iter().map(|(pool, _)| pool).collect())
 }
 
@@ -85,7 +87,7 @@ pub(super) enum Content {
 
 impl Content {
     /// Checks for the magic number of Btrfs, which `mkfs.btrfs` writes last.
-    pub(super) fn of(path: &Path) -> io::Result<Self> {
+    pub(super) fn detect(path: &Path) -> io::Result<Self> {
         block_in_place(|| {
             const MARK: &[u8; 8] = b"_BHRfS_M";
             let file = match File::open(path) {
@@ -96,10 +98,10 @@ impl Content {
             if found.is_file() && found.len() == 0 {
                 return Ok(Content::Nothing);
             }
-            let mut mark = [0; MARK.len()];
-            match file.read_exact_at(&mut mark, (64 << 10) + 64) {
+            let mut magic = [0; MARK.len()];
+            match file.read_exact_at(&mut magic, (64 << 10) + 64) {
                 Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-                Ok(()) if mark == *MARK => Ok(Content::Btrfs),
+                Ok(()) if magic == *MARK => Ok(Content::Btrfs),
                 Ok(()) | Err(_) => Ok(Content::Other),
             }
         })
@@ -155,7 +157,7 @@ mod tests {
     fn contents() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk");
-        let of = || Content::of(&path).unwrap();
+        let of = || Content::detect(&path).unwrap();
         assert_eq!(of(), Content::Nothing);
         let disk = File::create(&path).unwrap();
         assert_eq!(of(), Content::Nothing);

@@ -25,18 +25,18 @@ use uuid::Uuid;
 pub use kind::{Attribute, Kind};
 
 const MAGIC: &[u8; 13] = b"btrfs-stream\0";
-const FRAME: &[u8; 13] = b"basalt-inner\0";
+const FRAME_MAGIC: &[u8; 13] = b"basalt-inner\0";
 /// The newest supported version, which the kernel writes only on request. It adds a command for holes, and its data
 /// attribute has no length field and extends to the end of the command.
 const MAX_VERSION: u32 = 2;
 /// Maximum length of a command, assuming the largest page size.
 const MAX_COMMAND_BYTES: usize = 256 << 10;
 /// Length of a command without attributes, such as the end mark.
-pub const HEAD: usize = 10;
+pub const COMMAND_HEADER_BYTES: usize = 10;
 
 /// The states that the first command of a stream identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
+pub struct StreamHeader {
     /// The state that results from the stream.
     pub state: Uuid,
     /// The parent state of an incremental stream; `None` for a full stream.
@@ -54,8 +54,8 @@ pub(super) struct Frame {
 impl Frame {
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         let path = self.path.as_os_str().as_bytes();
-        let length = u16::try_from(path.len()).map_err(|_| bad("has a subvolume path that is too long"))?;
-        Ok([&FRAME[..], &[u8::from(self.read_only)], &length.to_le_bytes(), path].concat())
+        let length = u16::try_from(path.len()).map_err(|_| malformed_error("has a subvolume path that is too long"))?;
+        Ok([&FRAME_MAGIC[..], &[u8::from(self.read_only)], &length.to_le_bytes(), path].concat())
     }
 }
 
@@ -81,82 +81,86 @@ impl<R: Read> Stream<R> {
     }
 
     /// Reads the beginning of the stream.
-    pub fn begin(&mut self) -> io::Result<Head> {
+    pub fn begin(&mut self) -> io::Result<StreamHeader> {
         let mut magic = [0; MAGIC.len()];
-        self.fill(&mut magic)?;
+        self.read_exact(&mut magic)?;
         if magic != *MAGIC {
-            return Err(bad("is not a btrfs stream"));
+            return Err(malformed_error("is not a btrfs stream"));
         }
         let mut version = [0; 4];
-        self.fill(&mut version)?;
+        self.read_exact(&mut version)?;
         match u32::from_le_bytes(version) {
             known @ 1..=MAX_VERSION => self.version = known,
-            other => return Err(bad(&format!("has version {other}, and the newest supported one is {MAX_VERSION}"))),
+            other => {
+                return Err(malformed_error(&format!(
+                    "has version {other}, and the newest supported one is {MAX_VERSION}"
+                )));
+            }
         }
         let first = self.next_command()?;
         let state = first.uuid(Attribute::Uuid)?;
         match first.kind {
-            Kind::Subvolume => Ok(Head { state, parent: None }),
-            Kind::Snapshot => Ok(Head { state, parent: Some(first.uuid(Attribute::CloneUuid)?) }),
-            other => Err(bad(&format!("begins with {other:?} and does not say what it contains"))),
+            Kind::Subvolume => Ok(StreamHeader { state, parent: None }),
+            Kind::Snapshot => Ok(StreamHeader { state, parent: Some(first.uuid(Attribute::CloneUuid)?) }),
+            other => Err(malformed_error(&format!("begins with {other:?} and does not say what it contains"))),
         }
     }
 
     /// Call after an end mark. Reads the frame and the first command of the next nested subvolume, if there is one.
-    pub(super) fn begin_inner(&mut self) -> io::Result<Option<(Frame, Head)>> {
-        let mut magic = [0; FRAME.len()];
+    pub(super) fn read_nested_header(&mut self) -> io::Result<Option<(Frame, StreamHeader)>> {
+        let mut magic = [0; FRAME_MAGIC.len()];
         let mut head = [0; 3];
         if self.input.read(&mut magic[..1])? == 0 {
             return Ok(None);
         }
-        self.fill(&mut magic[1..])?;
-        if magic != *FRAME {
-            return Err(bad("has trailing data"));
+        self.read_exact(&mut magic[1..])?;
+        if magic != *FRAME_MAGIC {
+            return Err(malformed_error("has trailing data"));
         }
-        self.fill(&mut head)?;
+        self.read_exact(&mut head)?;
         let mut path = vec![0; usize::from(u16::from_le_bytes([head[1], head[2]]))];
-        self.fill(&mut path)?;
+        self.read_exact(&mut path)?;
         let frame = Frame { path: OsString::from_vec(path).into(), read_only: head[0] != 0 };
         Ok(Some((frame, self.begin()?)))
     }
 
     /// Reads the next command.
     pub fn next_command(&mut self) -> io::Result<Command<'_>> {
-        let mut head = [0; HEAD];
-        self.fill(&mut head)?;
+        let mut head = [0; COMMAND_HEADER_BYTES];
+        self.read_exact(&mut head)?;
         let [a, b, c, d, kind @ .., e, f, g, h] = head;
         let length = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
         if length > MAX_COMMAND_BYTES {
-            return Err(bad("has a command that is too long"));
+            return Err(malformed_error("has a command that is too long"));
         }
         let mut attributes = std::mem::take(&mut self.attributes);
         attributes.resize(length, 0);
-        self.fill(&mut attributes)?;
+        self.read_exact(&mut attributes)?;
         self.attributes = attributes;
         head[6..].fill(0);
         if checksum(checksum(0, &head), &self.attributes) != u32::from_le_bytes([e, f, g, h]) {
-            return Err(bad("is damaged"));
+            return Err(malformed_error("is damaged"));
         }
         let kind = u16::from_le_bytes(kind);
         let found = Kind::ALL.iter().find(|known| **known as u16 + 1 == kind);
-        let found = found.ok_or_else(|| bad(&format!("has command {kind}, which is not supported")))?;
+        let found = found.ok_or_else(|| malformed_error(&format!("has command {kind}, which is not supported")))?;
         Ok(Command { kind: *found, version: self.version, attributes: &self.attributes })
     }
 
-    fn fill(&mut self, into: &mut [u8]) -> io::Result<()> {
+    fn read_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
         self.input.read_exact(into).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof if error.get_ref().is_none() => bad("ends too early"),
+            io::ErrorKind::UnexpectedEof if error.get_ref().is_none() => malformed_error("ends too early"),
             _ => error,
         })
     }
 }
 
 impl<'a> Command<'a> {
-    pub fn value(&self, wanted: Attribute) -> io::Result<&'a [u8]> {
+    pub fn value(&self, attribute: Attribute) -> io::Result<&'a [u8]> {
         let mut rest = self.attributes;
         while let [a, b, after @ ..] = rest {
             if self.version > 1 && u16::from_le_bytes([*a, *b]) == Attribute::Data as u16 {
-                if wanted == Attribute::Data {
+                if attribute == Attribute::Data {
                     return Ok(after);
                 }
                 break;
@@ -164,39 +168,40 @@ impl<'a> Command<'a> {
             let [c, d, after @ ..] = after else { break };
             let length = usize::from(u16::from_le_bytes([*c, *d]));
             let Some(value) = after.get(..length) else { break };
-            if u16::from_le_bytes([*a, *b]) == wanted as u16 {
+            if u16::from_le_bytes([*a, *b]) == attribute as u16 {
                 return Ok(value);
             }
             rest = &after[length..];
         }
-        Err(bad(&format!("has a command without {wanted:?}")))
+        Err(malformed_error(&format!("has a command without {attribute:?}")))
     }
 
-    pub(crate) fn path(&self, wanted: Attribute) -> io::Result<&'a Path> {
-        Ok(Path::new(std::ffi::OsStr::from_bytes(self.value(wanted)?)))
+    pub(crate) fn path(&self, attribute: Attribute) -> io::Result<&'a Path> {
+        Ok(Path::new(std::ffi::OsStr::from_bytes(self.value(attribute)?)))
     }
 
-    pub fn number(&self, wanted: Attribute) -> io::Result<u64> {
-        let value = self.value(wanted)?.try_into().map_err(|_| bad("has a number of the wrong length"))?;
+    pub fn number(&self, attribute: Attribute) -> io::Result<u64> {
+        let value =
+            self.value(attribute)?.try_into().map_err(|_| malformed_error("has a number of the wrong length"))?;
         Ok(u64::from_le_bytes(value))
     }
 
     /// Reads a number that must fit into 32 bits, such as an ID or a mode.
-    pub fn small(&self, wanted: Attribute) -> io::Result<u32> {
-        u32::try_from(self.number(wanted)?).map_err(|_| bad("has a number that is too large"))
+    pub fn small(&self, attribute: Attribute) -> io::Result<u32> {
+        u32::try_from(self.number(attribute)?).map_err(|_| malformed_error("has a number that is too large"))
     }
 
-    pub fn uuid(&self, wanted: Attribute) -> io::Result<Uuid> {
-        Uuid::from_slice(self.value(wanted)?).map_err(|_| bad("has a name of the wrong length"))
+    pub fn uuid(&self, attribute: Attribute) -> io::Result<Uuid> {
+        Uuid::from_slice(self.value(attribute)?).map_err(|_| malformed_error("has a name of the wrong length"))
     }
 
     /// Seconds and nanoseconds since 1970.
-    pub fn time(&self, wanted: Attribute) -> io::Result<(i64, u32)> {
-        let found = match self.value(wanted)?.split_first_chunk() {
+    pub fn time(&self, attribute: Attribute) -> io::Result<(i64, u32)> {
+        let found = match self.value(attribute)?.split_first_chunk() {
             Some((seconds, [a, b, c, d])) => (i64::from_le_bytes(*seconds), u32::from_le_bytes([*a, *b, *c, *d])),
-            Some(_) | None => return Err(bad("has a timestamp of the wrong length")),
+            Some(_) | None => return Err(malformed_error("has a timestamp of the wrong length")),
         };
-        if found.1 < 1_000_000_000 { Ok(found) } else { Err(bad("has an invalid timestamp")) }
+        if found.1 < 1_000_000_000 { Ok(found) } else { Err(malformed_error("has an invalid timestamp")) }
     }
 }
 
@@ -220,13 +225,13 @@ fn checksum(sum: u32, bytes: &[u8]) -> u32 {
 }
 
 /// Returns the error for a malformed stream, as opposed to a system error.
-pub fn bad(why: &str) -> io::Error {
+pub fn malformed_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::sample::{ONE, TWO, stream};
+    use super::sample::{PARENT_UUID, STATE_UUID, stream};
     use super::*;
 
     fn changes() -> Vec<u8> {
@@ -239,16 +244,16 @@ mod tests {
         let frame = Frame { path: "rootfs/home".into(), read_only: true };
         let bytes = [changes(), frame.encode().unwrap(), changes()].concat();
         let mut stream = Stream::new(bytes.as_slice());
-        let head = Head { state: ONE, parent: Some(TWO) };
+        let head = StreamHeader { state: STATE_UUID, parent: Some(PARENT_UUID) };
         assert_eq!(stream.begin().unwrap(), head);
         let times = stream.next_command().unwrap();
         assert_eq!((times.kind, times.path(Attribute::Path).unwrap()), (Kind::Times, Path::new("a/b")));
         assert_eq!(times.time(Attribute::Modified).unwrap(), (0x0101_0101_0101_0101, 0x0101_0101));
         assert!(times.number(Attribute::Path).is_err() && times.value(Attribute::Data).is_err());
         assert_eq!(stream.next_command().unwrap().kind, Kind::End);
-        assert_eq!(stream.begin_inner().unwrap(), Some((frame, head)));
+        assert_eq!(stream.read_nested_header().unwrap(), Some((frame, head)));
         while stream.next_command().unwrap().kind != Kind::End {}
-        assert_eq!(stream.begin_inner().unwrap(), None);
+        assert_eq!(stream.read_nested_header().unwrap(), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
-use super::call::{self, Limit, TOP};
+use super::call::{self, Limit, ROOT_INODE};
 use crate::confined::{Node, Tree};
 use crate::dir::{Capabilities, Trees};
 use crate::properties::MAX_SUBVOLUMES;
@@ -35,40 +35,40 @@ const MAX_DIRECTORY_LEVELS: usize = 4;
 pub(super) struct Subvolumes {
     base: PathBuf,
     /// Held while limits change, so that an adjustment does not bring back an earlier size.
-    pub(super) limits: Arc<Mutex<()>>,
+    pub(super) limits_lock: Arc<Mutex<()>>,
 }
 
 impl Subvolumes {
     /// `base` is the pool's directory.
     pub(super) fn new(base: &Path) -> Self {
-        Subvolumes { base: base.to_owned(), limits: Arc::default() }
+        Subvolumes { base: base.to_owned(), limits_lock: Arc::default() }
     }
 
-    pub(super) fn find(base: &Path) -> io::Result<Capabilities> {
+    pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
         let found = Arc::new(Self::new(base));
         Ok(Capabilities { trees: found.clone(), limits: Some(found) })
     }
 
-    pub(super) fn pool(&self) -> io::Result<Pool> {
+    pub(super) fn open_file_system(&self) -> io::Result<FileSystem> {
         match File::open(self.base.join("tmp")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(io::Error::other(format!("its file system is not mounted on {} any more", self.base.display())))
             }
-            opened => Ok(Pool { directory: opened? }),
+            opened => Ok(FileSystem { directory: opened? }),
         }
     }
 }
 
 /// The file system of a pool.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(super) struct FileSystem {
     /// Any directory on the file system.
     pub(super) directory: File,
 }
 
 /// A nested subvolume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Nested {
+pub(super) struct NestedSubvolume {
     pub(super) id: u64,
     /// The id of the parent subvolume, the inode number of the containing directory, and the entry's name.
     pub(super) parent: u64,
@@ -76,14 +76,14 @@ pub(super) struct Nested {
     pub(super) name: OsString,
 }
 
-impl Pool {
+impl FileSystem {
     /// Returns all subvolumes nested in `top` at any depth, parents first.
-    pub(super) fn below(&self, top: u64) -> io::Result<Vec<Nested>> {
+    pub(super) fn list_nested(&self, top: u64) -> io::Result<Vec<NestedSubvolume>> {
         let mut found = Vec::new();
         let mut next = 0;
         let mut parent = top;
         loop {
-            let items = call::items(&self.directory, ROOT_TREE, parent, ROOT_REF, 0..=u64::MAX)?;
+            let items = call::search_items(&self.directory, ROOT_TREE, parent, ROOT_REF, 0..=u64::MAX)?;
             found.extend(items.iter().filter_map(|item| read_reference(parent, item)));
             match found.get(next).map(|nested| nested.id) {
                 Some(id) => {
@@ -96,73 +96,74 @@ impl Pool {
     }
 
     /// The top directory of a subvolume.
-    pub(super) fn top(&self, id: u64) -> io::Result<OwnedFd> {
-        call::open(&self.directory, id, TOP)
+    pub(super) fn open_subvolume(&self, id: u64) -> io::Result<OwnedFd> {
+        call::open_by_inode(&self.directory, id, ROOT_INODE)
     }
 
     /// The directory that holds a subvolume.
-    pub(super) fn holder(&self, nested: &Nested) -> io::Result<OwnedFd> {
-        call::open(&self.directory, nested.parent, nested.directory)
+    pub(super) fn open_parent_directory(&self, nested: &NestedSubvolume) -> io::Result<OwnedFd> {
+        call::open_by_inode(&self.directory, nested.parent, nested.directory)
     }
 
     /// Snapshots a nested subvolume to the same path in `parent`, the copy of its parent. Returns the snapshot's id and
     /// whether the original is read-only, or `None` if the guest has removed or moved the original concurrently.
-    fn copy_nested(&self, nested: &Nested, parent: u64) -> io::Result<Option<(u64, bool)>> {
-        let opened =
-            self.top(nested.id).and_then(|source| Ok((source, self.holder(&Nested { parent, ..nested.clone() })?)));
-        let (source, holder) = match opened {
+    fn copy_nested(&self, nested: &NestedSubvolume, parent: u64) -> io::Result<Option<(u64, bool)>> {
+        let opened = self.open_subvolume(nested.id).and_then(|source| {
+            Ok((source, self.open_parent_directory(&NestedSubvolume { parent, ..nested.clone() })?))
+        });
+        let (source, parent_directory) = match opened {
             Err(error) if is_gone(&error) => return Ok(None),
             opened => opened?,
         };
-        let holder = File::from(holder);
-        let modified = holder.metadata()?.modified()?;
-        Node::of_file(&holder)?.unprotect()?;
-        match unlinkat(&holder, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
+        let parent_directory = File::from(parent_directory);
+        let modified = parent_directory.metadata()?.modified()?;
+        Node::of_file(&parent_directory)?.unprotect()?;
+        match unlinkat(&parent_directory, nested.name.as_os_str(), AtFlags::REMOVEDIR) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(Errno::NOTDIR | Errno::NOTEMPTY) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        call::snapshot(&source, &holder, &nested.name)?;
-        holder.set_modified(modified)?;
+        call::snapshot(&source, &parent_directory, &nested.name)?;
+        parent_directory.set_modified(modified)?;
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let copy = openat(&holder, nested.name.as_os_str(), flags, Mode::empty())?;
-        Ok(Some((call::subvolume(copy)?.id, call::subvolume(source)?.read_only)))
+        let copy = openat(&parent_directory, nested.name.as_os_str(), flags, Mode::empty())?;
+        Ok(Some((call::subvolume_info(copy)?.id, call::subvolume_info(source)?.read_only)))
     }
 
     /// Clears the read-only flag of a subvolume.
-    pub(super) fn unlock(&self, id: u64) -> io::Result<()> {
-        let subvolume = self.top(id)?;
-        if call::subvolume(&subvolume)?.read_only { call::set_read_only(subvolume, false) } else { Ok(()) }
+    pub(super) fn make_writable(&self, id: u64) -> io::Result<()> {
+        let subvolume = self.open_subvolume(id)?;
+        if call::subvolume_info(&subvolume)?.read_only { call::set_read_only(subvolume, false) } else { Ok(()) }
     }
 
     /// Removes a subvolume and all nested subvolumes.
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let top = call::subvolume(File::open(path)?)?.id;
-        let below = self.below(top)?;
-        for nested in below.iter().rev() {
+        let top = call::subvolume_info(File::open(path)?)?.id;
+        let nested_subvolumes = self.list_nested(top)?;
+        for nested in nested_subvolumes.iter().rev() {
             // A subvolume cannot be removed from a parent that has reached its limit.
             self.set_limit(nested.parent, Limit::default())?;
-            self.unlock(nested.parent)?;
-            let holder = File::from(self.holder(nested)?);
-            match self.destroy(&holder, &nested.name, nested.id) {
+            self.make_writable(nested.parent)?;
+            let parent_directory = File::from(self.open_parent_directory(nested)?);
+            match self.destroy(&parent_directory, &nested.name, nested.id) {
                 // The guest has made the subvolume or its directory immutable or append-only.
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
-                    self.unlock(nested.id)?;
-                    Node::of_file(&self.top(nested.id)?.into())?.unprotect()?;
-                    Node::of_file(&holder)?.unprotect()?;
-                    self.destroy(&holder, &nested.name, nested.id)?;
+                    self.make_writable(nested.id)?;
+                    Node::of_file(&self.open_subvolume(nested.id)?.into())?.unprotect()?;
+                    Node::of_file(&parent_directory)?.unprotect()?;
+                    self.destroy(&parent_directory, &nested.name, nested.id)?;
                 }
                 other => other?,
             }
         }
-        let (parent, name) = parts(path)?;
+        let (parent, name) = open_parent(path)?;
         self.destroy(parent, name, top)
     }
 
-    fn destroy(&self, holder: impl AsFd, name: &OsStr, id: u64) -> io::Result<()> {
+    fn destroy(&self, parent_directory: impl AsFd, name: &OsStr, id: u64) -> io::Result<()> {
         // Fails harmlessly if accounting is off, or if the kernel removes quota groups by itself.
         let _ = call::remove_quota_group(&self.directory, id);
-        call::destroy(holder, name)
+        call::destroy(parent_directory, name)
     }
 
     /// Removes the subvolume at `path`, or the subvolumes up to `levels` deep below a plain directory.
@@ -174,7 +175,7 @@ impl Pool {
         if !found.is_dir() || levels == 0 {
             return Ok(());
         }
-        if found.ino() == TOP {
+        if found.ino() == ROOT_INODE {
             return self.remove(path);
         }
         for entry in std::fs::read_dir(path)? {
@@ -186,41 +187,41 @@ impl Pool {
 
 impl Trees for Subvolumes {
     fn make(&self, path: &Path) -> io::Result<()> {
-        let (parent, name) = parts(path)?;
+        let (parent, name) = open_parent(path)?;
         call::create(parent, name)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
     }
 
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], _: &mut dyn FnMut(u64)) -> io::Result<()> {
-        let pool = self.pool()?;
+        let file_system = self.open_file_system()?;
         let source = File::open(from)?;
-        let (parent, name) = parts(to)?;
-        let top = call::subvolume(&source)?.id;
-        let below = pool.below(top)?;
-        if below.len() > MAX_SUBVOLUMES {
+        let (parent, name) = open_parent(to)?;
+        let top = call::subvolume_info(&source)?.id;
+        let nested_subvolumes = file_system.list_nested(top)?;
+        if nested_subvolumes.len() > MAX_SUBVOLUMES {
             return Err(io::Error::other(format!(
                 "it contains {} subvolumes; at most {MAX_SUBVOLUMES} can be copied",
-                below.len()
+                nested_subvolumes.len()
             )));
         }
         call::snapshot(&source, parent, name)?;
-        let copy = call::subvolume(File::open(to)?)?.id;
+        let copy = call::subvolume_info(File::open(to)?)?.id;
         // The copy inherits the original's limit and may be full, which would leave no space for the following changes.
-        pool.set_limit(copy, Limit::default())?;
+        file_system.set_limit(copy, Limit::default())?;
         let mut copies = HashMap::from([(top, copy)]);
         let mut read_only = Vec::new();
-        for nested in below {
+        for nested in nested_subvolumes {
             // The parent was removed concurrently, together with its nested subvolumes.
             let Some(parent) = copies.get(&nested.parent) else { continue };
-            if let Some((copy, was_read_only)) = pool.copy_nested(&nested, *parent)? {
-                pool.set_limit(copy, Limit::default())?;
+            if let Some((copy, was_read_only)) = file_system.copy_nested(&nested, *parent)? {
+                file_system.set_limit(copy, Limit::default())?;
                 copies.insert(nested.id, copy);
                 read_only.extend(was_read_only.then_some(copy));
             }
         }
         // Set the read-only flags last, after nested subvolumes have been created in their parents.
         for copy in read_only {
-            call::set_read_only(pool.top(copy)?, true)?;
+            call::set_read_only(file_system.open_subvolume(copy)?, true)?;
         }
         for name in exclude {
             ignore_missing(std::fs::remove_file(to.join(name)))?;
@@ -228,7 +229,7 @@ impl Trees for Subvolumes {
         Ok(())
     }
 
-    fn copies_at_once(&self) -> bool {
+    fn has_atomic_copies(&self) -> bool {
         true
     }
 
@@ -241,36 +242,36 @@ impl Trees for Subvolumes {
         if !path.try_exists()? {
             return Ok(());
         }
-        self.pool()?.remove_below(path, MAX_DIRECTORY_LEVELS)?;
+        self.open_file_system()?.remove_below(path, MAX_DIRECTORY_LEVELS)?;
         match (path.parent(), path.file_name()) {
-            (Some(parent), Some(name)) => Tree::open(parent)?.forced().remove_all(name),
+            (Some(parent), Some(name)) => Tree::open(parent)?.clearing_protection().remove_all(name),
             (None, _) | (_, None) => Err(io::ErrorKind::InvalidInput.into()),
         }
     }
 
-    fn used(&self, path: &Path) -> io::Result<Option<u64>> {
-        let id = call::subvolume(File::open(path)?)?.id;
-        Ok(self.pool()?.counted(id)?.map(|counted| counted.own))
+    fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
+        let id = call::subvolume_info(File::open(path)?)?.id;
+        Ok(self.open_file_system()?.tree_usage(id)?.map(|counted| counted.exclusive))
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {
         // Fail if the pool is not mounted, instead of measuring the host's file system.
-        self.pool()?;
+        self.open_file_system()?;
         filesystem::space(base)
     }
 }
 
 /// Parses a `struct btrfs_root_ref`: the containing directory, a sequence number, the name's length, and the name.
-fn read_reference(parent: u64, item: &call::Item) -> Option<Nested> {
+fn read_reference(parent: u64, item: &call::Item) -> Option<NestedSubvolume> {
     let directory = call::number(&item.content, 0)?;
     let content = &item.content;
     let length = u16::from_le_bytes(*content.get(16..)?.first_chunk()?);
     let name = content.get(18..18 + usize::from(length))?.to_vec();
-    Some(Nested { id: item.offset, parent, directory, name: OsString::from_vec(name) })
+    Some(NestedSubvolume { id: item.offset, parent, directory, name: OsString::from_vec(name) })
 }
 
 /// Splits a trusted path into its opened parent directory and its file name.
-fn parts(path: &Path) -> io::Result<(File, &OsStr)> {
+fn open_parent(path: &Path) -> io::Result<(File, &OsStr)> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => Ok((File::open(parent)?, name)),
         (None, _) | (_, None) => Err(io::ErrorKind::InvalidInput.into()),
@@ -290,7 +291,7 @@ mod tests {
     fn references() {
         let content = [&7u64.to_le_bytes()[..], &2u64.to_le_bytes(), &4u16.to_le_bytes(), b"home"].concat();
         let item = |content: &[u8]| call::Item { offset: 300, content: content.to_vec() };
-        let expect = Nested { id: 300, parent: 256, directory: 7, name: "home".into() };
+        let expect = NestedSubvolume { id: 300, parent: 256, directory: 7, name: "home".into() };
         assert_eq!(read_reference(256, &item(&content)), Some(expect));
         assert_eq!(read_reference(256, &item(&content[..21])), None);
     }

@@ -18,14 +18,14 @@ use uuid::Uuid;
 
 /// `struct btrfs_ioctl_vol_args`.
 #[repr(C)]
-struct Name {
+struct VolumeArgs {
     unused: i64,
     name: [u8; 4088],
 }
 
 /// `struct btrfs_ioctl_vol_args_v2`.
 #[repr(C)]
-struct Snapshot {
+struct SnapshotArgs {
     source: i64,
     transaction: u64,
     flags: u64,
@@ -35,7 +35,7 @@ struct Snapshot {
 
 /// `struct btrfs_ioctl_get_subvol_info_args`.
 #[repr(C)]
-struct Info {
+struct SubvolumeInfoArgs {
     id: u64,
     name: [u8; 256],
     parent: u64,
@@ -47,7 +47,7 @@ struct Info {
 
 /// `struct btrfs_ioctl_received_subvol_args`.
 #[repr(C)]
-struct Received {
+struct ReceivedArgs {
     uuid: [u8; 16],
     rest: [u64; 23],
 }
@@ -62,7 +62,7 @@ struct Filesystem {
 
 /// `struct btrfs_ioctl_search_args`.
 #[repr(C)]
-struct Search {
+struct SearchArgs {
     tree: u64,
     objects: [u64; 2],
     offsets: [u64; 2],
@@ -70,7 +70,7 @@ struct Search {
     kinds: [u32; 2],
     items: u32,
     unused: [u32; 9],
-    found: [u8; 3992],
+    results: [u8; 3992],
 }
 
 /// `struct btrfs_ioctl_quota_ctl_args`.
@@ -99,65 +99,70 @@ struct QuotaLimit {
 
 /// `struct file_handle`, followed by a Btrfs file handle.
 #[repr(C)]
-struct Handle {
+struct FileHandle {
     length: u32,
     kind: i32,
-    number: u64,
+    inode: u64,
     subvolume: u64,
     generation: u32,
 }
 
-const BTRFS: u8 = 0x94;
-const CREATE: Opcode = opcode::write::<Name>(BTRFS, 14);
-const DESTROY: Opcode = opcode::write::<Name>(BTRFS, 15);
-const SEARCH: Opcode = opcode::read_write::<Search>(BTRFS, 17);
-const SNAPSHOT: Opcode = opcode::write::<Snapshot>(BTRFS, 23);
-const SET_FLAGS: Opcode = opcode::write::<u64>(BTRFS, 26);
-const FILESYSTEM: Opcode = opcode::read::<Filesystem>(BTRFS, 31);
-const SET_RECEIVED: Opcode = opcode::read_write::<Received>(BTRFS, 37);
-const CONTROL_QUOTAS: Opcode = opcode::read_write::<QuotaControl>(BTRFS, 40);
-const CHANGE_GROUP: Opcode = opcode::write::<QuotaGroup>(BTRFS, 42);
-const SET_LIMIT: Opcode = opcode::read::<QuotaLimit>(BTRFS, 43);
-const RECOUNT: Opcode = opcode::write::<[u64; 8]>(BTRFS, 44);
-const AWAIT_QUOTAS: Opcode = opcode::none(BTRFS, 46);
-const INFO: Opcode = opcode::read::<Info>(BTRFS, 60);
+const BTRFS_IOCTL_MAGIC: u8 = 0x94;
+const CREATE: Opcode = opcode::write::<VolumeArgs>(BTRFS_IOCTL_MAGIC, 14);
+const DESTROY: Opcode = opcode::write::<VolumeArgs>(BTRFS_IOCTL_MAGIC, 15);
+const SEARCH: Opcode = opcode::read_write::<SearchArgs>(BTRFS_IOCTL_MAGIC, 17);
+const SNAPSHOT: Opcode = opcode::write::<SnapshotArgs>(BTRFS_IOCTL_MAGIC, 23);
+const SET_FLAGS: Opcode = opcode::write::<u64>(BTRFS_IOCTL_MAGIC, 26);
+const GET_FILESYSTEM_INFO: Opcode = opcode::read::<Filesystem>(BTRFS_IOCTL_MAGIC, 31);
+const SET_RECEIVED: Opcode = opcode::read_write::<ReceivedArgs>(BTRFS_IOCTL_MAGIC, 37);
+const CONTROL_QUOTAS: Opcode = opcode::read_write::<QuotaControl>(BTRFS_IOCTL_MAGIC, 40);
+const CHANGE_QUOTA_GROUP: Opcode = opcode::write::<QuotaGroup>(BTRFS_IOCTL_MAGIC, 42);
+const SET_LIMIT: Opcode = opcode::read::<QuotaLimit>(BTRFS_IOCTL_MAGIC, 43);
+const RESCAN_QUOTAS: Opcode = opcode::write::<[u64; 8]>(BTRFS_IOCTL_MAGIC, 44);
+const WAIT_FOR_RESCAN: Opcode = opcode::none(BTRFS_IOCTL_MAGIC, 46);
+const GET_SUBVOLUME_INFO: Opcode = opcode::read::<SubvolumeInfoArgs>(BTRFS_IOCTL_MAGIC, 60);
 
 /// The read-only flag of a subvolume, whose value differs between the ioctls that set and read it.
 const SET_READ_ONLY: u64 = 2;
 const IS_READ_ONLY: u64 = 1;
 /// The inode number of the top directory of every subvolume.
-pub const TOP: u64 = 256;
+pub const ROOT_INODE: u64 = 256;
 /// The type and length of a file handle that consists of inode number, subvolume id and generation.
-const HANDLE: i32 = 0x4D;
+const HANDLE_TYPE: i32 = 0x4D;
 const HANDLE_LENGTH: u32 = 20;
 
 /// Makes an empty subvolume.
 pub fn create(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
-    unsafe { ioctl::ioctl(directory, Setter::<CREATE, Name>::new(named(name)?)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<CREATE, VolumeArgs>::new(volume_args(name)?)) }.map_err(io::Error::from)
 }
 
 /// Removes a subvolume that has no nested subvolumes.
 pub fn destroy(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
-    unsafe { ioctl::ioctl(directory, Setter::<DESTROY, Name>::new(named(name)?)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<DESTROY, VolumeArgs>::new(volume_args(name)?)) }.map_err(io::Error::from)
 }
 
 /// Creates a writable snapshot of a subvolume, without its nested subvolumes. The snapshot is durable on return.
 pub fn snapshot(source: impl AsFd, directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     let source = source.as_fd();
-    let wanted =
-        Snapshot { source: source.as_raw_fd().into(), transaction: 0, flags: 0, unused: [0; 4], name: padded(name)? };
+    let args = SnapshotArgs {
+        source: source.as_raw_fd().into(),
+        transaction: 0,
+        flags: 0,
+        unused: [0; 4],
+        name: nul_padded(name)?,
+    };
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args_v2`, whose descriptor stays open until it returns.
-    unsafe { ioctl::ioctl(directory, Setter::<SNAPSHOT, Snapshot>::new(wanted)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<SNAPSHOT, SnapshotArgs>::new(args)) }.map_err(io::Error::from)
 }
 
-fn named(name: &OsStr) -> io::Result<Name> {
-    Ok(Name { unused: 0, name: padded(name)? })
+fn volume_args(name: &OsStr) -> io::Result<VolumeArgs> {
+    Ok(VolumeArgs { unused: 0, name: nul_padded(name)? })
 }
 
 /// Returns a name as a zero-terminated array.
-fn padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
+fn nul_padded<const LENGTH: usize>(name: &OsStr) -> io::Result<[u8; LENGTH]> {
     let mut padded = [0; LENGTH];
     let name = name.as_bytes();
     match padded.get_mut(..name.len()) {
@@ -175,9 +180,9 @@ pub struct Subvolume {
 }
 
 /// The subvolume of an open directory.
-pub fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
+pub fn subvolume_info(directory: impl AsFd) -> io::Result<Subvolume> {
     // SAFETY: this operation writes one `struct btrfs_ioctl_get_subvol_info_args`.
-    let found = unsafe { ioctl::ioctl(directory, Getter::<INFO, Info>::new())? };
+    let found = unsafe { ioctl::ioctl(directory, Getter::<GET_SUBVOLUME_INFO, SubvolumeInfoArgs>::new())? };
     Ok(Subvolume { id: found.id, read_only: found.flags & IS_READ_ONLY != 0 })
 }
 
@@ -185,7 +190,7 @@ pub fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
 pub fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
     let mut found = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_fs_info_args`.
-    unsafe { ioctl::ioctl(file, Updater::<FILESYSTEM, Filesystem>::new(&mut found))? };
+    unsafe { ioctl::ioctl(file, Updater::<GET_FILESYSTEM_INFO, Filesystem>::new(&mut found))? };
     Ok(found.id)
 }
 
@@ -197,15 +202,16 @@ pub fn set_read_only(subvolume: impl AsFd, read_only: bool) -> io::Result<()> {
 }
 
 /// Sets the received UUID of a writable subvolume, by which send streams identify it.
-pub fn set_received(subvolume: impl AsFd, name: Uuid) -> io::Result<()> {
-    let mut received = Received { uuid: name.into_bytes(), rest: [0; 23] };
+pub fn set_received_uuid(subvolume: impl AsFd, received_uuid: Uuid) -> io::Result<()> {
+    let mut received = ReceivedArgs { uuid: received_uuid.into_bytes(), rest: [0; 23] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_received_subvol_args`.
-    unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, Received>::new(&mut received)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, ReceivedArgs>::new(&mut received)) }
+        .map_err(io::Error::from)
 }
 
 /// Opens a directory by subvolume id and inode number. `pool` is any directory of the file system.
-pub fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<OwnedFd> {
-    let mut handle = Handle { length: HANDLE_LENGTH, kind: HANDLE, number, subvolume, generation: 0 };
+pub fn open_by_inode(pool: impl AsFd, subvolume: u64, inode: u64) -> io::Result<OwnedFd> {
+    let mut handle = FileHandle { length: HANDLE_LENGTH, kind: HANDLE_TYPE, inode, subvolume, generation: 0 };
     let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
     // SAFETY: the descriptor stays open until the call returns. The kernel reads `length` bytes after the header of the
     // handle.
@@ -223,7 +229,7 @@ pub struct Item {
 }
 
 /// The items of one kind that belong to an object.
-pub fn items(
+pub fn search_items(
     pool: impl AsFd,
     tree: u64,
     object: u64,
@@ -233,7 +239,7 @@ pub fn items(
     let (mut next, end) = offsets.into_inner();
     let mut items = Vec::new();
     loop {
-        let mut search = Search {
+        let mut search = SearchArgs {
             tree,
             objects: [object; 2],
             offsets: [next, end],
@@ -241,11 +247,11 @@ pub fn items(
             kinds: [kind; 2],
             items: u32::MAX,
             unused: [0; 9],
-            found: [0; 3992],
+            results: [0; 3992],
         };
         // SAFETY: this operation reads and writes one `struct btrfs_ioctl_search_args`.
-        unsafe { ioctl::ioctl(&pool, Updater::<SEARCH, Search>::new(&mut search))? };
-        let found = read_items(&search.found, search.items);
+        unsafe { ioctl::ioctl(&pool, Updater::<SEARCH, SearchArgs>::new(&mut search))? };
+        let found = read_items(&search.results, search.items);
         let last = found.last().map(|item| item.offset);
         items.extend(found);
         match last.and_then(|last| last.checked_add(1)) {
@@ -258,14 +264,14 @@ pub fn items(
 /// Length of the header of a search result: transaction, object, offset, kind, length.
 const SEARCH_HEADER_BYTES: usize = 32;
 
-fn read_items(mut found: &[u8], count: u32) -> Vec<Item> {
+fn read_items(mut results: &[u8], count: u32) -> Vec<Item> {
     let mut items = Vec::new();
     for _ in 0..count {
-        let (Some(offset), Some(length)) = (number(found, 16), found.get(28..SEARCH_HEADER_BYTES)) else { break };
+        let (Some(offset), Some(length)) = (number(results, 16), results.get(28..SEARCH_HEADER_BYTES)) else { break };
         let length = length.iter().rev().fold(0, |length, byte| (length << 8) | usize::from(*byte));
-        let Some(content) = found.get(SEARCH_HEADER_BYTES..SEARCH_HEADER_BYTES + length) else { break };
+        let Some(content) = results.get(SEARCH_HEADER_BYTES..SEARCH_HEADER_BYTES + length) else { break };
         items.push(Item { offset, content: content.to_vec() });
-        found = &found[SEARCH_HEADER_BYTES + length..];
+        results = &results[SEARCH_HEADER_BYTES + length..];
     }
     items
 }
@@ -281,13 +287,13 @@ pub fn enable_quotas(pool: impl AsFd) -> io::Result<()> {
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_quota_ctl_args`.
     unsafe { ioctl::ioctl(&pool, Updater::<CONTROL_QUOTAS, QuotaControl>::new(&mut control))? };
     // SAFETY: this operation takes nothing.
-    unsafe { ioctl::ioctl(&pool, NoArg::<AWAIT_QUOTAS>::new()) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(&pool, NoArg::<WAIT_FOR_RESCAN>::new()) }.map_err(io::Error::from)
 }
 
 /// Starts a rescan of the accounted space in the background.
 pub fn rescan_quotas(pool: impl AsFd) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_quota_rescan_args`, which is eight numbers.
-    unsafe { ioctl::ioctl(pool, Setter::<RECOUNT, [u64; 8]>::new([0; 8])) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(pool, Setter::<RESCAN_QUOTAS, [u64; 8]>::new([0; 8])) }.map_err(io::Error::from)
 }
 
 /// Size limits of a subvolume in bytes. `None` means unlimited.
@@ -311,7 +317,7 @@ pub fn set_limit(pool: impl AsFd, subvolume: u64, limit: Limit) -> io::Result<()
 pub fn remove_quota_group(pool: impl AsFd, subvolume: u64) -> io::Result<()> {
     let group = QuotaGroup { create: 0, id: subvolume };
     // SAFETY: this operation reads one `struct btrfs_ioctl_qgroup_create_args`.
-    unsafe { ioctl::ioctl(pool, Setter::<CHANGE_GROUP, QuotaGroup>::new(group)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(pool, Setter::<CHANGE_QUOTA_GROUP, QuotaGroup>::new(group)) }.map_err(io::Error::from)
 }
 
 #[cfg(test)]
@@ -320,9 +326,12 @@ mod tests {
 
     #[test]
     fn structures_have_the_size_that_the_kernel_expects() {
-        assert_eq!([size_of::<Name>(), size_of::<Snapshot>(), size_of::<Search>()], [4096; 3]);
-        assert_eq!((size_of::<Info>(), size_of::<Received>(), size_of::<QuotaLimit>()), (504, 200, 48));
-        assert_eq!((SEARCH, INFO, SET_RECEIVED), (0xD000_9411, 0x81F8_943C, 0xC0C8_9425));
+        assert_eq!([size_of::<VolumeArgs>(), size_of::<SnapshotArgs>(), size_of::<SearchArgs>()], [4096; 3]);
+        assert_eq!(
+            (size_of::<SubvolumeInfoArgs>(), size_of::<ReceivedArgs>(), size_of::<QuotaLimit>()),
+            (504, 200, 48)
+        );
+        assert_eq!((SEARCH, GET_SUBVOLUME_INFO, SET_RECEIVED), (0xD000_9411, 0x81F8_943C, 0xC0C8_9425));
     }
 
     #[test]

@@ -8,12 +8,12 @@ use uuid::Uuid;
 use crate::btrfs_kernel::call;
 
 /// Describes the faulty devices of the file system that holds `directory`. `None` also if that is not Btrfs.
-pub fn fault(directory: &Path) -> Option<String> {
+pub fn describe_faults(directory: &Path) -> Option<String> {
     let id = Uuid::from_bytes(call::filesystem_id(File::open(directory).ok()?).ok()?);
-    fault_in(Path::new(&format!("/sys/fs/btrfs/{id}/devinfo")))
+    describe_faults_in(Path::new(&format!("/sys/fs/btrfs/{id}/devinfo")))
 }
 
-fn fault_in(devinfo: &Path) -> Option<String> {
+fn describe_faults_in(devinfo: &Path) -> Option<String> {
     let mut devices: Vec<_> = fs::read_dir(devinfo).ok()?.flatten().map(|entry| entry.path()).collect();
     devices.sort();
     let fault = |device: &Path| {
@@ -48,11 +48,11 @@ mod tests {
             fs::create_dir_all(&device).unwrap();
             fs::write(device.join("missing"), format!("{missing}\n")).unwrap();
             fs::write(device.join("error_stats"), format!("write_errs {errors}\nread_errs 0\n")).unwrap();
-            fault_in(devinfo.path()).unwrap_or_default()
+            describe_faults_in(devinfo.path()).unwrap_or_default()
         };
         assert_eq!([set("1", 0, 7), set("1", 0, 0), set("2", 0, 0)], ["", "", ""]);
         assert!(set("2", 0, 7).starts_with("Btrfs device 2 has had errors"));
         assert!(set("2", 1, 7).starts_with("Btrfs device 2 is missing"));
-        assert_eq!(fault(Path::new("/proc")), None);
+        assert_eq!(describe_faults(Path::new("/proc")), None);
     }
 }

@@ -22,16 +22,16 @@ const EXTENT_DATA: u32 = 108;
 /// Inline data is at most one sector.
 const LARGEST_INLINE: u64 = 64 << 10;
 /// Size of the file range whose extents are loaded at a time.
-const WINDOW: u64 = 256 << 20;
+const WINDOW_BYTES: u64 = 256 << 20;
 
 /// The extents of a file that nobody changes.
 #[derive(Debug)]
 pub struct Extents {
     file: File,
     inode: u64,
-    filesystem: [u8; 16],
+    filesystem_id: [u8; 16],
     /// Extents that start before this offset have been loaded.
-    loaded: u64,
+    loaded_up_to: u64,
     pending: VecDeque<Extent>,
 }
 
@@ -63,27 +63,38 @@ impl Extents {
     /// tree.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let file = File::open(path)?;
-        let found = file.metadata()?;
-        if !found.is_file()
+        let metadata = file.metadata()?;
+        if !metadata.is_file()
             || fstatfs(&file)?.filesystem_type() != BTRFS_SUPER_MAGIC
             || ioctl_getflags(&file)?.contains(IFlags::NOCOW)
-            || call::items(&file, OWN_TREE, found.ino(), EXTENT_DATA, 0..=0).is_err()
+            || call::search_items(&file, OWN_TREE, metadata.ino(), EXTENT_DATA, 0..=0).is_err()
         {
             return Ok(None);
         }
         // Unwritten data has no extents, and the number of an uncommitted transaction may be used again after a crash.
         syncfs(&file)?;
         let filesystem = call::filesystem_id(&file)?;
-        Ok(Some(Extents { file, inode: found.ino(), filesystem, loaded: 0, pending: VecDeque::new() }))
+        Ok(Some(Extents {
+            file,
+            inode: metadata.ino(),
+            filesystem_id: filesystem,
+            loaded_up_to: 0,
+            pending: VecDeque::new(),
+        }))
     }
 
     /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
-    pub fn identify(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
-        while self.loaded < end {
-            let items =
-                call::items(&self.file, OWN_TREE, self.inode, EXTENT_DATA, self.loaded..=self.loaded + WINDOW - 1)?;
+    pub fn content_identity(&mut self, Range { start, end }: Range<u64>) -> io::Result<Option<Vec<u8>>> {
+        while self.loaded_up_to < end {
+            let items = call::search_items(
+                &self.file,
+                OWN_TREE,
+                self.inode,
+                EXTENT_DATA,
+                self.loaded_up_to..=self.loaded_up_to + WINDOW_BYTES - 1,
+            )?;
             self.pending.extend(items.iter().filter_map(Extent::parse));
-            self.loaded += WINDOW;
+            self.loaded_up_to += WINDOW_BYTES;
         }
         while self.pending.front().is_some_and(|extent| extent.range.end <= start) {
             self.pending.pop_front();
@@ -94,24 +105,25 @@ impl Extents {
             numbers.extend(identity);
             numbers.extend([range.start.max(start), range.end.min(end)]);
         }
-        Ok(Some(numbers.into_iter().flat_map(u64::to_le_bytes).chain(self.filesystem).collect()))
+        Ok(Some(numbers.into_iter().flat_map(u64::to_le_bytes).chain(self.filesystem_id).collect()))
     }
 }
 
 /// The addresses of the extents of several files, which show what they share through reflinks.
 #[derive(Debug, Default)]
-pub struct Shared(HashSet<u64>);
+pub struct SharedExtents(HashSet<u64>);
 
-impl Shared {
+impl SharedExtents {
     /// Adds a file, and returns how many of its bytes are in extents that were added before. 0 on other file systems.
     pub fn add(&mut self, file: &File) -> io::Result<u64> {
         if fstatfs(file)?.filesystem_type() != BTRFS_SUPER_MAGIC {
             return Ok(0);
         }
-        let items = call::items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
-        let extents = || items.iter().filter_map(Extent::parse).filter_map(|one| Some((one.identity?[1], one.range)));
-        let known = extents().filter(|(address, _)| self.0.contains(address));
-        let shared = known.map(|(_, range)| range.end - range.start).sum();
+        let items = call::search_items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
+        let extents =
+            || items.iter().filter_map(Extent::parse).filter_map(|extent| Some((extent.identity?[1], extent.range)));
+        let repeated = extents().filter(|(address, _)| self.0.contains(address));
+        let shared = repeated.map(|(_, range)| range.end - range.start).sum();
         // Add the addresses only after counting: a partly overwritten file refers to one extent several times.
         self.0.extend(extents().map(|(address, _)| address));
         Ok(shared)

@@ -1,7 +1,7 @@
 //! POSIX ACLs as extended attributes: a version, then entries of tag, permissions and id.
 
 /// The attributes that hold an ACL.
-pub const NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
+pub const XATTR_NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 const VERSION: [u8; 4] = [2, 0, 0, 0];
 const OWNER: u16 = 0x01;
@@ -12,7 +12,7 @@ const MASK: u16 = 0x10;
 const OTHER: u16 = 0x20;
 
 /// The ACL with translated ids; `None` if nothing changes, or if the format is unknown.
-pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
+pub fn remap(value: &[u8], map_id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     let (entries, remainder) = value.strip_prefix(&VERSION)?.as_chunks::<8>();
     if !remainder.is_empty() {
         return None;
@@ -21,7 +21,7 @@ pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
     for entry in entries {
         let tag = u16::from_le_bytes([entry[0], entry[1]]);
         let old = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
-        let new = if tag == USER || tag == GROUP { id(old) } else { old };
+        let new = if tag == USER || tag == GROUP { map_id(old) } else { old };
         out.extend_from_slice(&entry[..4]);
         out.extend_from_slice(&new.to_le_bytes());
     }
@@ -32,23 +32,23 @@ pub fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Option<Vec<u8>> {
 /// access. With an access ACL, the group bits of the mode are the ACL's mask, and a named entry may deny what the group
 /// or others are allowed.
 pub fn mode_limit(name: &[u8], value: &[u8]) -> u32 {
-    if name != NAMES[0].as_bytes() {
+    if name != XATTR_NAMES[0].as_bytes() {
         return 0o7777;
     }
     let entries = value.strip_prefix(&VERSION).unwrap_or_default().as_chunks::<8>().0.iter();
     let rights = |tag: u16| entries.clone().filter(move |entry| entry[..2] == tag.to_le_bytes()).map(|entry| entry[2]);
     let mask = rights(MASK).next().unwrap_or(7);
-    let least = |tag| rights(tag).fold(7, |least, rights| least & rights & mask);
-    let group = rights(OWNING_GROUP).next().unwrap_or(0) & mask & least(USER);
-    0o7700 | (u32::from(group) << 3) | u32::from(least(USER) & least(GROUP))
+    let common_rights = |tag| rights(tag).fold(7, |common_rights, rights| common_rights & rights & mask);
+    let group = rights(OWNING_GROUP).next().unwrap_or(0) & mask & common_rights(USER);
+    0o7700 | (u32::from(group) << 3) | u32::from(common_rights(USER) & common_rights(GROUP))
 }
 
 /// The pax record from which `tar --acls` restores the ACL in an attribute. `None` for any other attribute.
 pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let which = name.strip_prefix(b"system.posix_acl_")?;
+    let acl_type = name.strip_prefix(b"system.posix_acl_")?;
     let line = |entry: &[u8; 8]| {
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
-        let whose = match u16::from_le_bytes([entry[0], entry[1]]) {
+        let qualifier = match u16::from_le_bytes([entry[0], entry[1]]) {
             OWNER => "user:".to_owned(),
             USER => format!("user:{id}"),
             OWNING_GROUP => "group:".to_owned(),
@@ -57,11 +57,11 @@ pub fn pax_record(name: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
             OTHER => "other:".to_owned(),
             _ => return None,
         };
-        let may = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
-        Some(format!("{whose}:{}{}{}\n", may(4, 'r'), may(2, 'w'), may(1, 'x')))
+        let permission = |bit: u8, letter| if entry[2] & bit == 0 { '-' } else { letter };
+        Some(format!("{qualifier}:{}{}{}\n", permission(4, 'r'), permission(2, 'w'), permission(1, 'x')))
     };
     let text: Option<String> = value.strip_prefix(&VERSION)?.as_chunks::<8>().0.iter().map(line).collect();
-    Some(([b"SCHILY.acl.", which].concat(), text?.into_bytes()))
+    Some(([b"SCHILY.acl.", acl_type].concat(), text?.into_bytes()))
 }
 
 /// The attribute for the ACL in a pax record. `None` for any other record, and for an ACL that cannot be parsed.
@@ -69,7 +69,7 @@ pub fn from_pax_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let name = [b"system.posix_acl_", key.strip_prefix(b"SCHILY.acl.")?].concat();
     // LXD and Incus store the binary attribute in the record, and tar programs store the text form.
     let acl = if value.starts_with(&VERSION) { value.to_vec() } else { parse(std::str::from_utf8(value).ok()?)? };
-    NAMES.iter().any(|known| known.as_bytes() == name).then_some((name, acl))
+    XATTR_NAMES.iter().any(|known| known.as_bytes() == name).then_some((name, acl))
 }
 
 /// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that
@@ -90,8 +90,8 @@ fn parse(text: &str) -> Option<Vec<u8>> {
             _ => return None,
         };
         let id = if qualifier.is_empty() { Ok(u32::MAX) } else { id.first().unwrap_or(&qualifier).parse() };
-        let may = |letter, bit: u16| if rights.contains(letter) { bit } else { 0 };
-        entries.extend(id.map(|id| (tag, id, may('r', 4) | may('w', 2) | may('x', 1))));
+        let permission = |letter, bit: u16| if rights.contains(letter) { bit } else { 0 };
+        entries.extend(id.map(|id| (tag, id, permission('r', 4) | permission('w', 2) | permission('x', 1))));
     }
     // The kernel accepts only this order.
     entries.sort_unstable();
@@ -132,7 +132,7 @@ mod tests {
             let entries = [named, (OWNING_GROUP, group), (MASK, mask)];
             let entries = entries.map(|(tag, rights)| [tag.to_le_bytes(), [rights, 0], [0; 2], [0; 2]].concat());
             let acl = [VERSION.to_vec(), entries.concat()].concat();
-            assert_eq!(NAMES.map(|name| mode & mode_limit(name.as_bytes(), &acl)), [left, mode], "{named:?}");
+            assert_eq!(XATTR_NAMES.map(|name| mode & mode_limit(name.as_bytes(), &acl)), [left, mode], "{named:?}");
         }
     }
 

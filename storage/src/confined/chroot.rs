@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{self, AtFlags, Dir, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
-use super::{Attributes, Node, NodeKind, invalid_path};
+use super::{Attributes, Node, NodeKind, invalid_path_error};
 
 /// How often a lookup is repeated while the guest moves directories.
 const MAX_TRIES: usize = 100;
@@ -57,13 +57,13 @@ impl Chroot {
 
     /// The entry at `path`. A symbolic link there is followed, or returned itself.
     pub fn node(&self, path: &Path, follow: bool) -> io::Result<Node> {
-        let last = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
-        Node::open(self.resolve(path, OFlags::PATH | last)?)
+        let follow_flag = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
+        Node::open(self.resolve(path, OFlags::PATH | follow_flag)?)
     }
 
     /// The directory that contains `path`, and the last component of `path`, which is never `.` or `..`.
-    pub fn place(&self, path: &Path) -> io::Result<(Directory, OsString)> {
-        let name = path.file_name().ok_or_else(|| invalid_path("names no entry"))?;
+    pub fn open_parent(&self, path: &Path) -> io::Result<(Directory, OsString)> {
+        let name = path.file_name().ok_or_else(|| invalid_path_error("names no entry"))?;
         let parent = path.parent().unwrap_or(Path::new(""));
         let node = Node::open(self.resolve(parent, OFlags::PATH | OFlags::DIRECTORY)?)?;
         Ok((Directory { node }, name.to_owned()))
@@ -107,9 +107,9 @@ impl Directory {
     /// Creates a directory.
     pub fn mkdir(&self, name: &OsStr, mode: u32) -> io::Result<()> {
         fs::mkdirat(self.node.fd(), name, Mode::from_raw_mode(mode & 0o777))?;
-        let made = self.entry(name)?;
-        match made.attributes().kind {
-            NodeKind::Dir => made.chmod(mode),
+        let created = self.entry(name)?;
+        match created.attributes().kind {
+            NodeKind::Dir => created.chmod(mode),
             // The guest has replaced it already.
             _ => Ok(()),
         }
@@ -126,9 +126,9 @@ impl Directory {
     }
 
     /// Moves an entry to another directory or name.
-    pub fn rename(&self, name: &OsStr, to: &Directory, new: &OsStr, replace: bool) -> io::Result<()> {
+    pub fn rename(&self, name: &OsStr, to: &Directory, new_name: &OsStr, replace: bool) -> io::Result<()> {
         let flags = if replace { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-        Ok(fs::renameat_with(self.node.fd(), name, to.node.fd(), new, flags)?)
+        Ok(fs::renameat_with(self.node.fd(), name, to.node.fd(), new_name, flags)?)
     }
 
     /// Creates a symbolic link.
@@ -136,9 +136,9 @@ impl Directory {
         Ok(fs::symlinkat(target, self.node.fd(), name)?)
     }
 
-    /// Creates `new` in `to` as a hard link to `name`.
-    pub fn hard_link(&self, name: &OsStr, to: &Directory, new: &OsStr) -> io::Result<()> {
-        Ok(fs::linkat(self.node.fd(), name, to.node.fd(), new, AtFlags::empty())?)
+    /// Creates `new_name` in `to` as a hard link to `name`.
+    pub fn hard_link(&self, name: &OsStr, to: &Directory, new_name: &OsStr) -> io::Result<()> {
+        Ok(fs::linkat(self.node.fd(), name, to.node.fd(), new_name, AtFlags::empty())?)
     }
 }
 
@@ -149,7 +149,7 @@ impl Node {
     }
 
     /// The target of a symbolic link.
-    pub fn target(&self) -> io::Result<PathBuf> {
+    pub fn link_target(&self) -> io::Result<PathBuf> {
         let target = fs::readlinkat(self.fd(), "", Vec::new())?;
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
@@ -157,7 +157,7 @@ impl Node {
     /// Opens exactly this regular file.
     pub fn reopen(&self, read: bool, write: bool, append: bool) -> io::Result<File> {
         if self.attributes().kind != NodeKind::File {
-            return Err(invalid_path("does not refer to a regular file"));
+            return Err(invalid_path_error("does not refer to a regular file"));
         }
         let mut flags = match (read, write) {
             (true, true) => OFlags::RDWR,
@@ -194,7 +194,7 @@ impl Node {
 
 impl Listing {
     /// The next entries, at most `count`; none at the end. Entries that vanish meanwhile are left out.
-    pub fn next(&mut self, count: usize) -> io::Result<Vec<(OsString, Attributes)>> {
+    pub fn next_entries(&mut self, count: usize) -> io::Result<Vec<(OsString, Attributes)>> {
         let mut entries = Vec::new();
         while entries.len() < count {
             let Some(entry) = self.dir.read() else { break };

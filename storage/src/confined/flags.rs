@@ -16,7 +16,7 @@ pub const PRESERVED: Flags =
     PROTECTION.union(Flags::NODUMP).union(Flags::NOATIME).union(Flags::SYNC).union(Flags::DIRSYNC);
 
 /// Returns all flags of an open file or directory; `None` if its file system has no flags.
-fn all(file: impl AsFd) -> io::Result<Option<Flags>> {
+fn read_all(file: impl AsFd) -> io::Result<Option<Flags>> {
     match fs::ioctl_getflags(file) {
         Ok(flags) => Ok(Some(flags)),
         Err(Errno::NOTTY | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(None),
@@ -26,18 +26,18 @@ fn all(file: impl AsFd) -> io::Result<Option<Flags>> {
 
 /// Returns the [preserved](PRESERVED) flags of an open file or directory.
 pub fn read(file: impl AsFd) -> io::Result<Flags> {
-    Ok(all(file)?.map_or(Flags::empty(), |flags| flags & PRESERVED))
+    Ok(read_all(file)?.map_or(Flags::empty(), |flags| flags & PRESERVED))
 }
 
 /// Replaces the [preserved](PRESERVED) flags of an open file or directory, as far as its file system has them. Returns
 /// whether it has the wanted [protection](PROTECTION): the other flags are only hints.
-pub fn write(file: impl AsFd, wanted: Flags) -> io::Result<bool> {
-    let needs_no_protection = !wanted.intersects(PROTECTION);
-    let Some(present) = all(&file)? else { return Ok(needs_no_protection) };
+pub fn write(file: impl AsFd, new_flags: Flags) -> io::Result<bool> {
+    let needs_no_protection = !new_flags.intersects(PROTECTION);
+    let Some(current) = read_all(&file)? else { return Ok(needs_no_protection) };
     // ZFS refuses all flags of a call if it lacks one of them.
     for attempt in [PRESERVED, PROTECTION | Flags::NODUMP, PROTECTION] {
-        let flags = present.difference(PRESERVED) | (wanted & attempt);
-        if flags == present {
+        let flags = current.difference(PRESERVED) | (new_flags & attempt);
+        if flags == current {
             return Ok(true);
         }
         match fs::ioctl_setflags(&file, flags) {
@@ -64,14 +64,14 @@ impl Node {
     }
 
     /// See [`write`].
-    pub fn set_flags(&self, wanted: Flags) -> io::Result<bool> {
-        self.descriptor()?.map_or(Ok(true), |descriptor| write(descriptor, wanted))
+    pub fn set_flags(&self, new_flags: Flags) -> io::Result<bool> {
+        self.descriptor()?.map_or(Ok(true), |descriptor| write(descriptor, new_flags))
     }
 
     /// Clears the immutable and append-only flags.
     pub fn unprotect(&self) -> io::Result<()> {
         let Some(descriptor) = self.descriptor()? else { return Ok(()) };
-        match all(&descriptor)? {
+        match read_all(&descriptor)? {
             Some(flags) if flags.intersects(PROTECTION) => {
                 Ok(fs::ioctl_setflags(&descriptor, flags.difference(PROTECTION))?)
             }
@@ -80,15 +80,15 @@ impl Node {
     }
 
     /// Makes a change to this entry. If that is not permitted, clears its protection and tries again.
-    pub fn force<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub fn with_protection_cleared<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match change() {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => self.unprotect().and_then(|()| change()),
             other => other,
         }
     }
 
-    /// Like [`force`](Self::force), but the entry gets its protection back.
-    pub fn despite_protection<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    /// Like [`with_protection_cleared`](Self::force), but the entry gets its protection back.
+    pub fn with_protection_suspended<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match change() {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => {
                 let flags = self.flags()?;

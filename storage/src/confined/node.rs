@@ -42,7 +42,7 @@ pub struct Attributes {
     /// Last modification of the content, in seconds and nanoseconds since 1970.
     pub modified: (i64, u32),
     /// Time of the last status change (ctime), which no user can set.
-    pub changed: (i64, u32),
+    pub status_changed: (i64, u32),
     /// Device number of a device node.
     pub device: u64,
 }
@@ -77,7 +77,7 @@ impl Node {
             links: stat.st_nlink,
             identity: (stat.st_dev, stat.st_ino),
             modified: (stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or(0)),
-            changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
+            status_changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
             device: stat.st_rdev,
         };
         Ok(Node { fd, attributes })

@@ -35,13 +35,13 @@ pub const MAX_DEPTH: usize = 513;
 /// Longest path in a volume: that of a file in the deepest directory, if all names have 255 bytes.
 pub const MAX_PATH: usize = (MAX_DEPTH + 1) * 256;
 /// Maximum number of directories that a removal holds open.
-const MAX_OPEN: usize = 64;
+const MAX_OPEN_DIRECTORIES: usize = 64;
 
 impl Tree {
     /// The entries of a directory, sorted by name.
     pub fn read_dir(&self, path: impl AsRef<Path>) -> io::Result<Vec<Entry>> {
         let dir = self.resolve(path.as_ref(), OFlags::DIRECTORY)?;
-        list(dir.as_fd())
+        list_entries(dir.as_fd())
     }
 
     /// Calls `visit` for every entry, the root (as the empty path) first, and again when it leaves a directory.
@@ -71,7 +71,7 @@ impl Tree {
     pub fn clear(&self) -> io::Result<()> {
         let mut moved = 0;
         loop {
-            let entries = list(self.resolve(Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
+            let entries = list_entries(self.resolve(Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
             if entries.is_empty() {
                 return Ok(());
             }
@@ -107,13 +107,13 @@ impl Tree {
             Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
             other => return other,
         }
-        if depth >= MAX_OPEN {
+        if depth >= MAX_OPEN_DIRECTORIES {
             *moved += 1;
             // Move the directory to the root, where the next pass of `clear` removes it.
             return Ok(fs::renameat(parent, name, &self.root, format!(".basalt-deep-{moved}"))?);
         }
         let dir = resolve_at(parent, Path::new(name), OFlags::DIRECTORY)?;
-        self.remove_each(dir.as_fd(), &list(dir.as_fd())?, depth + 1, moved)?;
+        self.remove_each(dir.as_fd(), &list_entries(dir.as_fd())?, depth + 1, moved)?;
         match fs::unlinkat(parent, name, AtFlags::REMOVEDIR) {
             Err(rustix::io::Errno::NOENT) => Ok(()),
             other => Ok(other?),
@@ -138,7 +138,7 @@ fn descend<E: From<io::Error>>(
     visit: &mut dyn FnMut(&Path, &Node, Visit) -> Result<(), E>,
 ) -> Result<(), E> {
     check_depth(path, depth)?;
-    let entries = list(resolve_at(dir.fd(), Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
+    let entries = list_entries(resolve_at(dir.fd(), Path::new(""), OFlags::DIRECTORY)?.as_fd())?;
     for entry in entries {
         let node = match resolve_at(dir.fd(), Path::new(&entry.name), OFlags::PATH) {
             // The tree of a running guest changes meanwhile.
@@ -156,7 +156,7 @@ fn descend<E: From<io::Error>>(
     Ok(())
 }
 
-fn list(dir: BorrowedFd<'_>) -> io::Result<Vec<Entry>> {
+fn list_entries(dir: BorrowedFd<'_>) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for entry in Dir::read_from(dir)? {
         let entry = entry?;

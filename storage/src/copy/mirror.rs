@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, Stat};
 use rustix::io::Errno;
 
-use super::{Copy, SELINUX_LABEL, copy_attributes, copy_root};
+use super::{SELINUX_LABEL, TreeCopy, copy_attributes, copy_root};
 use crate::cancellation::Cancellation;
 use crate::confined::flags::Flags;
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit, check_depth};
@@ -35,7 +35,7 @@ pub(crate) struct Mirror {
     /// When the source was last synced, by the clock of its file system. A later ctime does not prove that an entry is
     /// unchanged: another change can get the same ctime, and a write to an already dirty mapped page does not update
     /// it.
-    synced: (i64, u32),
+    synced_at: (i64, u32),
 }
 
 /// The parameters of one pass.
@@ -61,7 +61,7 @@ pub(crate) enum Writers {
 #[derive(Debug, Default)]
 struct Directory {
     /// State of the directory's listing and attributes.
-    state: State,
+    state: CopyState,
     /// Everything but directories, sorted by name.
     entries: Vec<Entry>,
     subdirectories: BTreeSet<OsString>,
@@ -70,13 +70,13 @@ struct Directory {
 #[derive(Debug)]
 struct Entry {
     name: OsString,
-    state: State,
+    state: CopyState,
     has_other_names: bool,
 }
 
 /// How the copy of an entry relates to its original.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum CopyState {
     #[default]
     Missing,
     Outdated,
@@ -89,26 +89,26 @@ struct Version {
     changed: (i64, u32),
 }
 
-impl State {
+impl CopyState {
     /// The state of a copy that was just made of an entry with these attributes.
     fn of_copy(original: &Attributes, synced: (i64, u32)) -> Self {
-        let version = Version { identity: original.identity, changed: original.changed };
-        if original.changed < synced { State::Current(version) } else { State::Outdated }
+        let version = Version { identity: original.identity, changed: original.status_changed };
+        if original.status_changed < synced { CopyState::Current(version) } else { CopyState::Outdated }
     }
 
     fn is_current(self) -> bool {
-        matches!(self, State::Current(_))
+        matches!(self, CopyState::Current(_))
     }
 
     /// Marks a current copy as outdated, unless `stat` finds the same version.
-    fn check(&mut self, stat: impl FnOnce() -> Option<Stat>) {
-        let State::Current(version) = *self else { return };
+    fn invalidate_if_changed(&mut self, stat: impl FnOnce() -> Option<Stat>) {
+        let CopyState::Current(version) = *self else { return };
         let found = stat().map(|stat| Version {
             identity: (stat.st_dev, stat.st_ino),
             changed: (stat.st_ctime, u32::try_from(stat.st_ctime_nsec).unwrap_or(0)),
         });
         if found != Some(version) {
-            *self = State::Outdated;
+            *self = CopyState::Outdated;
         }
     }
 }
@@ -123,20 +123,22 @@ impl Directory {
 struct Chunk<'a> {
     path: &'a Path,
     /// State of the directory itself. Set only in its first chunk.
-    state: Option<&'a mut State>,
+    state: Option<&'a mut CopyState>,
     entries: &'a mut [Entry],
 }
 
 impl Chunk<'_> {
     /// Marks changed entries as outdated. An entry that cannot be inspected counts as changed, so that copying it
     /// reports the error.
-    fn check(self, source: &Tree) {
+    fn mark_changed(self, source: &Tree) {
         let directory = source.open_directory(self.path).ok();
         if let Some(state) = self.state {
-            state.check(|| fs::fstat(directory.as_ref()?).ok());
+            state.invalidate_if_changed(|| fs::fstat(directory.as_ref()?).ok());
         }
         for Entry { name, state, .. } in self.entries {
-            state.check(|| fs::statat(directory.as_ref()?, name.as_os_str(), AtFlags::SYMLINK_NOFOLLOW).ok());
+            state.invalidate_if_changed(|| {
+                fs::statat(directory.as_ref()?, name.as_os_str(), AtFlags::SYMLINK_NOFOLLOW).ok()
+            });
         }
     }
 }
@@ -145,18 +147,24 @@ impl Mirror {
     /// Copies what has changed. The first pass must be one with running writers.
     pub(crate) fn update(&mut self, pass: &Pass<'_>) -> io::Result<()> {
         let source = Tree::open(pass.source)?;
-        let target = Tree::open(pass.target)?.forced();
+        let target = Tree::open(pass.target)?.clearing_protection();
         copy_root(&source, &target)?;
         if pass.writers == Writers::Running {
             // `copy_root` has just changed the target, so its ctime is the file system's current time.
-            self.synced = target.stat("")?.changed;
+            self.synced_at = target.stat("")?.status_changed;
             filesystem::sync(pass.source)?;
         }
         self.directories.entry(PathBuf::new()).or_default();
         self.find_changes(&source);
         let changed = self.directories.iter().rev().filter(|(_, directory)| !directory.is_current());
         let mut pending: Vec<PathBuf> = changed.map(|(path, _)| path.clone()).collect();
-        let mut copy = Copy { source: &source, target: &target, linked: self.linked(), reflink: true, exclude: &[] };
+        let mut copy = TreeCopy {
+            source: &source,
+            target: &target,
+            first_links: self.current_hard_links(),
+            can_reflink: true,
+            exclude: &[],
+        };
         while let Some(path) = pending.pop() {
             // The directory may have been removed with its parent.
             let Some(mut directory) = self.directories.remove(&path) else { continue };
@@ -168,8 +176,8 @@ impl Mirror {
                         clear_attributes(&target.node(&path)?)?;
                     }
                     if !directory.state.is_current() {
-                        pending.extend(self.list(pass, &original, &target, &path, &mut directory)?);
-                        directory.state = State::of_copy(node.attributes(), self.synced);
+                        pending.extend(self.update_listing(pass, &original, &target, &path, &mut directory)?);
+                        directory.state = CopyState::of_copy(node.attributes(), self.synced_at);
                     }
                     self.copy_entries(pass, &original, &mut copy, &path, &mut directory)?;
                     if !is_root {
@@ -200,7 +208,7 @@ impl Mirror {
         let next = || queue.lock().next();
         let work = || {
             while let Some(chunk) = next() {
-                chunk.check(source);
+                chunk.mark_changed(source);
             }
         };
         std::thread::scope(|scope| {
@@ -214,11 +222,11 @@ impl Mirror {
 
     /// Returns the path of an up-to-date copy of each file with several hard links. Renaming a directory creates new
     /// paths to such a file without changing the file.
-    fn linked(&self) -> HashMap<(u64, u64), PathBuf> {
+    fn current_hard_links(&self) -> HashMap<(u64, u64), PathBuf> {
         let mut linked = HashMap::new();
         for (path, directory) in &self.directories {
             for entry in directory.entries.iter().filter(|entry| entry.has_other_names) {
-                if let State::Current(version) = entry.state {
+                if let CopyState::Current(version) = entry.state {
                     linked.entry(version.identity).or_insert_with(|| path.join(&entry.name));
                 }
             }
@@ -228,7 +236,7 @@ impl Mirror {
 
     /// Updates a directory's listing from its original, and removes deleted entries from the copy. Returns the new
     /// subdirectories, which are still empty.
-    fn list(
+    fn update_listing(
         &mut self,
         pass: &Pass<'_>,
         original: &Tree,
@@ -242,21 +250,21 @@ impl Mirror {
             listed => listed?,
         };
         let exclude = if path.as_os_str().is_empty() { pass.exclude } else { &[] };
-        let mut former = std::mem::take(&mut directory.entries).into_iter().peekable();
+        let mut old_entries = std::mem::take(&mut directory.entries).into_iter().peekable();
         let mut subdirectories = BTreeSet::new();
         for found in listed.into_iter().filter(|found| !exclude.iter().any(|name| found.name == *name)) {
             if found.is_dir {
                 subdirectories.insert(found.name);
                 continue;
             }
-            while let Some(removed) = former.next_if(|entry| entry.name < found.name) {
+            while let Some(removed) = old_entries.next_if(|entry| entry.name < found.name) {
                 target.remove_all(path.join(removed.name))?;
             }
-            let known = former.next_if(|entry| entry.name == found.name);
-            let new = Entry { name: found.name, state: State::Missing, has_other_names: false };
-            directory.entries.push(known.unwrap_or(new));
+            let old_entry = old_entries.next_if(|entry| entry.name == found.name);
+            let new = Entry { name: found.name, state: CopyState::Missing, has_other_names: false };
+            directory.entries.push(old_entry.unwrap_or(new));
         }
-        for removed in former {
+        for removed in old_entries {
             target.remove_all(path.join(removed.name))?;
         }
         for removed in directory.subdirectories.difference(&subdirectories) {
@@ -288,26 +296,26 @@ impl Mirror {
         &self,
         pass: &Pass<'_>,
         original: &Tree,
-        copy: &mut Copy<'_>,
+        copy: &mut TreeCopy<'_>,
         path: &Path,
         directory: &mut Directory,
     ) -> io::Result<()> {
         for entry in directory.entries.iter_mut().filter(|entry| !entry.state.is_current()) {
             pass.cancellation.check()?;
             let path = path.join(&entry.name);
-            if entry.state == State::Outdated {
+            if entry.state == CopyState::Outdated {
                 copy.target.remove_all(&path)?;
             }
-            entry.state = State::Outdated;
+            entry.state = CopyState::Outdated;
             let node = match original.node(&entry.name) {
                 Ok(node) if node.attributes().kind != NodeKind::Dir => node,
                 Ok(_) => continue,
                 Err(error) if has_vanished(&error) => continue,
                 Err(error) => return Err(error),
             };
-            match copy.entry(&path, &node, Visit::Enter) {
+            match copy.copy_entry(&path, &node, Visit::Enter) {
                 Ok(()) => {
-                    entry.state = State::of_copy(node.attributes(), self.synced);
+                    entry.state = CopyState::of_copy(node.attributes(), self.synced_at);
                     entry.has_other_names = node.attributes().links > 1;
                     pass.progress.add(node.attributes().size);
                 }

@@ -13,7 +13,7 @@ use super::temp::TempDirectory;
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
 use crate::copy::mirror::{Mirror, Pass, Writers};
-use crate::transfer::CHECKSUMS;
+use crate::transfer::CHECKSUMS_FILE;
 use crate::{Attached, Draft, Error, NewVolume, Progress, ROOTFS, Recurrence, Selection, shift};
 
 /// Maximum number of passes while the guests run. Each pass copies what has changed during the previous one.
@@ -23,22 +23,22 @@ const SHORT_PASS: Duration = Duration::from_millis(500);
 /// How long the files of a regular draft are kept for the next one.
 const SPARE_LIFETIME: Duration = Duration::from_secs(3600);
 /// Files that a draft does not mirror. Cached checksums are valid only for the inodes that they were computed from.
-const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS];
+const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS_FILE];
 
 /// The files of a draft.
 #[derive(Debug)]
-struct Files {
+struct DraftFiles {
     directory: TempDirectory,
     mirror: Mirror,
 }
 
-impl Files {
+impl DraftFiles {
     fn path(&self) -> PathBuf {
         self.directory.path.join("volume")
     }
 
     fn move_to(&self, inner: &Inner, to: &Path) -> Result<(), Error> {
-        std::fs::rename(self.path(), to).map_err(|error| inner.failed("move copy into place", error))
+        std::fs::rename(self.path(), to).map_err(|error| inner.io_error("move copy into place", error))
     }
 }
 
@@ -51,7 +51,7 @@ struct DraftCache {
     /// Mirror state of the drafts that have become snapshots.
     snapshots: BTreeMap<(VolumeId, SnapshotId), Mirror>,
     /// Files of the drafts whose snapshots were removed, with the time of the removal.
-    spares: BTreeMap<VolumeId, (Files, Instant)>,
+    spares: BTreeMap<VolumeId, (DraftFiles, Instant)>,
 }
 
 impl RegularDrafts {
@@ -62,9 +62,9 @@ impl RegularDrafts {
 
     /// Releases the spare files and mirror state of a volume.
     pub(super) fn forget(&self, id: VolumeId) {
-        let mut kept = self.0.lock();
-        kept.spares.remove(&id);
-        kept.snapshots.retain(|(volume, _), _| *volume != id);
+        let mut cache = self.0.lock();
+        cache.spares.remove(&id);
+        cache.snapshots.retain(|(volume, _), _| *volume != id);
     }
 }
 
@@ -73,11 +73,11 @@ struct DirDraft {
     store: DirStore,
     id: VolumeId,
     recurrence: Recurrence,
-    files: Files,
+    files: DraftFiles,
 }
 
 impl DirStore {
-    /// See [`Snapshots::draft`](crate::Snapshots::draft).
+    /// See [`Snapshots::begin_draft_copy`](crate::Snapshots::begin_draft_copy).
     pub(super) async fn begin_draft(
         &self,
         id: VolumeId,
@@ -86,12 +86,12 @@ impl DirStore {
     ) -> Result<Option<Box<dyn Draft>>, Error> {
         let progress = progress.clone();
         let begin = move |inner: &Inner, cancellation: &Cancellation| {
-            let begun = inner.draft(id, recurrence, &progress, cancellation);
+            let begun = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
             // After a failure, the draft may have filled the pool.
             inner.remove_unused();
             begun
         };
-        let Some(files) = self.cancellable("copy volume in use", begin).await? else { return Ok(None) };
+        let Some(files) = self.run_cancellable("copy volume in use", begin).await? else { return Ok(None) };
         Ok(Some(Box::new(DirDraft { store: self.clone(), id, recurrence, files })))
     }
 }
@@ -101,9 +101,9 @@ impl Draft for DirDraft {
     async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error> {
         let DirDraft { store, id, recurrence, mut files } = *self;
         let last_pass = move |inner: &Inner, cancellation: &Cancellation| {
-            inner.pass(id, &mut files, Writers::Paused, &Progress::new(), cancellation).map(|()| files)
+            inner.run_mirror_pass(id, &mut files, Writers::Paused, &Progress::new(), cancellation).map(|()| files)
         };
-        let files = store.cancellable("copy last changes", last_pass).await?;
+        let files = store.run_cancellable("copy last changes", last_pass).await?;
         Ok(Box::new(DirDraft { store, id, recurrence, files }))
     }
 
@@ -111,11 +111,11 @@ impl Draft for DirDraft {
         let DirDraft { store, id, recurrence, files } = *self;
         let take = move |inner: &Inner, cancellation: &Cancellation| {
             let mut is_used = false;
-            let taken = inner.take_with(id, snapshot, cancellation, &mut |to| {
+            let taken = inner.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
                 is_used = true;
                 files.move_to(inner, to).map(|()| false)
             });
-            let Files { directory, mirror } = files;
+            let DraftFiles { directory, mirror } = files;
             drop(directory);
             inner.remove_unused();
             if taken.is_ok() && is_used && recurrence == Recurrence::Regular {
@@ -123,7 +123,7 @@ impl Draft for DirDraft {
             }
             taken
         };
-        store.cancellable("take snapshot", take).await
+        store.run_cancellable("take snapshot", take).await
     }
 
     async fn into_volume(
@@ -137,45 +137,45 @@ impl Draft for DirDraft {
         let to = *to;
         let progress = progress.clone();
         let copy = move |inner: &Inner, cancellation: &Cancellation| {
-            let mut content = |place: &Path| files.move_to(inner, place).map(|()| false);
+            let mut content = |directory: &Path| files.move_to(inner, directory).map(|()| false);
             let copied = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut content);
             drop(files);
             inner.remove_unused();
             copied
         };
-        store.cancellable("copy volume", copy).await
+        store.run_cancellable("copy volume", copy).await
     }
 }
 
 impl Inner {
-    fn draft(
+    fn mirror_running_volume(
         &self,
         id: VolumeId,
         recurrence: Recurrence,
         progress: &Progress,
         cancellation: &Cancellation,
-    ) -> Result<Option<Files>, Error> {
-        self.require(id)?;
-        let root = self.volume(id).join(ROOTFS);
-        if self.capabilities.trees.copies_at_once() || !root.is_dir() {
+    ) -> Result<Option<DraftFiles>, Error> {
+        self.require_volume(id)?;
+        let root = self.volume_path(id).join(ROOTFS);
+        if self.capabilities.trees.has_atomic_copies() || !root.is_dir() {
             return Ok(None);
         }
-        shift::recover(&root)?;
+        shift::finish_interrupted(&root)?;
         let spare = match recurrence {
             Recurrence::Once => None,
             Recurrence::Regular => self.regular_drafts.0.lock().spares.remove(&id),
         };
         let mut files = match spare {
             Some((files, _)) => files,
-            None => Files { directory: self.temp_directory()?, mirror: Mirror::default() },
+            None => DraftFiles { directory: self.temp_directory()?, mirror: Mirror::default() },
         };
         if !files.path().exists() {
-            make_directory(&files.path(), 0o700).map_err(|error| self.failed("make directory", error))?;
+            make_directory(&files.path(), 0o700).map_err(|error| self.io_error("make directory", error))?;
         }
         let mut progress = progress.clone();
         for _ in 0..MAX_PASSES {
             let begun = Instant::now();
-            self.pass(id, &mut files, Writers::Running, &progress, cancellation)?;
+            self.run_mirror_pass(id, &mut files, Writers::Running, &progress, cancellation)?;
             if begun.elapsed() < SHORT_PASS {
                 break;
             }
@@ -185,18 +185,18 @@ impl Inner {
         Ok(Some(files))
     }
 
-    fn pass(
+    fn run_mirror_pass(
         &self,
         id: VolumeId,
-        files: &mut Files,
+        files: &mut DraftFiles,
         writers: Writers,
         progress: &Progress,
         cancellation: &Cancellation,
     ) -> Result<(), Error> {
-        let source = self.volume(id);
+        let source = self.volume_path(id);
         let target = files.path();
         let pass = Pass { source: &source, target: &target, exclude: &EXCLUDED, writers, progress, cancellation };
-        files.mirror.update(&pass).map_err(|error| self.failed("copy volume", error))
+        files.mirror.update(&pass).map_err(|error| self.io_error("copy volume", error))
     }
 
     /// If the snapshot was made from a regular draft, moves its files aside for reuse by the next draft.
@@ -204,7 +204,7 @@ impl Inner {
         let Some(mirror) = self.regular_drafts.0.lock().snapshots.remove(&(id, snapshot)) else { return };
         // On failure, the caller removes the snapshot as usual.
         let Ok(temporary) = self.temp_directory() else { return };
-        let files = Files { directory: temporary, mirror };
+        let files = DraftFiles { directory: temporary, mirror };
         if std::fs::rename(directory, files.path()).is_ok() {
             self.regular_drafts.0.lock().spares.insert(id, (files, Instant::now()));
         }

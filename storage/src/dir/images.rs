@@ -11,41 +11,42 @@ use crate::{Error, Images, Progress, filesystem};
 
 #[async_trait]
 impl Images for DirStore {
-    async fn has(&self, fp: &Fingerprint) -> Result<bool, Error> {
-        let path = self.inner.image(fp);
-        self.blocking("find image", move |inner| path.try_exists().map_err(|e| inner.failed("find image", e))).await
+    async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
+        let path = self.inner.image_path(fingerprint);
+        self.run_blocking("find image", move |inner| path.try_exists().map_err(|e| inner.io_error("find image", e)))
+            .await
     }
 
-    async fn ensure(&self, fp: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
-        if self.has(fp).await? {
+    async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
+        if self.has(fingerprint).await? {
             return Ok(());
         }
-        let place = self.inner.place();
+        let error_context = self.inner.error_context();
         let make = |inner: &Inner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
-            inner.capabilities.trees.make(&temp).map_err(|error| inner.failed("prepare image", error))?;
+            inner.capabilities.trees.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
             Ok(temp)
         };
-        let temp = self.blocking("prepare image", make).await?;
-        let limits = self.blocking("measure pool", |inner| inner.limits()).await?;
-        let job = image::Job { place: &place, files, into: &temp, limits, progress };
+        let temp = self.run_blocking("prepare image", make).await?;
+        let limits = self.run_blocking("measure pool", |inner| inner.unpack_limits()).await?;
+        let job = image::UnpackJob { error_context: &error_context, files, target: &temp, limits, progress };
         let unpacked = unpack::unpack(&*self.inner.runner, job).await;
-        let fp = fp.clone();
-        self.blocking("store image", move |inner| {
-            let done = unpacked.and_then(|()| inner.store_image(&temp, &inner.image(&fp)));
+        let fingerprint = fingerprint.clone();
+        self.run_blocking("store image", move |inner| {
+            let done = unpacked.and_then(|()| inner.store_image(&temp, &inner.image_path(&fingerprint)));
             done.inspect_err(|_| inner.remove_temp(&temp))
         })
         .await
     }
 
-    async fn destroy(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let path = self.inner.image(fp);
-        self.blocking("destroy image", move |inner| inner.discard(&path, "destroy image")).await
+    async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        let path = self.inner.image_path(fingerprint);
+        self.run_blocking("destroy image", move |inner| inner.discard(&path, "destroy image")).await
     }
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
-        self.blocking("list images", |inner| {
-            let names = inner.names("images")?;
+        self.run_blocking("list images", |inner| {
+            let names = inner.list_names("images")?;
             Ok(names.into_iter().filter_map(|name| Fingerprint::new(name).ok()).collect())
         })
         .await
@@ -53,22 +54,23 @@ impl Images for DirStore {
 }
 
 impl Inner {
-    pub(super) fn image(&self, fp: &Fingerprint) -> PathBuf {
-        self.base.join("images").join(fp.as_str())
+    pub(super) fn image_path(&self, fingerprint: &Fingerprint) -> PathBuf {
+        self.base.join("images").join(fingerprint.as_str())
     }
 
-    fn limits(&self) -> Result<Limits, Error> {
-        let bytes = image::reserve::spare_blocking(&self.base).map_err(|error| self.failed("measure", error))?;
+    fn unpack_limits(&self) -> Result<Limits, Error> {
+        let bytes =
+            image::reserve::spare_bytes_blocking(&self.base).map_err(|error| self.io_error("measure", error))?;
         Ok(Limits { bytes, ..Limits::default() })
     }
 
     fn store_image(&self, temp: &Path, target: &Path) -> Result<(), Error> {
-        filesystem::sync(temp).map_err(|error| self.failed("sync", error))?;
-        if target.try_exists().map_err(|error| self.failed("store", error))? {
+        filesystem::sync(temp).map_err(|error| self.io_error("sync", error))?;
+        if target.try_exists().map_err(|error| self.io_error("store", error))? {
             // Two callers unpacked the same image; the first one won.
             self.remove_temp(temp);
             return Ok(());
         }
-        self.rename(temp, target)
+        self.rename_durably(temp, target)
     }
 }

@@ -18,7 +18,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use basalt_layers::{Chain, Export, Followed, Format, Layer};
+use basalt_layers::{Chain, Export, Format, Layer, LayerSwitch};
 use basalt_model::{Fingerprint, VolumeId};
 use basalt_runtime::{Invocation, KeyedLocks};
 use tokio::runtime::Handle;
@@ -26,17 +26,17 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::stamp::STAMPS;
 use super::{Inner, make_directory};
-use crate::disk::{self, DISK};
+use crate::disk::{self, DISK_FILE};
 use crate::{Attached, Content, Error, NewVolume, Point, TreeView};
 
-const LAYERS: &str = "layers";
-const FILES: &str = "files";
+const LAYERS_DIRECTORY: &str = "layers";
+const FILES_DIRECTORY: &str = "files";
 /// Subclusters of 4 KiB keep scattered writes from allocating whole clusters.
-const OPTIONS: &str = "extended_l2=on,cluster_size=128k";
+const QCOW2_OPTIONS: &str = "extended_l2=on,cluster_size=128k";
 
 /// The directory of a complete volume or snapshot.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StateDirectory {
     pub(super) directory: PathBuf,
     pub(super) layered: bool,
 }
@@ -47,85 +47,93 @@ pub(super) struct ChainLocks(KeyedLocks<VolumeId>);
 
 impl ChainLocks {
     pub(super) fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
-        self.0.of(id).blocking_lock_owned()
+        self.0.lock_for(id).blocking_lock_owned()
     }
 }
 
 impl Inner {
-    fn chain(&self, directory: &Path) -> Result<Chain, Error> {
-        Chain::read(&directory.join(LAYERS)).map_err(|error| self.failed("read layers", error))
+    fn read_chain(&self, directory: &Path) -> Result<Chain, Error> {
+        Chain::read(&directory.join(LAYERS_DIRECTORY)).map_err(|error| self.io_error("read layers", error))
     }
 
     pub(super) fn attach_layers(&self, directory: &Path) -> Result<Attached, Error> {
-        let Chain { directory: disk, top, .. } = self.chain(directory)?;
-        let state = disk::state(&directory.join(FILES)).map_err(|error| self.failed("attach volume", error))?;
+        let Chain { directory: disk, top, .. } = self.read_chain(directory)?;
+        let state = disk::ensure_state_directory(&directory.join(FILES_DIRECTORY))
+            .map_err(|error| self.io_error("attach volume", error))?;
         Ok(Attached::Device { disk, state, size: top.size })
     }
 
     /// Fills a new directory with a volume whose lowest layer is the disk of an image.
-    pub(super) fn clone_image(&self, directory: &Path, volume: &NewVolume, fp: &Fingerprint) -> Result<(), Error> {
-        let image = self.image(fp);
-        let origin = format!("image {fp}");
-        let base = Layer::new(Format::Raw, disk::check(&image, Content::Block, &origin)?);
+    pub(super) fn clone_image(
+        &self,
+        directory: &Path,
+        volume: &NewVolume,
+        fingerprint: &Fingerprint,
+    ) -> Result<(), Error> {
+        let image = self.image_path(fingerprint);
+        let origin = format!("image {fingerprint}");
+        let base = Layer::new(Format::Raw, disk::check_directory(&image, Content::Block, &origin)?);
         let size = disk::new_size(base.size, volume.size, disk::DEFAULT_SIZE, &origin)?;
-        let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top: base };
+        let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top: base };
         let link = || {
             make_layout(directory)?;
             self.capabilities.trees.copy(
                 &image,
-                &directory.join(FILES),
-                &[&STAMPS[..], &[DISK]].concat(),
+                &directory.join(FILES_DIRECTORY),
+                &[&STAMPS[..], &[DISK_FILE]].concat(),
                 &mut |_| {},
             )?;
-            std::fs::hard_link(image.join(DISK), chain.path(&base))
+            std::fs::hard_link(image.join(DISK_FILE), chain.path(&base))
         };
-        link().map_err(|error| self.failed("fill volume", error))?;
-        self.push(chain, size, true).map(drop)
+        link().map_err(|error| self.io_error("fill volume", error))?;
+        self.push_empty_layer(chain, size, true).map(drop)
     }
 
     /// Turns a raw volume under construction into one whose only layer is its disk.
     pub(super) fn convert_to_layers(&self, directory: &Path) -> Result<(), Error> {
         let convert_to_layers = || {
-            let found = std::fs::symlink_metadata(directory.join(DISK))?;
-            if found.nlink() > 1 {
+            let metadata = std::fs::symlink_metadata(directory.join(DISK_FILE))?;
+            if metadata.nlink() > 1 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has a second name"));
             }
             let aside = self.temp_path();
-            let files = directory.join(FILES);
+            let files = directory.join(FILES_DIRECTORY);
             std::fs::rename(directory, &aside)?;
             make_layout(directory).and_then(|()| std::fs::rename(&aside, &files)).inspect_err(|_| {
                 self.remove_temp(&aside);
             })?;
-            let top = Layer::new(Format::Raw, found.len());
-            let chain = Chain { directory: directory.join(LAYERS), lower: Vec::new(), top };
-            std::fs::rename(files.join(DISK), chain.path(&top))?;
+            let top = Layer::new(Format::Raw, metadata.len());
+            let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top };
+            std::fs::rename(files.join(DISK_FILE), chain.path(&top))?;
             chain.write()?;
             File::open(directory)?.sync_all()
         };
-        convert_to_layers().map_err(|error| self.failed("prepare layers", error))
+        convert_to_layers().map_err(|error| self.io_error("prepare layers", error))
     }
 
     /// Moves an unused volume to the new directory `to` as a raw volume, if it has only one layer. Returns whether it
     /// did.
-    pub(super) fn unwrap_into(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
+    pub(super) fn move_out_as_raw(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
         let _guard = self.chain_locks.lock(id);
-        let chain = self.chain(&self.volume(id))?;
+        let chain = self.read_chain(&self.volume_path(id))?;
         if !chain.lower.is_empty() {
             return Ok(false);
         }
         let taken = self.temp_path();
-        let moved = std::fs::rename(self.volume(id), &taken)
-            .and_then(|()| std::fs::rename(taken.join(FILES), to))
-            .and_then(|()| std::fs::rename(taken.join(LAYERS).join(chain.top.file_name()), to.join(DISK)));
+        let moved = std::fs::rename(self.volume_path(id), &taken)
+            .and_then(|()| std::fs::rename(taken.join(FILES_DIRECTORY), to))
+            .and_then(|()| {
+                std::fs::rename(taken.join(LAYERS_DIRECTORY).join(chain.top.file_name()), to.join(DISK_FILE))
+            });
         self.remove_temp(&taken);
-        moved.map(|()| true).map_err(|error| self.failed("prepare refresh", error))
+        moved.map(|()| true).map_err(|error| self.io_error("prepare refresh", error))
     }
 
     /// Gives a new volume that has only frozen layers its top layer. `origin` is named in errors.
-    pub(super) fn add_top(&self, directory: &Path, size: Option<u64>, origin: &str) -> Result<(), Error> {
-        let chain = self.chain(directory)?;
+    pub(super) fn add_top_layer(&self, directory: &Path, size: Option<u64>, origin: &str) -> Result<(), Error> {
+        let chain = self.read_chain(directory)?;
         let size = disk::new_size(chain.top.size, size, 0, origin)?;
-        self.push(chain, size, true).map(drop)
+        self.push_empty_layer(chain, size, true).map(drop)
     }
 
     /// Copies a layered state to the new directory `to`: as links to frozen layers, or else raw. The disk is copied as
@@ -136,28 +144,28 @@ impl Inner {
         point: Point,
         to: &Path,
         layered: bool,
-        copied: &mut dyn FnMut(u64),
+        on_copied: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
         if point == Point::Now {
             self.shorten_chain(id)?;
         }
         let guard = self.chain_locks.lock(id);
-        let from = self.stored(id, point)?.directory;
-        let chain = if point == Point::Now { self.freeze(id)? } else { self.chain(&from)? };
-        let failed = |error| self.failed("copy volume", error);
+        let from = self.find_state_directory(id, point)?.directory;
+        let chain = if point == Point::Now { self.freeze_layers(id)? } else { self.read_chain(&from)? };
+        let failed = |error| self.io_error("copy volume", error);
         if layered {
-            let linked = Chain { directory: to.join(LAYERS), ..chain.clone() };
+            let linked = Chain { directory: to.join(LAYERS_DIRECTORY), ..chain.clone() };
             let link = |layer: &Layer| std::fs::hard_link(chain.path(layer), linked.path(layer));
             make_layout(to).and_then(|()| chain.layers().iter().try_for_each(link)).map_err(failed)?;
             linked.write().map_err(failed)?;
             drop(guard);
-            return self.duplicate(&from.join(FILES), &to.join(FILES), copied);
+            return self.copy_without_stamp(&from.join(FILES_DIRECTORY), &to.join(FILES_DIRECTORY), on_copied);
         }
-        let export = self.export(&chain, false)?;
+        let export = self.export_chain(&chain, false)?;
         drop(guard);
-        self.duplicate(&from.join(FILES), to, copied)?;
-        copy_file(&export.file, &to.join(DISK), chain.top.size).map_err(failed)?;
-        copied(chain.top.size);
+        self.copy_without_stamp(&from.join(FILES_DIRECTORY), to, on_copied)?;
+        copy_file(&export.file, &to.join(DISK_FILE), chain.top.size).map_err(failed)?;
+        on_copied(chain.top.size);
         Ok(())
     }
 
@@ -166,136 +174,141 @@ impl Inner {
             |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
         // Each view of a running guest adds a layer, so merge first. A concurrent merge may make this check fail; it is
         // repeated under the lock.
-        if self.chain(&self.volume(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
+        if self.read_chain(&self.volume_path(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
             self.merge_layers(id);
         }
         let _guard = self.chain_locks.lock(id);
-        let directory = self.stored(id, point)?.directory;
-        let mut chain = self.chain(&directory)?;
+        let directory = self.find_state_directory(id, point)?.directory;
+        let mut chain = self.read_chain(&directory)?;
         // Freeze an open layer, whose metadata is partly in QEMU's memory. Otherwise write nothing, as the pool may be
         // full.
         if is_written(&chain)? {
-            chain = self.freeze(id)?;
+            chain = self.freeze_layers(id)?;
         }
-        let export = self.export(&chain, false)?;
+        let export = self.export_chain(&chain, false)?;
         let disk = export.path();
-        Ok(TreeView::new(directory.join(FILES), None, Some(Box::new(export))).with_device(disk))
+        Ok(TreeView::new(directory.join(FILES_DIRECTORY), None, Some(Box::new(export))).with_device(disk))
     }
 
     /// Grows a disk by a larger top layer, which takes effect atomically.
     pub(super) fn grow_layers(&self, id: VolumeId, size: u64) -> Result<(), Error> {
         let _guard = self.chain_locks.lock(id);
-        let size = disk::rounded(size);
-        let chain = self.chain(&self.volume(id))?;
+        let size = disk::aligned_size(size);
+        let chain = self.read_chain(&self.volume_path(id))?;
         if size <= chain.top.size {
-            return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink(chain.top.size, size)) };
+            return if size == chain.top.size { Ok(()) } else { Err(disk::cannot_shrink_error(chain.top.size, size)) };
         }
-        if self.switch_guest(id, &chain)? == Followed::Suspended {
-            return Err(suspended(id));
+        if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
+            return Err(guest_suspended_error(id));
         }
         // A running guest moves its backup partition table itself.
         let is_unused = !self.has_writer(&chain, &[chain.top])?;
-        self.switch_guest(id, &self.push(chain, size, is_unused)?).map(drop)
+        self.switch_guest(id, &self.push_empty_layer(chain, size, is_unused)?).map(drop)
     }
 
     /// Bytes that a snapshot adds to the one before it.
     pub(super) fn snapshot_bytes(&self, directory: &Path) -> Result<u64, Error> {
-        let chain = self.chain(directory)?;
-        let top = std::fs::metadata(chain.path(&chain.top)).map_err(|error| self.failed("measure snapshot", error))?;
-        Ok(top.blocks() * 512 + self.measure(&directory.join(FILES), "snapshot")?)
+        let chain = self.read_chain(directory)?;
+        let top =
+            std::fs::metadata(chain.path(&chain.top)).map_err(|error| self.io_error("measure snapshot", error))?;
+        Ok(top.blocks() * 512 + self.exclusive_bytes(&directory.join(FILES_DIRECTORY), "snapshot")?)
     }
 
     /// Returns frozen layers with the current content of a volume. They exist while the caller holds the chain lock.
-    fn freeze(&self, id: VolumeId) -> Result<Chain, Error> {
-        let failed = |error| self.failed("freeze layers", error);
-        let mut chain = self.chain(&self.volume(id))?;
-        if self.switch_guest(id, &chain)? == Followed::Suspended {
+    fn freeze_layers(&self, id: VolumeId) -> Result<Chain, Error> {
+        let failed = |error| self.io_error("freeze layers", error);
+        let mut chain = self.read_chain(&self.volume_path(id))?;
+        if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
             // Copy the top layer. The copy is not listed, so the next operation unlinks it from this directory.
             let top = Layer::new(chain.top.format, chain.top.size);
             let file = File::open(chain.path(&chain.top)).map_err(failed)?;
-            file.metadata().and_then(|found| copy_file(&file, &chain.path(&top), found.len())).map_err(failed)?;
+            file.metadata().and_then(|metadata| copy_file(&file, &chain.path(&top), metadata.len())).map_err(failed)?;
             return Ok(Chain { top, ..chain });
         }
         if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(failed)? {
             let size = chain.top.size;
-            chain = self.push(chain, size, false)?;
-            if self.switch_guest(id, &chain)? == Followed::Suspended {
-                return Err(suspended(id));
+            chain = self.push_empty_layer(chain, size, false)?;
+            if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
+                return Err(guest_suspended_error(id));
             }
         }
-        Chain::of(&chain.directory, &chain.lower).ok_or_else(|| Error::not_found(format!("layers of volume {id}")))
+        Chain::from_layers(&chain.directory, &chain.lower)
+            .ok_or_else(|| Error::not_found(format!("layers of volume {id}")))
     }
 
     /// Adds an empty top layer to the list. If the disk `is_unused` and grows, its partition table is extended first.
-    fn push(&self, chain: Chain, size: u64, is_unused: bool) -> Result<Chain, Error> {
+    fn push_empty_layer(&self, chain: Chain, size: u64, is_unused: bool) -> Result<Chain, Error> {
         let pushed = Chain { lower: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
-        self.create_top(&pushed)?;
+        self.create_top_file(&pushed)?;
         if is_unused && size > chain.top.size {
-            let export = self.export(&pushed, true)?;
+            let export = self.export_chain(&pushed, true)?;
             let extended = disk::extend_partition_table(&export.file, size)
                 .and_then(|()| Handle::current().block_on(export.close()));
-            extended.map_err(|error| self.failed("extend partition table", error))?;
+            extended.map_err(|error| self.io_error("extend partition table", error))?;
         }
-        pushed.write().map_err(|error| self.failed("list layers", error))?;
+        pushed.write().map_err(|error| self.io_error("list layers", error))?;
         Ok(pushed)
     }
 
     /// Creates the empty file of a chain's top layer.
-    fn create_top(&self, chain: &Chain) -> Result<(), Error> {
+    fn create_top_file(&self, chain: &Chain) -> Result<(), Error> {
         let path = chain.path(&chain.top);
         let step = "create layer";
         // Create the file first to set its mode, which `qemu-img` keeps.
-        let file = create(&path).map_err(|error| self.failed(step, error))?;
+        let file = create_private_file(&path).map_err(|error| self.io_error(step, error))?;
         let command = Invocation::new("qemu-img")
-            .args(["create", "-q", "-f", "qcow2", "-o", OPTIONS])
+            .args(["create", "-q", "-f", "qcow2", "-o", QCOW2_OPTIONS])
             .args([path.to_string_lossy().into_owned(), chain.top.size.to_string()]);
-        Handle::current().block_on(self.runner.run(command)).map_err(|error| Error::exec(self.place(), step, error))?;
-        file.sync_all().map_err(|error| self.failed(step, error))
+        Handle::current()
+            .block_on(self.runner.run(command))
+            .map_err(|error| Error::exec(self.error_context(), step, error))?;
+        file.sync_all().map_err(|error| self.io_error(step, error))
     }
 
     /// Switches the volume's guest to the listed `chain`, checks that no lower layer has a writer, and removes unlisted
     /// files.
-    fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<Followed, Error> {
-        let followed = self.engine.as_ref().map(|engine| Handle::current().block_on(engine.follow(id)));
+    fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<LayerSwitch, Error> {
+        let followed =
+            self.engine.as_ref().map(|engine| Handle::current().block_on(engine.switch_to_listed_layers(id)));
         let step = || format!("switch the guest of volume {id} to new layers");
         let followed =
-            followed.transpose().map_err(|source| Error::Host { place: self.place(), step: step(), source })?;
+            followed.transpose().map_err(|source| Error::Host { place: self.error_context(), step: step(), source })?;
         if self.has_writer(chain, &chain.lower)? {
             return Err(Error::Busy { what: format!("volume {id}"), why: "another program writes to its disk".into() });
         }
-        chain.remove_unlisted().map_err(|error| self.failed("remove unused layers", error))?;
-        Ok(followed.unwrap_or(Followed::Current))
+        chain.remove_unlisted().map_err(|error| self.io_error("remove unused layers", error))?;
+        Ok(followed.unwrap_or(LayerSwitch::Current))
     }
 
     fn has_writer(&self, chain: &Chain, layers: &[Layer]) -> Result<bool, Error> {
-        chain.has_writer(layers).map_err(|error| self.failed("inspect layers", error))
+        chain.has_writer(layers).map_err(|error| self.io_error("inspect layers", error))
     }
 
     /// Opens a chain as a raw file. Its top layer must have no other writer.
-    fn export(&self, chain: &Chain, writable: bool) -> Result<Export, Error> {
+    fn export_chain(&self, chain: &Chain, writable: bool) -> Result<Export, Error> {
         let mountpoint = self.temp_path();
         let export = Handle::current().block_on(Export::open(&*self.runner, chain, &mountpoint, writable));
         self.remove_temp(&mountpoint);
-        export.map_err(|error| self.failed("export layers", error))
+        export.map_err(|error| self.io_error("export layers", error))
     }
 }
 
-fn suspended(id: VolumeId) -> Error {
+fn guest_suspended_error(id: VolumeId) -> Error {
     Error::Busy { what: format!("volume {id}"), why: "the memory of its guest is being saved".into() }
 }
 
 fn make_layout(directory: &Path) -> io::Result<()> {
     make_directory(directory, 0o700)?;
-    make_directory(&directory.join(LAYERS), 0o700)
+    make_directory(&directory.join(LAYERS_DIRECTORY), 0o700)
 }
 
-fn create(path: &Path) -> io::Result<File> {
+fn create_private_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Copies `size` bytes to a new sparse file, and syncs it.
 fn copy_file(from: &File, to: &Path, size: u64) -> io::Result<()> {
-    let to = create(to)?;
+    let to = create_private_file(to)?;
     to.set_len(size)?;
     disk::copy_data(from, &to, size)?;
     to.sync_all()

@@ -15,7 +15,7 @@ pub(crate) trait Limits: Debug + Send + Sync {
     fn used(&self, directory: &Path) -> io::Result<u64>;
 
     /// Like `used`, but returns `None` instead of enabling space accounting for the directory.
-    fn counted(&self, directory: &Path) -> io::Result<Option<u64>> {
+    fn used_if_accounted(&self, directory: &Path) -> io::Result<Option<u64>> {
         self.limit(directory)?.map(|_| self.used(directory)).transpose()
     }
 
@@ -35,26 +35,26 @@ impl Inner {
     /// Applies the size limit to a volume under construction.
     pub(super) fn limit_new_volume(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {
         match volume.content {
-            Content::Files => self.limit(directory, volume.size),
+            Content::Files => self.apply_limit(directory, volume.size),
             Content::Block | Content::Iso => Ok(()),
         }
     }
 
     /// Changes the limit for the files of a volume that may be in use.
     pub(super) fn resize_files(&self, id: VolumeId, size: Option<u64>) -> Result<(), Error> {
-        let directory = self.volume(id);
+        let directory = self.volume_path(id);
         if size.is_some() && self.capabilities.limits.is_some() {
-            filesystem::sync(&directory).map_err(|error| self.failed("limit files", error))?;
+            filesystem::sync(&directory).map_err(|error| self.io_error("limit files", error))?;
         }
-        self.limit(&directory, size)
+        self.apply_limit(&directory, size)
     }
 
     /// Limits the files in the directory of a volume, or removes their limit.
-    fn limit(&self, directory: &Path, size: Option<u64>) -> Result<(), Error> {
-        let failed = |error| self.failed("limit files", error);
+    fn apply_limit(&self, directory: &Path, size: Option<u64>) -> Result<(), Error> {
+        let failed = |error| self.io_error("limit files", error);
         let (limits, size) = match (&self.capabilities.limits, size) {
             (None, None) => return Ok(()),
-            (None, Some(_)) => return Err(self.no_quota()),
+            (None, Some(_)) => return Err(self.no_quota_error()),
             (Some(limits), None) => return limits.set_limit(directory, None).map_err(failed),
             (Some(limits), Some(size)) => (limits, size),
         };
@@ -82,7 +82,7 @@ impl Inner {
             None => Ok(()),
             limit => limits.set_limit(to, limit),
         };
-        keep().map_err(|error| self.failed("limit files", error))
+        keep().map_err(|error| self.io_error("limit files", error))
     }
 
     /// Removes the limit of the files in a directory.

@@ -13,7 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::Inner;
-use super::stamp::{VolumeStamp, owner};
+use super::stamp::{VolumeStamp, volume_of_snapshots};
 use crate::cancellation::Cancellation;
 use crate::{Attached, Content, Error, NewVolume, Owner};
 
@@ -23,28 +23,34 @@ const REPLACED_EXTENSION: &str = "old";
 impl Inner {
     /// The volume if it is complete. A volume with another epoch is an error, unless it will be replaced. If the volume
     /// has to be created, this removes the leftovers of earlier attempts.
-    pub(super) fn existing_or_clean(&self, wanted: &NewVolume) -> Result<Option<Attached>, Error> {
-        self.check_size(wanted)?;
-        match self.stamp(wanted.id)? {
-            Some(stamp) if stamp.epoch == wanted.epoch => return self.attach(wanted.id).map(Some),
-            Some(stamp) if wanted.replaces && stamp.epoch < wanted.epoch => self.sweep_snapshots(Some(wanted.id))?,
-            Some(stamp) => return Err(Error::Epoch { id: wanted.id, found: stamp.epoch, wanted: wanted.epoch }),
-            None => self.remove(wanted.id)?,
+    pub(super) fn attach_existing_or_clean_up(&self, new_volume: &NewVolume) -> Result<Option<Attached>, Error> {
+        self.check_size(new_volume)?;
+        match self.read_stamp(new_volume.id)? {
+            Some(stamp) if stamp.epoch == new_volume.epoch => return self.attach(new_volume.id).map(Some),
+            Some(stamp) if new_volume.may_replace && stamp.epoch < new_volume.epoch => {
+                self.sweep_snapshots(Some(new_volume.id))?
+            }
+            Some(stamp) => {
+                return Err(Error::Epoch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
+            }
+            None => self.remove(new_volume.id)?,
         }
         Ok(None)
     }
 
     /// Refuses a size limit that the pool cannot enforce.
-    pub(super) fn check_size(&self, wanted: &NewVolume) -> Result<(), Error> {
-        match wanted.content {
-            Content::Files if wanted.size.is_some() && self.capabilities.limits.is_none() => Err(self.no_quota()),
+    pub(super) fn check_size(&self, new_volume: &NewVolume) -> Result<(), Error> {
+        match new_volume.content {
+            Content::Files if new_volume.size.is_some() && self.capabilities.limits.is_none() => {
+                Err(self.no_quota_error())
+            }
             Content::Files | Content::Block | Content::Iso => Ok(()),
         }
     }
 
     /// The stamp of a new volume.
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
-        let replaced = volume.replaces && self.stamp(volume.id)?.is_some();
+        let replaced = volume.may_replace && self.read_stamp(volume.id)?.is_some();
         let custom = volume.owner == Owner::Custom;
         Ok(VolumeStamp {
             volume: volume.id,
@@ -69,19 +75,19 @@ impl Inner {
     }
 
     /// Moves a complete volume into place. An existing volume ends up in the directory `new`.
-    pub(super) fn put(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        if self.exists(id)? { self.exchange(new, id) } else { self.rename(new, &self.volume(id)) }
+    pub(super) fn move_into_place(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
+        if self.exists(id)? { self.exchange(new, id) } else { self.rename_durably(new, &self.volume_path(id)) }
     }
 
     /// Exchanges the directory of a volume with another one.
     pub(super) fn exchange(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        let place = self.volume(id);
-        let exchanged = match renameat_with(CWD, new, CWD, &place, RenameFlags::EXCHANGE) {
-            Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new, &place),
+        let volume_path = self.volume_path(id);
+        let exchanged = match renameat_with(CWD, new, CWD, &volume_path, RenameFlags::EXCHANGE) {
+            Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new, &volume_path),
             other => other.map_err(io::Error::from),
         };
-        let synced = exchanged.and_then(|()| File::open(place.parent().unwrap_or(&self.base))?.sync_all());
-        synced.map_err(|error| self.failed("move into place", error))?;
+        let synced = exchanged.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.base))?.sync_all());
+        synced.map_err(|error| self.io_error("move into place", error))?;
         // A failure is harmless: the limit has no effect once the old files are removed.
         let _ = self.remove_limit(new);
         Ok(())
@@ -89,18 +95,18 @@ impl Inner {
 
     /// Completes or rolls back the exchanges that a crash has interrupted. Only call this while opening the pool.
     pub(super) fn recover_exchanges(&self) -> Result<(), Error> {
-        for name in self.names("instances")? {
+        for name in self.list_names("instances")? {
             let Some(id) = name.strip_suffix(REPLACED_EXTENSION).and_then(|id| id.strip_suffix('.')?.parse().ok())
             else {
                 continue;
             };
-            let place = self.volume(id);
-            let aside = self.volume(id).with_extension(REPLACED_EXTENSION);
-            match self.stamp(id)? {
+            let volume_path = self.volume_path(id);
+            let aside = self.volume_path(id).with_extension(REPLACED_EXTENSION);
+            match self.read_stamp(id)? {
                 Some(_) => self.discard(&aside, "remove replaced volume")?,
                 None => {
-                    self.discard(&place, "remove incomplete volume")?;
-                    self.rename(&aside, &place)?;
+                    self.discard(&volume_path, "remove incomplete volume")?;
+                    self.rename_durably(&aside, &volume_path)?;
                 }
             }
         }
@@ -109,10 +115,14 @@ impl Inner {
 
     /// Removes the snapshot directories that no volume's stamp refers to, for one volume or for all. Crashes and
     /// replaced volumes leave such directories.
-    pub(super) fn sweep_snapshots(&self, of: Option<VolumeId>) -> Result<(), Error> {
-        for name in self.names("snapshots")? {
-            let Some(id) = owner(&name).filter(|id| of.is_none_or(|of| of == *id)) else { continue };
-            if self.stamp(id)?.is_none_or(|stamp| !stamp.names(&name)) {
+    pub(super) fn sweep_snapshots(&self, only_volume: Option<VolumeId>) -> Result<(), Error> {
+        for name in self.list_names("snapshots")? {
+            let Some(id) =
+                volume_of_snapshots(&name).filter(|id| only_volume.is_none_or(|only_volume| only_volume == *id))
+            else {
+                continue;
+            };
+            if self.read_stamp(id)?.is_none_or(|stamp| !stamp.owns_snapshots_in(&name)) {
                 self.discard(&self.base.join("snapshots").join(name), "remove obsolete snapshots")?;
             }
         }
@@ -130,12 +140,12 @@ impl Inner {
 }
 
 /// Exchanges two directories on a file system that lacks `RENAME_EXCHANGE`.
-fn exchange_in_steps(new: &Path, place: &Path) -> io::Result<()> {
-    let aside = place.with_extension(REPLACED_EXTENSION);
-    std::fs::rename(place, &aside)?;
-    match std::fs::rename(new, place) {
+fn exchange_in_steps(new: &Path, volume_path: &Path) -> io::Result<()> {
+    let aside = volume_path.with_extension(REPLACED_EXTENSION);
+    std::fs::rename(volume_path, &aside)?;
+    match std::fs::rename(new, volume_path) {
         Ok(()) => std::fs::rename(aside, new),
-        Err(error) => std::fs::rename(aside, place).and(Err(error)),
+        Err(error) => std::fs::rename(aside, volume_path).and(Err(error)),
     }
 }
 

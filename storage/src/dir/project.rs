@@ -18,12 +18,12 @@ use crate::confined::{NodeKind, Tree, Visit};
 
 /// The quota projects of a file system.
 #[derive(Debug)]
-pub(super) struct Projects {
+pub(super) struct ProjectQuotas {
     /// Any directory on the file system.
     directory: File,
 }
 
-impl Projects {
+impl ProjectQuotas {
     /// Returns `None` if the file system that holds `base` has no project quotas, or if `base` itself is in a project:
     /// files of another project cannot be renamed into a directory whose project is inherited.
     pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
@@ -31,11 +31,11 @@ impl Projects {
             let directory = File::open(base)?;
             let device = std::fs::metadata(base)?.dev();
             let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-            if !is_limited(&mounts, (major(device), minor(device))) || call::project(&directory)? != 0 {
+            if !has_project_quotas(&mounts, (major(device), minor(device))) || call::project_id(&directory)? != 0 {
                 return Ok(None);
             }
             match call::quota(&directory, 1) {
-                Ok(_) => Ok(Some(Projects { directory })),
+                Ok(_) => Ok(Some(ProjectQuotas { directory })),
                 Err(error) => {
                     tracing::warn!(path = %base.display(), %error, "quotas cannot be used on this file system");
                     Ok(None)
@@ -45,22 +45,23 @@ impl Projects {
     }
 
     /// Returns the project id of a directory tree, after assigning a new one if it has none.
-    fn of(&self, directory: &Path) -> io::Result<u32> {
+    fn ensure_project_id(&self, directory: &Path) -> io::Result<u32> {
         let tree = Tree::open(directory)?;
         let top = tree.reopen()?;
-        let found = call::project(&top)?;
-        if found != 0 {
-            return Ok(found);
+        let existing = call::project_id(&top)?;
+        if existing != 0 {
+            return Ok(existing);
         }
-        let project = self.unused()?;
+        let project = self.unused_project_id()?;
         tree.walk::<io::Error>(&mut |path, node, visit| {
-            let joined = match node.attributes().kind {
+            let assigned = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
                 // Set before the directory is listed, so that entries created concurrently inherit the project.
-                NodeKind::Dir => node.despite_protection(|| call::join(tree.subtree(path)?.reopen()?, project, true)),
-                NodeKind::File => {
-                    node.despite_protection(|| call::join(node.reopen(true, false, false)?, project, false))
-                }
+                NodeKind::Dir => node
+                    .with_protection_suspended(|| call::assign_project(tree.subtree(path)?.reopen()?, project, true)),
+                NodeKind::File => node.with_protection_suspended(|| {
+                    call::assign_project(node.reopen(true, false, false)?, project, false)
+                }),
                 // These types use no data blocks.
                 NodeKind::Symlink
                 | NodeKind::Fifo
@@ -68,19 +69,19 @@ impl Projects {
                 | NodeKind::CharDevice
                 | NodeKind::BlockDevice => Ok(()),
             };
-            match joined {
+            match assigned {
                 // A guest has removed the entry.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                joined => joined,
+                assigned => assigned,
             }
         })?;
         // The top directory is last, so that an interrupted assignment is repeated.
-        call::join(&top, project, true)?;
+        call::assign_project(&top, project, true)?;
         Ok(project)
     }
 
     /// Returns a random unused project id. Other software may use projects on this file system too.
-    fn unused(&self) -> io::Result<u32> {
+    fn unused_project_id(&self) -> io::Result<u32> {
         loop {
             let project = (uuid::Uuid::new_v4().as_fields().0 >> 2) | (1 << 30);
             if call::quota(&self.directory, project)? == call::Quota::default() {
@@ -91,7 +92,7 @@ impl Projects {
 }
 
 /// Whether the file system on this device is mounted with quotas for projects.
-fn is_limited(mounts: &str, (major, minor): (u32, u32)) -> bool {
+fn has_project_quotas(mounts: &str, (major, minor): (u32, u32)) -> bool {
     let device = format!("{major}:{minor}");
     mounts.lines().any(|mount| {
         // The options of the file system come last.
@@ -100,13 +101,13 @@ fn is_limited(mounts: &str, (major, minor): (u32, u32)) -> bool {
     })
 }
 
-impl Limits for Projects {
+impl Limits for ProjectQuotas {
     fn used(&self, directory: &Path) -> io::Result<u64> {
-        Ok(call::quota(&self.directory, self.of(directory)?)?.used)
+        Ok(call::quota(&self.directory, self.ensure_project_id(directory)?)?.used)
     }
 
     fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
-        match call::project(File::open(directory)?)? {
+        match call::project_id(File::open(directory)?)? {
             0 => Ok(None),
             project => Ok(Some(call::quota(&self.directory, project)?.limit).filter(|limit| *limit > 0)),
         }
@@ -114,8 +115,8 @@ impl Limits for Projects {
 
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
         let project = match bytes {
-            Some(_) => self.of(directory)?,
-            None => call::project(File::open(directory)?)?,
+            Some(_) => self.ensure_project_id(directory)?,
+            None => call::project_id(File::open(directory)?)?,
         };
         match (project, bytes) {
             // The directory has no project, and so no limit to remove.
@@ -138,7 +139,7 @@ mod tests {
 32 25 8:18 / /data/prjquota rw,relatime - ext4 /dev/sdb2 rw,usrquota
 33 25 8:19 / /ext rw,relatime - ext4 /dev/sdb3 rw,prjquota
 ";
-        let found = [(8, 1), (8, 17), (8, 18), (8, 19), (7, 0)].map(|device| is_limited(mounts, device));
+        let found = [(8, 1), (8, 17), (8, 18), (8, 19), (7, 0)].map(|device| has_project_quotas(mounts, device));
         assert_eq!(found, [false, true, false, true, false]);
     }
 }

@@ -35,16 +35,16 @@ impl Inner {
         to: &NewVolume,
     ) -> Result<bool, Error> {
         self.finish_rename(from)?;
-        if self.existing_or_clean(to)?.is_some() {
+        if self.attach_existing_or_clean_up(to)?.is_some() {
             return Ok(true);
         }
-        let stamp = self.stamp(from)?.ok_or_else(|| Error::not_found(format!("volume {from}")))?;
+        let stamp = self.read_stamp(from)?.ok_or_else(|| Error::not_found(format!("volume {from}")))?;
         if stamp.layered || to.layered {
             return Ok(false);
         }
         self.regular_drafts.forget(from);
-        let directory = self.base.join("snapshots").join(stamp.snapshots());
-        for found in self.snapshots_of(from)? {
+        let directory = self.base.join("snapshots").join(stamp.snapshots_name());
+        for found in self.list_snapshot_stamps(from)? {
             if snapshots.iter().all(|(old, _)| *old != found.snapshot) {
                 self.discard(&directory.join(found.snapshot.to_string()), "remove snapshot")?;
             }
@@ -55,13 +55,13 @@ impl Inner {
             tree.replace(format!("{JOURNAL_PREFIX}{from}"), &serde_json::to_vec(&journal)?, 0o600)?;
             tree.sync()
         };
-        write().map_err(|error| self.failed("rename volume", error))?;
+        write().map_err(|error| self.io_error("rename volume", error))?;
         self.finish_rename(from).map(|()| true)
     }
 
     /// Completes the renames that a crash has interrupted.
     pub(super) fn finish_renames(&self) -> Result<(), Error> {
-        for name in self.names("snapshots")? {
+        for name in self.list_names("snapshots")? {
             if let Some(id) = name.strip_prefix(JOURNAL_PREFIX).and_then(|id| id.parse().ok()) {
                 self.finish_rename(id)?;
             }
@@ -72,40 +72,40 @@ impl Inner {
     /// Completes the rename of the volume with this old id, if one was begun.
     pub(super) fn finish_rename(&self, from: VolumeId) -> Result<(), Error> {
         let finish = || {
-            let journal: Journal = match std::fs::read(self.journal(from)) {
+            let journal: Journal = match std::fs::read(self.journal_path(from)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 read => serde_json::from_slice(&read?)?,
             };
             self.apply_journal(&journal)?;
-            std::fs::remove_file(self.journal(from))?;
+            std::fs::remove_file(self.journal_path(from))?;
             // Sync the removal: a journal that reappeared after a crash could rename a later volume with the old id.
             Tree::open(&self.base.join("snapshots"))?.sync()
         };
-        finish().map_err(|error| self.failed("rename volume", error))
+        finish().map_err(|error| self.io_error("rename volume", error))
     }
 
-    fn journal(&self, from: VolumeId) -> PathBuf {
+    fn journal_path(&self, from: VolumeId) -> PathBuf {
         self.base.join("snapshots").join(format!("{JOURNAL_PREFIX}{from}"))
     }
 
     /// Performs the rename that a journal describes. Each step is idempotent.
     fn apply_journal(&self, Journal { from, to, snapshots }: &Journal) -> io::Result<()> {
-        let all = self.base.join("snapshots");
-        let directory = all.join(to.snapshots());
-        ignore_missing(std::fs::rename(all.join(from.snapshots()), &directory))?;
+        let snapshots_root = self.base.join("snapshots");
+        let directory = snapshots_root.join(to.snapshots_name());
+        ignore_missing(std::fs::rename(snapshots_root.join(from.snapshots_name()), &directory))?;
         for (old, new) in snapshots {
-            let place = directory.join(new.to_string());
-            ignore_missing(std::fs::rename(directory.join(old.to_string()), &place))?;
-            if let Some(stamp) = SnapshotStamp::read(&place)? {
+            let new_path = directory.join(new.to_string());
+            ignore_missing(std::fs::rename(directory.join(old.to_string()), &new_path))?;
+            if let Some(stamp) = SnapshotStamp::read(&new_path)? {
                 SnapshotStamp { volume: to.volume, snapshot: *new, guid: Some(stamp.guid()), ..stamp }
-                    .replace(&place)?;
+                    .replace(&new_path)?;
             }
         }
-        let place = self.volume(to.volume);
-        ignore_missing(std::fs::rename(self.volume(from.volume), &place))?;
+        let new_path = self.volume_path(to.volume);
+        ignore_missing(std::fs::rename(self.volume_path(from.volume), &new_path))?;
         // A full volume has no space for its stamp.
-        self.remove_limit(&place)?;
-        to.replace(&place)?;
-        filesystem::sync(&place)
+        self.remove_limit(&new_path)?;
+        to.replace(&new_path)?;
+        filesystem::sync(&new_path)
     }
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::ignore_missing;
 
-use super::layers::Stored;
+use super::layers::StateDirectory;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
@@ -18,10 +18,13 @@ use crate::{
 #[async_trait]
 impl Snapshots for DirStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        self.cancellable("take snapshot", move |inner, cancellation| inner.take(id, snapshot, cancellation)).await
+        self.run_cancellable("take snapshot", move |inner, cancellation| {
+            inner.take_snapshot(id, snapshot, cancellation)
+        })
+        .await
     }
 
-    async fn draft(
+    async fn begin_draft_copy(
         &self,
         id: VolumeId,
         recurrence: Recurrence,
@@ -35,20 +38,23 @@ impl Snapshots for DirStore {
     }
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
-        self.blocking("list snapshots", move |inner| match inner.stamp(id)? {
+        self.run_blocking("list snapshots", move |inner| match inner.read_stamp(id)? {
             None => Ok(Vec::new()),
-            Some(_) => Ok(inner.snapshots_of(id)?.into_iter().map(|stamp| (stamp.snapshot, stamp.guid())).collect()),
+            Some(_) => {
+                Ok(inner.list_snapshot_stamps(id)?.into_iter().map(|stamp| (stamp.snapshot, stamp.guid())).collect())
+            }
         })
         .await
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
-        self.cancellable("restore snapshot", move |inner, cancellation| inner.restore(id, snapshot, cancellation)).await
+        self.run_cancellable("restore snapshot", move |inner, cancellation| inner.restore(id, snapshot, cancellation))
+            .await
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        self.blocking("remove snapshot", move |inner| {
-            let directory = inner.snapshots(id)?;
+        self.run_blocking("remove snapshot", move |inner| {
+            let directory = inner.snapshots_directory(id)?;
             let path = directory.join(snapshot.to_string());
             inner.keep_as_spare(id, snapshot, &path);
             inner.discard(&path, "remove snapshot")?;
@@ -61,9 +67,13 @@ impl Snapshots for DirStore {
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        self.blocking("measure snapshot", move |inner| match inner.stored(id, Point::Snapshot(snapshot))? {
-            Stored { directory, layered: true } => inner.snapshot_bytes(&directory),
-            Stored { directory, layered: false } => inner.measure(&directory, &format!("snapshot {snapshot}")),
+        self.run_blocking("measure snapshot", move |inner| {
+            match inner.find_state_directory(id, Point::Snapshot(snapshot))? {
+                StateDirectory { directory, layered: true } => inner.snapshot_bytes(&directory),
+                StateDirectory { directory, layered: false } => {
+                    inner.exclusive_bytes(&directory, &format!("snapshot {snapshot}"))
+                }
+            }
         })
         .await
     }
@@ -72,53 +82,54 @@ impl Snapshots for DirStore {
         if let Some(length) = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await? {
             return Ok(length);
         }
-        self.blocking("measure snapshot", move |inner| {
-            let directory = inner.stored(id, Point::Snapshot(snapshot))?.directory;
-            let counted = inner.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
-            match counted.map_err(|error| inner.failed("measure snapshot", error))? {
+        self.run_blocking("measure snapshot", move |inner| {
+            let directory = inner.find_state_directory(id, Point::Snapshot(snapshot))?.directory;
+            let counted =
+                inner.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.used_if_accounted(&directory));
+            match counted.map_err(|error| inner.io_error("measure snapshot", error))? {
                 Some(counted) => Ok(counted),
-                None => inner.measure(&directory, &format!("snapshot {snapshot}")),
+                None => inner.exclusive_bytes(&directory, &format!("snapshot {snapshot}")),
             }
         })
         .await
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        self.blocking("view volume", move |inner| inner.view(id, point)).await
+        self.run_blocking("view volume", move |inner| inner.view(id, point)).await
     }
 }
 
 impl Inner {
     /// Directory of a volume's snapshots.
-    fn snapshots(&self, id: VolumeId) -> Result<PathBuf, Error> {
-        let stamp = self.stamp(id)?;
-        let all = self.base.join("snapshots");
-        let directory = all.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots()));
-        if let Some(arrived) = stamp.and_then(|stamp| stamp.arrived()) {
-            move_arrived_snapshots(&all.join(arrived), &directory)
-                .map_err(|error| self.failed("gather snapshots", error))?;
+    fn snapshots_directory(&self, id: VolumeId) -> Result<PathBuf, Error> {
+        let stamp = self.read_stamp(id)?;
+        let snapshots_root = self.base.join("snapshots");
+        let directory = snapshots_root.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots_name()));
+        if let Some(arrived) = stamp.and_then(|stamp| stamp.refresh_snapshots_name()) {
+            move_arrived_snapshots(&snapshots_root.join(arrived), &directory)
+                .map_err(|error| self.io_error("gather snapshots", error))?;
         }
         Ok(directory)
     }
 
     /// Finds the directory of a complete volume or of one of its snapshots.
-    pub(super) fn stored(&self, id: VolumeId, point: Point) -> Result<Stored, Error> {
-        let volume = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
+    pub(super) fn find_state_directory(&self, id: VolumeId, point: Point) -> Result<StateDirectory, Error> {
+        let volume = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let Point::Snapshot(snapshot) = point else {
-            return Ok(Stored { directory: self.volume(id), layered: volume.layered });
+            return Ok(StateDirectory { directory: self.volume_path(id), layered: volume.layered });
         };
-        let directory = self.snapshots(id)?.join(snapshot.to_string());
-        match SnapshotStamp::read(&directory).map_err(|error| self.failed("read stamp", error))? {
+        let directory = self.snapshots_directory(id)?.join(snapshot.to_string());
+        match SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))? {
             Some(stamp) if stamp.volume == id && stamp.snapshot == snapshot => {
-                Ok(Stored { directory, layered: stamp.layered })
+                Ok(StateDirectory { directory, layered: stamp.layered })
             }
             Some(_) | None => Err(Error::not_found(format!("snapshot {snapshot} of volume {id}"))),
         }
     }
 
     /// Stamps of complete snapshots, oldest first.
-    pub(super) fn snapshots_of(&self, id: VolumeId) -> Result<Vec<SnapshotStamp>, Error> {
-        let directory = self.snapshots(id)?;
+    pub(super) fn list_snapshot_stamps(&self, id: VolumeId) -> Result<Vec<SnapshotStamp>, Error> {
+        let directory = self.snapshots_directory(id)?;
         let names = match std::fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             found => {
@@ -126,9 +137,9 @@ impl Inner {
             }
         };
         let mut stamps = Vec::new();
-        for name in names.map_err(|error| self.failed("list snapshots", error))? {
+        for name in names.map_err(|error| self.io_error("list snapshots", error))? {
             let stamp =
-                SnapshotStamp::read(&directory.join(&name)).map_err(|error| self.failed("read stamp", error))?;
+                SnapshotStamp::read(&directory.join(&name)).map_err(|error| self.io_error("read stamp", error))?;
             stamps
                 .extend(stamp.filter(|stamp| stamp.volume == id && name.to_str() == Some(&stamp.snapshot.to_string())));
         }
@@ -136,52 +147,54 @@ impl Inner {
         Ok(stamps)
     }
 
-    fn take(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<(), Error> {
-        self.take_with(id, snapshot, cancellation, &mut |to| self.copy_state(id, Point::Now, to, true, &mut |_| {}))
+    fn take_snapshot(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<(), Error> {
+        self.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
+            self.copy_state(id, Point::Now, to, true, &mut |_| {})
+        })
     }
 
-    /// Takes a snapshot. `content` fills a new directory, and returns whether the result is layered.
-    pub(super) fn take_with(
+    /// Takes a snapshot. `fill` fills a new directory, and returns whether the result is layered.
+    pub(super) fn take_snapshot_with(
         &self,
         id: VolumeId,
         snapshot: SnapshotId,
         cancellation: &Cancellation,
-        content: &mut dyn FnMut(&Path) -> Result<bool, Error>,
+        fill: &mut dyn FnMut(&Path) -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        self.require(id)?;
-        let all = self.snapshots_of(id)?;
-        if all.iter().any(|stamp| stamp.snapshot == snapshot) {
+        self.require_volume(id)?;
+        let stamps = self.list_snapshot_stamps(id)?;
+        if stamps.iter().any(|stamp| stamp.snapshot == snapshot) {
             return Ok(());
         }
-        shift::recover(&self.volume(id).join(ROOTFS))?;
-        let directory = self.snapshots(id)?;
+        shift::finish_interrupted(&self.volume_path(id).join(ROOTFS))?;
+        let directory = self.snapshots_directory(id)?;
         let target = directory.join(snapshot.to_string());
         self.discard(&target, "remove incomplete snapshot")?;
-        let number = all.last().map_or(1, |stamp| stamp.number + 1);
+        let number = stamps.last().map_or(1, |stamp| stamp.number + 1);
         let temp = self.temp_path();
-        let begun = Some(filesystem::now());
-        let taken = content(&temp).and_then(|layered| {
+        let begun = Some(filesystem::unix_time());
+        let taken = fill(&temp).and_then(|layered| {
             let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun, layered };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
-            make_directory(&directory, 0o700).map_err(|error| self.failed("make directory", error))?;
-            cancellation.commit(|| self.rename(&temp, &target))
+            make_directory(&directory, 0o700).map_err(|error| self.io_error("make directory", error))?;
+            cancellation.commit(|| self.rename_durably(&temp, &target))
         });
         taken.inspect_err(|_| self.remove_temp(&temp))
     }
 
     fn restore(&self, id: VolumeId, snapshot: SnapshotId, cancellation: &Cancellation) -> Result<Attached, Error> {
-        let stamp = self.stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
+        let stamp = self.read_stamp(id)?.ok_or_else(|| Error::not_found(format!("volume {id}")))?;
         let temp = self.temp_path();
-        let copied = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
-        let restored = copied.and_then(|layered| {
+        let on_copied = self.copy_state(id, Point::Snapshot(snapshot), &temp, stamp.layered, &mut |_| {});
+        let restored = on_copied.and_then(|layered| {
             if layered {
-                self.add_top(&temp, None, "the snapshot")?;
+                self.add_top_layer(&temp, None, "the snapshot")?;
             } else if stamp.layered {
                 self.convert_to_layers(&temp)?;
             }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             // Set the limit after the last file is written, because the content may exceed it.
-            self.copy_limit(&self.volume(id), &temp)?;
+            self.copy_limit(&self.volume_path(id), &temp)?;
             self.commit(id, cancellation, || self.exchange(&temp, id))
         });
         // `tmp` now holds the old volume, or the new one if the exchange failed.
@@ -197,35 +210,46 @@ impl Inner {
         point: Point,
         to: &Path,
         may_share: bool,
-        copied: &mut dyn FnMut(u64),
+        on_copied: &mut dyn FnMut(u64),
     ) -> Result<bool, Error> {
-        match self.stored(id, point)? {
-            Stored { layered: true, .. } => self.copy_layers(id, point, to, may_share, copied).map(|()| may_share),
-            Stored { layered: false, directory } => self.duplicate(&directory, to, copied).map(|()| false),
+        match self.find_state_directory(id, point)? {
+            StateDirectory { layered: true, .. } => {
+                self.copy_layers(id, point, to, may_share, on_copied).map(|()| may_share)
+            }
+            StateDirectory { layered: false, directory } => {
+                self.copy_without_stamp(&directory, to, on_copied).map(|()| false)
+            }
         }
     }
 
     /// Copies a volume's directory, as a volume or as a snapshot, without its stamp.
-    pub(super) fn duplicate(&self, from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), Error> {
-        self.capabilities.trees.copy(from, to, &STAMPS, copied).map_err(|error| self.failed("copy volume", error))
+    pub(super) fn copy_without_stamp(
+        &self,
+        from: &Path,
+        to: &Path,
+        on_copied: &mut dyn FnMut(u64),
+    ) -> Result<(), Error> {
+        self.capabilities.trees.copy(from, to, &STAMPS, on_copied).map_err(|error| self.io_error("copy volume", error))
     }
 
     /// Writes the stamp of a copy, and syncs both.
     fn stamp_copy(&self, copy: &Path, stamp: impl FnOnce() -> io::Result<()>) -> Result<(), Error> {
-        stamp().and_then(|()| self.capabilities.trees.sync_copies(copy)).map_err(|error| self.failed("sync", error))
+        stamp().and_then(|()| self.capabilities.trees.sync_copies(copy)).map_err(|error| self.io_error("sync", error))
     }
 
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let Stored { directory, layered: false } = self.stored(id, point)? else { return self.view_layers(id, point) };
-        let map = shift::recover(&directory.join(ROOTFS))?;
+        let StateDirectory { directory, layered: false } = self.find_state_directory(id, point)? else {
+            return self.view_layers(id, point);
+        };
+        let map = shift::finish_interrupted(&directory.join(ROOTFS))?;
         let begun = match point {
             Point::Now => None,
             Point::Snapshot(_) => {
-                let stamp = SnapshotStamp::read(&directory).map_err(|error| self.failed("read stamp", error))?;
+                let stamp = SnapshotStamp::read(&directory).map_err(|error| self.io_error("read stamp", error))?;
                 stamp.and_then(|stamp| stamp.begun)
             }
         };
-        Ok(TreeView::new(directory, map, None).begun_at(begun))
+        Ok(TreeView::new(directory, map, None).with_start_time(begun))
     }
 }
 

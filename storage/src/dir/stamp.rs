@@ -16,13 +16,13 @@ use uuid::Uuid;
 use crate::Guid;
 use crate::confined::Tree;
 
-const POOL: &str = "pool.json";
-const NEW_POOL: &str = ".pool.json.new";
-const VOLUME: &str = "volume.json";
-const SNAPSHOT: &str = "snapshot.json";
+const POOL_STAMP: &str = "pool.json";
+const TEMPORARY_POOL_STAMP: &str = ".pool.json.new";
+const VOLUME_STAMP: &str = "volume.json";
+const SNAPSHOT_STAMP: &str = "snapshot.json";
 
 /// Stamps of volumes and snapshots, which copies of a whole directory leave out.
-pub(super) const STAMPS: [&str; 2] = [VOLUME, SNAPSHOT];
+pub(super) const STAMPS: [&str; 2] = [VOLUME_STAMP, SNAPSHOT_STAMP];
 
 /// Identifies a pool directory and its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,28 +76,28 @@ impl SnapshotStamp {
     }
 
     pub(super) fn read(directory: &Path) -> io::Result<Option<Self>> {
-        ignore_unreadable(read(&directory.join(SNAPSHOT)))
+        ignore_unreadable(read(&directory.join(SNAPSHOT_STAMP)))
     }
 
     /// Writes and syncs the stamp.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
-        write(&directory.join(SNAPSHOT), self)
+        write(&directory.join(SNAPSHOT_STAMP), self)
     }
 
     /// Replaces the stamp of a complete snapshot atomically.
     pub(super) fn replace(&self, directory: &Path) -> io::Result<()> {
-        Tree::open(directory)?.replace(SNAPSHOT, &serde_json::to_vec(self)?, 0o644)
+        Tree::open(directory)?.replace(SNAPSHOT_STAMP, &serde_json::to_vec(self)?, 0o644)
     }
 }
 
 impl PoolStamp {
     /// Whether this is the name of a stamp, maybe of one that is being written.
     pub(super) fn is_stamp_file(name: &OsStr) -> bool {
-        name == POOL || name == NEW_POOL
+        name == POOL_STAMP || name == TEMPORARY_POOL_STAMP
     }
 
     /// `None` for a missing or unreadable stamp.
-    pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
+    pub(super) fn read_if_valid(base: &Path) -> io::Result<Option<Self>> {
         ignore_unreadable(read(&Self::path(base)))
     }
 
@@ -106,7 +106,7 @@ impl PoolStamp {
     }
 
     pub(super) fn write(&self, base: &Path) -> io::Result<()> {
-        let temp = base.join(NEW_POOL);
+        let temp = base.join(TEMPORARY_POOL_STAMP);
         // An agent that was killed may have left the temporary file.
         ignore_missing(fs::remove_file(&temp))?;
         write(&temp, self)?;
@@ -119,7 +119,7 @@ impl PoolStamp {
     }
 
     pub(super) fn path(base: &Path) -> PathBuf {
-        base.join(POOL)
+        base.join(POOL_STAMP)
     }
 }
 
@@ -143,39 +143,39 @@ pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
 }
 
 /// The volume whose snapshots are in a directory of this name.
-pub(super) fn owner(snapshots: &str) -> Option<VolumeId> {
+pub(super) fn volume_of_snapshots(snapshots: &str) -> Option<VolumeId> {
     snapshots.split('.').next()?.parse().ok()
 }
 
 impl VolumeStamp {
     /// Name of the directory with the volume's snapshots.
-    pub(super) fn snapshots(&self) -> String {
+    pub(super) fn snapshots_name(&self) -> String {
         if self.replaced { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
     }
 
     /// Name of the directory in which the snapshots of the last refresh arrived.
-    pub(super) fn arrived(&self) -> Option<String> {
+    pub(super) fn refresh_snapshots_name(&self) -> Option<String> {
         self.refresh.map(|refresh| format!("{}.{refresh}", self.volume))
     }
 
     /// Whether snapshots in a directory of this name are the volume's.
-    pub(super) fn names(&self, directory: &str) -> bool {
-        self.snapshots() == directory || self.arrived().as_deref() == Some(directory)
+    pub(super) fn owns_snapshots_in(&self, directory: &str) -> bool {
+        self.snapshots_name() == directory || self.refresh_snapshots_name().as_deref() == Some(directory)
     }
 
     /// `None` for a missing or unreadable stamp: the volume is incomplete.
     pub(super) fn read(volume: &Path) -> io::Result<Option<Self>> {
-        ignore_unreadable(read(&volume.join(VOLUME)))
+        ignore_unreadable(read(&volume.join(VOLUME_STAMP)))
     }
 
     /// Writes and syncs the stamp.
     pub(super) fn write(&self, volume: &Path) -> io::Result<()> {
-        write(&volume.join(VOLUME), self)
+        write(&volume.join(VOLUME_STAMP), self)
     }
 
     /// Replaces the stamp of a complete volume atomically.
     pub(super) fn replace(&self, volume: &Path) -> io::Result<()> {
-        Tree::open(volume)?.replace(VOLUME, &serde_json::to_vec(self)?, 0o644)
+        Tree::open(volume)?.replace(VOLUME_STAMP, &serde_json::to_vec(self)?, 0o644)
     }
 }
 

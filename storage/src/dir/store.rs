@@ -9,21 +9,21 @@ use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, InstanceId, PoolName, VolumeId};
 use basalt_runtime::spawn_blocking;
 
-use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
-use super::trees::allocated;
-use super::{Base, DirStore, Inner};
+use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, volume_of_snapshots};
+use super::trees::allocated_bytes;
+use super::{DirStore, Inner, PoolBase};
 use crate::cancellation::Cancellation;
 use crate::{
-    Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, Point, ROOTFS, Space,
-    StorageHost, Volumes, disk, filesystem,
+    Accounting, Attached, Content, Error, FoundVolume, InitialPermissions, NewVolume, Origin, Owner, Point, ROOTFS,
+    Space, StorageHost, Volumes, disk, filesystem,
 };
 
 impl DirStore {
     /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
-    pub(super) fn open(pool: PoolName, base: &Base, host: StorageHost) -> Result<Self, Error> {
+    pub(super) fn open(pool: PoolName, base: &PoolBase, host: StorageHost) -> Result<Self, Error> {
         let StorageHost { state_dir, runner, engine, .. } = host;
         let failed = |error| Error::io(format!("pool {pool}"), "open", error);
-        let capabilities = (base.find)(&base.path).map_err(failed)?;
+        let capabilities = (base.detect_capabilities)(&base.path).map_err(failed)?;
         let idmap_mounts = filesystem::idmap_mounts(&base.path).map_err(failed)?;
         let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
         let is_on_state_disk = device(&base.path).is_ok_and(|own| device(&state_dir) == Ok(own));
@@ -36,87 +36,87 @@ impl DirStore {
             runner,
             engine,
             chain_locks: Default::default(),
-            temps: Default::default(),
-            unused: Default::default(),
+            next_temp_number: Default::default(),
+            unused_directories: Default::default(),
             regular_drafts: Default::default(),
             capabilities,
         };
-        for left in inner.names("tmp")? {
-            inner.remove_temp(&inner.base.join("tmp").join(left));
+        for leftover in inner.list_names("tmp")? {
+            inner.remove_temp(&inner.base.join("tmp").join(leftover));
         }
-        inner.skip_leftovers()?;
+        inner.skip_leftover_numbers()?;
         inner.recover_exchanges()?;
         match inner.finish_renames() {
             Ok(()) => inner.sweep_snapshots(None)?,
             // Skip the sweep, which would mistake the snapshots of that volume for leftovers.
             Err(error) => tracing::warn!(pool = %inner.pool, %error, "cannot complete the rename of a volume"),
         }
-        let lock = stamp::lock(&base.lock()).ok().map(Arc::new);
+        let lock = stamp::lock(&base.lock_file()).ok().map(Arc::new);
         Ok(DirStore { inner: Arc::new(inner), _lock: lock })
     }
 
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         name: &'static str,
         work: impl FnOnce(&Inner) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let inner = self.inner.clone();
-        spawn_blocking(name, move || work(&inner).map_err(|error| error.in_pool(&inner.place()))).await?
+        spawn_blocking(name, move || work(&inner).map_err(|error| error.in_pool(&inner.error_context()))).await?
     }
 
     /// Like `blocking`, for work that ends with a visible change.
-    pub(super) async fn cancellable<T: Send + 'static>(
+    pub(super) async fn run_cancellable<T: Send + 'static>(
         &self,
         name: &'static str,
         work: impl FnOnce(&Inner, &Cancellation) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let cancellation = Cancellation::default();
         let _guard = cancellation.cancel_on_drop();
-        self.blocking(name, move |inner| work(inner, &cancellation)).await
+        self.run_blocking(name, move |inner| work(inner, &cancellation)).await
     }
 }
 
 #[async_trait]
 impl Volumes for DirStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        self.blocking("list volumes", Inner::list).await
+        self.run_blocking("list volumes", Inner::list).await
     }
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
-        self.blocking("find volume", move |inner| inner.found(id)).await
+        self.run_blocking("find volume", move |inner| inner.find_volume(id)).await
     }
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
         let volume = *volume;
         let image = match origin {
             Origin::Empty => None,
-            Origin::Image(fp) => Some(fp.clone()),
+            Origin::Image(fingerprint) => Some(fingerprint.clone()),
         };
-        self.cancellable("ensure volume", move |inner, cancellation| {
+        self.run_cancellable("ensure volume", move |inner, cancellation| {
             inner.ensure(&volume, image.as_ref(), cancellation)
         })
         .await
     }
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
-        self.blocking("find volume", move |inner| match inner.stamp(id)? {
+        self.run_blocking("find volume", move |inner| match inner.read_stamp(id)? {
             Some(_) => inner.attach(id).map(Some),
             None => Ok(None),
         })
         .await
     }
 
-    fn limits_files(&self) -> bool {
+    fn can_limit_files(&self) -> bool {
         self.inner.capabilities.limits.is_some()
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
-        self.blocking("resize volume", move |inner| {
-            let layered = inner.stored(id, Point::Now)?.layered;
+        self.run_blocking("resize volume", move |inner| {
+            let layered = inner.find_state_directory(id, Point::Now)?.layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),
                 (Attached::Device { .. }, Some(size)) if layered => inner.grow_layers(id, size),
-                (Attached::Device { .. }, Some(size)) => disk::grow(&inner.volume(id), size),
+                (Attached::Device { .. }, Some(size)) => disk::grow(&inner.volume_path(id), size),
                 (Attached::Device { .. }, None) => Ok(()),
             }
         })
@@ -124,31 +124,32 @@ impl Volumes for DirStore {
     }
 
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
-        self.blocking("destroy volume", move |inner| inner.remove(id)).await
+        self.run_blocking("destroy volume", move |inner| inner.remove(id)).await
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        self.blocking("measure volume", move |inner| {
-            inner.require(id)?;
-            inner.referenced(id)
+        self.run_blocking("measure volume", move |inner| {
+            inner.require_volume(id)?;
+            inner.referenced_bytes(id)
         })
         .await
     }
 
     async fn limited_bytes(&self, id: VolumeId, _: Accounting) -> Result<u64, Error> {
-        self.blocking("measure volume", move |inner| {
-            inner.require(id)?;
-            filesystem::sync(&inner.volume(id)).map_err(|error| inner.failed("measure volume", error))?;
-            inner.referenced(id)
+        self.run_blocking("measure volume", move |inner| {
+            inner.require_volume(id)?;
+            filesystem::sync(&inner.volume_path(id)).map_err(|error| inner.io_error("measure volume", error))?;
+            inner.referenced_bytes(id)
         })
         .await
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        self.blocking("measure pool", |inner| {
+        self.run_blocking("measure pool", |inner| {
             inner.regular_drafts.expire();
             inner.remove_unused();
-            let space = inner.capabilities.trees.space(&inner.base).map_err(|error| inner.failed("measure", error))?;
+            let space =
+                inner.capabilities.trees.space(&inner.base).map_err(|error| inner.io_error("measure", error))?;
             inner.adjust_limits();
             Ok(space)
         })
@@ -159,48 +160,48 @@ impl Volumes for DirStore {
         self.inner.device
     }
 
-    fn on_state_disk(&self) -> Option<&Path> {
+    fn directory_on_state_disk(&self) -> Option<&Path> {
         self.inner.is_on_state_disk.then_some(&self.inner.base)
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {
-        self.blocking("inspect file system", |inner| {
-            let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.failed("look at", error))?;
+        self.run_blocking("inspect file system", |inner| {
+            let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.io_error("look at", error))?;
             let readonly = readonly.then(|| "its file system is read-only".to_owned());
-            Ok(readonly.or_else(|| crate::btrfs_kernel::devices::fault(&inner.base)))
+            Ok(readonly.or_else(|| crate::btrfs_kernel::devices::describe_faults(&inner.base)))
         })
         .await
     }
 }
 
 impl Inner {
-    pub(super) fn place(&self) -> String {
+    pub(super) fn error_context(&self) -> String {
         format!("pool {}", self.pool)
     }
 
-    pub(super) fn failed(&self, step: &str, error: io::Error) -> Error {
-        Error::io(self.place(), step, error)
+    pub(super) fn io_error(&self, step: &str, error: io::Error) -> Error {
+        Error::io(self.error_context(), step, error)
     }
 
-    pub(super) fn no_quota(&self) -> Error {
+    pub(super) fn no_quota_error(&self) -> Error {
         let why = "plain directories support size limits only on ext4 and xfs mounted with prjquota";
-        Error::unsupported(self.place(), why)
+        Error::unsupported(self.error_context(), why)
     }
 
-    pub(super) fn volume(&self, id: VolumeId) -> PathBuf {
+    pub(super) fn volume_path(&self, id: VolumeId) -> PathBuf {
         self.base.join("instances").join(id.to_string())
     }
 
     pub(super) fn attach(&self, id: VolumeId) -> Result<Attached, Error> {
-        if self.stamp(id)?.is_some_and(|stamp| stamp.layered) {
-            return self.attach_layers(&self.volume(id));
+        if self.read_stamp(id)?.is_some_and(|stamp| stamp.layered) {
+            return self.attach_layers(&self.volume_path(id));
         }
-        disk::attach(&self.volume(id), self.idmap_mounts).map_err(|error| self.failed("attach volume", error))
+        disk::attach(&self.volume_path(id), self.idmap_mounts).map_err(|error| self.io_error("attach volume", error))
     }
 
     /// The stamp of a complete volume.
-    pub(super) fn stamp(&self, id: VolumeId) -> Result<Option<VolumeStamp>, Error> {
-        let stamp = VolumeStamp::read(&self.volume(id)).map_err(|error| self.failed("read stamp", error))?;
+    pub(super) fn read_stamp(&self, id: VolumeId) -> Result<Option<VolumeStamp>, Error> {
+        let stamp = VolumeStamp::read(&self.volume_path(id)).map_err(|error| self.io_error("read stamp", error))?;
         if stamp.is_none() {
             // Do not report the volume as missing if the pool's disk is only unmounted.
             self.check_pool()?;
@@ -209,42 +210,42 @@ impl Inner {
     }
 
     fn check_pool(&self) -> Result<(), Error> {
-        if PoolStamp::path(&self.base).try_exists().map_err(|error| self.failed("look for pool", error))? {
+        if PoolStamp::path(&self.base).try_exists().map_err(|error| self.io_error("look for pool", error))? {
             Ok(())
         } else {
             Err(Error::Host {
-                place: self.place(),
+                place: self.error_context(),
                 step: format!("the pool in {} no longer exists", self.base.display()),
                 source: "its disk is not mounted any more: mount it again, or restart basaltd".into(),
             })
         }
     }
 
-    pub(super) fn require(&self, id: VolumeId) -> Result<(), Error> {
-        self.stamp(id)?.map(|_| ()).ok_or_else(|| Error::not_found(format!("volume {id}")))
+    pub(super) fn require_volume(&self, id: VolumeId) -> Result<(), Error> {
+        self.read_stamp(id)?.map(|_| ()).ok_or_else(|| Error::not_found(format!("volume {id}")))
     }
 
-    pub(super) fn names(&self, directory: &str) -> Result<Vec<String>, Error> {
+    pub(super) fn list_names(&self, directory: &str) -> Result<Vec<String>, Error> {
         let read = || -> io::Result<Vec<String>> {
             let entries = std::fs::read_dir(self.base.join(directory))?;
             entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
         };
-        read().map_err(|error| self.failed("list", error))
+        read().map_err(|error| self.io_error("list", error))
     }
 
     fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        let ids = self.names("instances")?.into_iter().filter_map(|name| name.parse::<VolumeId>().ok());
-        ids.map(|id| Ok(found(id, self.stamp(id)?))).collect()
+        let ids = self.list_names("instances")?.into_iter().filter_map(|name| name.parse::<VolumeId>().ok());
+        ids.map(|id| Ok(found_volume(id, self.read_stamp(id)?))).collect()
     }
 
-    fn found(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
-        let stamp = self.stamp(id)?;
-        Ok((stamp.is_some() || self.exists(id)?).then(|| found(id, stamp)))
+    fn find_volume(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
+        let stamp = self.read_stamp(id)?;
+        Ok((stamp.is_some() || self.exists(id)?).then(|| found_volume(id, stamp)))
     }
 
     /// Whether there is a volume, complete or not.
     pub(super) fn exists(&self, id: VolumeId) -> Result<bool, Error> {
-        self.volume(id).try_exists().map_err(|error| self.failed("find volume", error))
+        self.volume_path(id).try_exists().map_err(|error| self.io_error("find volume", error))
     }
 
     /// Removes a volume, complete or not. Snapshots are removed first, because the call is retried only while the
@@ -253,12 +254,12 @@ impl Inner {
         self.finish_rename(id)?;
         self.regular_drafts.forget(id);
         self.remove_unused();
-        for name in self.names("snapshots")?.into_iter().filter(|name| owner(name) == Some(id)) {
+        for name in self.list_names("snapshots")?.into_iter().filter(|name| volume_of_snapshots(name) == Some(id)) {
             self.discard(&self.base.join("snapshots").join(name), "remove snapshots")?;
         }
         // A failure is harmless: the limit has no effect once the files are removed.
-        let _ = self.remove_limit(&self.volume(id));
-        self.discard(&self.volume(id), "remove volume")
+        let _ = self.remove_limit(&self.volume_path(id));
+        self.discard(&self.volume_path(id), "remove volume")
     }
 
     fn ensure(
@@ -267,20 +268,20 @@ impl Inner {
         image: Option<&Fingerprint>,
         cancellation: &Cancellation,
     ) -> Result<Attached, Error> {
-        if let Some(attached) = self.existing_or_clean(volume)? {
+        if let Some(attached) = self.attach_existing_or_clean_up(volume)? {
             return Ok(attached);
         }
         let stamp = self.new_stamp(volume)?;
         let temp = self.temp_path();
-        let made = self.fill(&temp, volume, image).and_then(|()| {
-            stamp.write(&temp).map_err(|error| self.failed("stamp volume", error))?;
+        let made = self.fill_new_volume(&temp, volume, image).and_then(|()| {
+            stamp.write(&temp).map_err(|error| self.io_error("stamp volume", error))?;
             // Set the limit after the stamp is written, as the content may leave no space for it.
             self.limit_new_volume(&temp, volume)?;
             if stamp.replaced {
                 // The new volume must be durable before the old one is removed.
-                filesystem::sync(&temp).map_err(|error| self.failed("sync", error))?;
+                filesystem::sync(&temp).map_err(|error| self.io_error("sync", error))?;
             }
-            self.commit(volume.id, cancellation, || self.put(&temp, stamp.volume))
+            self.commit(volume.id, cancellation, || self.move_into_place(&temp, stamp.volume))
         });
         if made.is_err() || stamp.replaced {
             // `temp` holds the incomplete volume, or the volume that was replaced.
@@ -291,50 +292,60 @@ impl Inner {
         self.attach(volume.id)
     }
 
-    fn fill(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
+    fn fill_new_volume(&self, temp: &Path, volume: &NewVolume, image: Option<&Fingerprint>) -> Result<(), Error> {
         let trees = &self.capabilities.trees;
-        let failed = |error| self.failed("fill volume", error);
-        let Some(fp) = image else {
+        let failed = |error| self.io_error("fill volume", error);
+        let Some(fingerprint) = image else {
             trees.make(temp).and_then(|()| make_empty(temp, volume)).map_err(failed)?;
             if volume.content == Content::Files {
                 return Ok(());
             }
-            disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.place())?;
+            disk::check_and_resize(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &self.error_context())?;
             return if volume.layered { self.convert_to_layers(temp) } else { Ok(()) };
         };
-        let missing = || Error::not_found(format!("image {fp} in {}", self.place()));
+        let missing = || Error::not_found(format!("image {fingerprint} in {}", self.error_context()));
         if volume.layered {
-            self.image(fp).try_exists().map_err(failed)?.ok_or_else(missing)?;
-            self.clone_image(temp, volume, fp)?;
+            self.image_path(fingerprint).try_exists().map_err(failed)?.ok_or_else(missing)?;
+            self.clone_image(temp, volume, fingerprint)?;
         } else {
-            match trees.copy(&self.image(fp), temp, &STAMPS, &mut |_| {}) {
+            match trees.copy(&self.image_path(fingerprint), temp, &STAMPS, &mut |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing()),
                 copied => copied.map_err(failed)?,
             }
-            disk::fit(temp, volume.content, volume.size, disk::DEFAULT_SIZE, &format!("image {fp}"))?;
+            disk::check_and_resize(
+                temp,
+                volume.content,
+                volume.size,
+                disk::DEFAULT_SIZE,
+                &format!("image {fingerprint}"),
+            )?;
         }
         // The stamp marks the volume as complete, so its content must be on disk first.
         trees.sync_copies(temp).map_err(failed)
     }
 
     /// Bytes that a volume holds, with those that it shares with others.
-    fn referenced(&self, id: VolumeId) -> Result<u64, Error> {
-        let directory = self.volume(id);
-        let counted = self.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.counted(&directory));
-        let used = counted.and_then(|counted| counted.map_or_else(|| allocated(&directory), Ok));
-        used.map_err(|error| self.failed("measure volume", error))
+    fn referenced_bytes(&self, id: VolumeId) -> Result<u64, Error> {
+        let directory = self.volume_path(id);
+        let counted = self.capabilities.limits.as_ref().map_or(Ok(None), |limits| limits.used_if_accounted(&directory));
+        let used = counted.and_then(|counted| counted.map_or_else(|| allocated_bytes(&directory), Ok));
+        used.map_err(|error| self.io_error("measure volume", error))
     }
 
     /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.
-    pub(super) fn measure(&self, directory: &Path, what: &str) -> Result<u64, Error> {
-        let used = self.capabilities.trees.used(directory).map_err(|error| self.failed("measure volume", error))?;
+    pub(super) fn exclusive_bytes(&self, directory: &Path, what: &str) -> Result<u64, Error> {
+        let used = self
+            .capabilities
+            .trees
+            .exclusive_bytes(directory)
+            .map_err(|error| self.io_error("measure volume", error))?;
         used.ok_or_else(|| {
             Error::unsupported(what, "its usage is not tracked: no volume in the pool has had a size yet")
         })
     }
 }
 
-fn found(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
+fn found_volume(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
     let epoch = stamp.map_or(Epoch(0), |stamp| stamp.epoch);
     let owner = match stamp {
         Some(stamp) if stamp.custom => Owner::Custom,
@@ -349,7 +360,7 @@ pub fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
         return disk::create(directory, volume.content);
     }
     let root = directory.join(ROOTFS);
-    let Initial { uid, gid, mode } = volume.initial;
+    let InitialPermissions { uid, gid, mode } = volume.initial;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
     // Set the mode last, because changing the owner can clear mode bits.

@@ -9,7 +9,7 @@ use super::build::DirBuild;
 use super::stamp::SnapshotStamp;
 use super::{DirStore, Inner};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift};
+use crate::{Attached, Build, BuildStart, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift};
 
 #[async_trait]
 impl Streams for DirStore {
@@ -17,17 +17,17 @@ impl Streams for DirStore {
         &self,
         from: VolumeId,
         selection: &Selection,
-        to: &NewVolume,
+        new_volume: &NewVolume,
         progress: &Progress,
     ) -> Result<Attached, Error> {
         let selection = selection.clone();
-        let to = *to;
+        let new_volume = *new_volume;
         let progress = progress.clone();
-        self.cancellable("copy volume", move |inner, cancellation| {
-            let mut content = |place: &Path| {
-                inner.copy_state(from, selection.point, place, to.layered, &mut |bytes| progress.add(bytes))
+        self.run_cancellable("copy volume", move |inner, cancellation| {
+            let mut content = |directory: &Path| {
+                inner.copy_state(from, selection.point, directory, new_volume.layered, &mut |bytes| progress.add(bytes))
             };
-            inner.copy_with(from, &selection, &to, &progress, cancellation, &mut content)
+            inner.copy_with(from, &selection, &new_volume, &progress, cancellation, &mut content)
         })
         .await
     }
@@ -36,75 +36,79 @@ impl Streams for DirStore {
         &self,
         from: VolumeId,
         snapshots: Vec<(SnapshotId, SnapshotId)>,
-        to: &NewVolume,
+        new_volume: &NewVolume,
     ) -> Result<(), Error> {
         let selection = Selection { point: Point::Now, snapshots: snapshots.clone() };
-        let new = *to;
-        if !self.blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &new)).await? {
-            self.copy(from, &selection, to, &Progress::new()).await?;
+        let new = *new_volume;
+        if !self.run_blocking("rename volume", move |inner| inner.rename_volume(from, snapshots, &new)).await? {
+            self.copy(from, &selection, new_volume, &Progress::new()).await?;
         }
         Ok(())
     }
 
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
-        let to = *to;
+    async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error> {
+        let new_volume = *new_volume;
         let staged = match base {
-            Some(_) => self.blocking("prepare refresh", move |inner| inner.stage_refresh(&to, base)).await?,
+            Some(_) => {
+                self.run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, base)).await?
+            }
             None => {
-                let found = self.blocking("find volume", move |inner| inner.existing_or_clean(&to)).await?;
+                let found = self
+                    .run_blocking("find volume", move |inner| inner.attach_existing_or_clean_up(&new_volume))
+                    .await?;
                 if let Some(attached) = found {
-                    return Ok(Built::Already(attached));
+                    return Ok(BuildStart::Already(attached));
                 }
-                self.blocking("prepare volume", move |inner| inner.stage_empty(&to)).await?
+                self.run_blocking("prepare volume", move |inner| inner.stage_empty(&new_volume)).await?
             }
         };
-        Ok(Built::New(Box::new(DirBuild { store: self.clone(), to, staged })))
+        Ok(BuildStart::New(Box::new(DirBuild { store: self.clone(), new_volume, staged })))
     }
 
-    async fn renew(&self, to: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
-        let to = *to;
-        let staged = self.blocking("prepare refresh", move |inner| inner.stage_refresh(&to, None)).await?;
-        Ok(Some(Box::new(DirBuild { store: self.clone(), to, staged })))
+    async fn begin_refresh(&self, new_volume: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
+        let new_volume = *new_volume;
+        let staged = self.run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, None)).await?;
+        Ok(Some(Box::new(DirBuild { store: self.clone(), new_volume, staged })))
     }
 }
 
 impl Inner {
-    /// Creates a volume with copies of the selected snapshots. `content` fills the new volume's directory, and returns
+    /// Creates a volume with copies of the selected snapshots. `fill_volume` fills the new volume's directory, and returns
     /// whether the result is layered.
     pub(super) fn copy_with(
         &self,
         from: VolumeId,
         selection: &Selection,
-        to: &NewVolume,
+        new_volume: &NewVolume,
         progress: &Progress,
         cancellation: &Cancellation,
-        content: &mut dyn FnMut(&Path) -> Result<bool, Error>,
+        fill_volume: &mut dyn FnMut(&Path) -> Result<bool, Error>,
     ) -> Result<Attached, Error> {
-        if let Some(attached) = self.existing_or_clean(to)? {
+        if let Some(attached) = self.attach_existing_or_clean_up(new_volume)? {
             return Ok(attached);
         }
         if selection.point == Point::Now {
-            self.require(from)?;
-            shift::recover(&self.volume(from).join(ROOTFS))?;
+            self.require_volume(from)?;
+            shift::finish_interrupted(&self.volume_path(from).join(ROOTFS))?;
         }
         let mut staged = self.stage()?;
         let mut copied = |bytes| progress.add(bytes);
         let mut fill = || {
             for (number, (old, new)) in (1..).zip(&selection.snapshots) {
-                let source = self.stored(from, Point::Snapshot(*old))?.directory;
-                let target = staged.snapshot(*new);
-                let layered = self.copy_state(from, Point::Snapshot(*old), &target, to.layered, &mut copied)?;
-                let found = SnapshotStamp::read(&source).map_err(|error| self.failed("read stamp", error))?;
-                let guid = Some(found.map_or((*old).into(), |stamp| stamp.guid()));
-                let begun = found.and_then(|stamp| stamp.begun);
-                let stamp = SnapshotStamp { volume: to.id, snapshot: *new, number, guid, begun, layered };
+                let source = self.find_state_directory(from, Point::Snapshot(*old))?.directory;
+                let target = staged.snapshot_path(*new);
+                let layered = self.copy_state(from, Point::Snapshot(*old), &target, new_volume.layered, &mut copied)?;
+                let old_stamp = SnapshotStamp::read(&source).map_err(|error| self.io_error("read stamp", error))?;
+                let guid = Some(old_stamp.map_or((*old).into(), |stamp| stamp.guid()));
+                let begun = old_stamp.and_then(|stamp| stamp.begun);
+                let stamp = SnapshotStamp { volume: new_volume.id, snapshot: *new, number, guid, begun, layered };
                 self.stamp_snapshot(&target, stamp)?;
             }
-            content(&staged.volume())
+            fill_volume(&staged.volume_path())
         };
         let done = fill().and_then(|layered| {
             staged.layered = layered;
-            self.install(&staged, to, cancellation)
+            self.install(&staged, new_volume, cancellation)
         });
         drop(staged);
         self.remove_unused();

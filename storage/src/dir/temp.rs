@@ -32,12 +32,12 @@ impl Drop for TempDirectory {
 impl DirStore {
     /// A new directory in `tmp`.
     pub(crate) async fn temp_directory(&self) -> Result<TempDirectory, Error> {
-        self.blocking("make temporary directory", Inner::temp_directory).await
+        self.run_blocking("make temporary directory", Inner::temp_directory).await
     }
 
     /// Removes the directories that nobody uses any more.
     pub(crate) async fn remove_unused(&self) -> Result<(), Error> {
-        self.blocking("remove temporary directories", |inner| {
+        self.run_blocking("remove temporary directories", |inner| {
             inner.remove_unused();
             Ok(())
         })
@@ -49,46 +49,46 @@ impl Inner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {
         self.remove_unused();
-        self.base.join("tmp").join(self.temps.fetch_add(1, Ordering::Relaxed).to_string())
+        self.base.join("tmp").join(self.next_temp_number.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// A new directory in `tmp`, which outlives this call.
     pub(super) fn temp_directory(&self) -> Result<TempDirectory, Error> {
-        let directory = TempDirectory { path: self.temp_path(), unused: self.unused.clone() };
-        make_directory(&directory.path, 0o700).map_err(|error| self.failed("make temporary directory", error))?;
+        let directory = TempDirectory { path: self.temp_path(), unused: self.unused_directories.clone() };
+        make_directory(&directory.path, 0o700).map_err(|error| self.io_error("make temporary directory", error))?;
         Ok(directory)
     }
 
     /// Removes the directories that nobody uses any more.
     pub(super) fn remove_unused(&self) {
-        let unused = std::mem::take(&mut *self.unused.0.lock());
+        let unused = std::mem::take(&mut *self.unused_directories.0.lock());
         unused.iter().for_each(|temp| self.remove_temp(temp));
     }
 
-    pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
+    pub(super) fn rename_durably(&self, from: &Path, to: &Path) -> Result<(), Error> {
         let parent = to.parent().unwrap_or(&self.base);
         let moved = std::fs::rename(from, to).and_then(|()| File::open(parent)?.sync_all());
-        moved.map_err(|error| self.failed("move into place", error))
+        moved.map_err(|error| self.io_error("move into place", error))
     }
 
     /// Hides `path` at once, by moving it to `tmp`, then removes it as far as possible.
     pub(super) fn discard(&self, path: &Path, step: &str) -> Result<(), Error> {
-        let failed = |error| self.failed(step, error);
-        let number = self.temps.fetch_add(1, Ordering::Relaxed);
-        let gone = self.base.join("tmp").join(format!("{number}-gone"));
-        match std::fs::rename(path, &gone) {
+        let failed = |error| self.io_error(step, error);
+        let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
+        let hidden = self.base.join("tmp").join(format!("{number}-gone"));
+        match std::fs::rename(path, &hidden) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other.map_err(failed)?,
         }
-        self.remove_temp(&gone);
+        self.remove_temp(&hidden);
         Ok(())
     }
 
     /// Keeps new entries of `tmp` from getting the name of one that could not be removed.
-    pub(super) fn skip_leftovers(&self) -> Result<(), Error> {
-        for name in self.names("tmp")? {
+    pub(super) fn skip_leftover_numbers(&self) -> Result<(), Error> {
+        for name in self.list_names("tmp")? {
             if let Ok(number) = name.trim_end_matches("-gone").parse::<u64>() {
-                self.temps.fetch_max(number.saturating_add(1), Ordering::Relaxed);
+                self.next_temp_number.fetch_max(number.saturating_add(1), Ordering::Relaxed);
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::limits::Limits;
 use super::make_directory;
-use super::project::Projects;
+use super::project::ProjectQuotas;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::{Space, copy, filesystem};
 
@@ -31,7 +31,7 @@ pub(crate) trait Trees: Debug + Send + Sync {
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()>;
 
     /// Whether copies are atomic, and so consistent even if the tree changes concurrently.
-    fn copies_at_once(&self) -> bool;
+    fn has_atomic_copies(&self) -> bool;
 
     /// Makes the copies in a directory durable.
     fn sync_copies(&self, directory: &Path) -> io::Result<()>;
@@ -40,21 +40,21 @@ pub(crate) trait Trees: Debug + Send + Sync {
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Bytes that a tree takes beyond those it shares with others, if that is known.
-    fn used(&self, path: &Path) -> io::Result<Option<u64>>;
+    fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>>;
 
     /// Size and use of the file system that holds the pool.
     fn space(&self, base: &Path) -> io::Result<Space>;
 }
 
 /// Bytes that the files and directories of a tree take, with what they share with others.
-pub(super) fn allocated(path: &Path) -> io::Result<u64> {
+pub(super) fn allocated_bytes(path: &Path) -> io::Result<u64> {
     let mut bytes = 0u64;
     let mut seen = HashSet::new();
     let mut add = |_: &Path, node: &Node, visit: Visit| {
-        let found = node.attributes();
-        let counted = found.links < 2 || found.kind == NodeKind::Dir || seen.insert(found.identity);
-        if visit == Visit::Enter && counted {
-            bytes = bytes.saturating_add(found.allocated);
+        let attributes = node.attributes();
+        let is_counted = attributes.links < 2 || attributes.kind == NodeKind::Dir || seen.insert(attributes.identity);
+        if visit == Visit::Enter && is_counted {
+            bytes = bytes.saturating_add(attributes.allocated);
         }
         Ok::<_, io::Error>(())
     };
@@ -67,8 +67,8 @@ pub(super) fn allocated(path: &Path) -> io::Result<u64> {
 pub(super) struct PlainDirectories;
 
 impl PlainDirectories {
-    pub(super) fn find(base: &Path) -> io::Result<Capabilities> {
-        let limits = Projects::find(base)?.map(|projects| Arc::new(projects) as Arc<dyn Limits>);
+    pub(super) fn capabilities(base: &Path) -> io::Result<Capabilities> {
+        let limits = ProjectQuotas::find(base)?.map(|projects| Arc::new(projects) as Arc<dyn Limits>);
         Ok(Capabilities { trees: Arc::new(PlainDirectories), limits })
     }
 }
@@ -85,7 +85,7 @@ impl Trees for PlainDirectories {
         copy::volume(from, to, exclude, copied)
     }
 
-    fn copies_at_once(&self) -> bool {
+    fn has_atomic_copies(&self) -> bool {
         false
     }
 
@@ -97,11 +97,11 @@ impl Trees for PlainDirectories {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        Tree::open(parent)?.forced().remove_all(name)
+        Tree::open(parent)?.clearing_protection().remove_all(name)
     }
 
-    fn used(&self, path: &Path) -> io::Result<Option<u64>> {
-        allocated(path).map(Some)
+    fn exclusive_bytes(&self, path: &Path) -> io::Result<Option<u64>> {
+        allocated_bytes(path).map(Some)
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {

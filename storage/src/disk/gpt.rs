@@ -8,12 +8,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 /// Sector size of the disks that guests see.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 /// The first two sectors.
-const START: usize = 1024;
-const HEADER: usize = 92;
+const LEADING_BYTES: usize = 1024;
+const HEADER_BYTES: usize = 92;
 /// The usual table has 128 entries of 128 bytes.
-const MAX_TABLE: u64 = 1 << 20;
+const MAX_TABLE_BYTES: u64 = 1 << 20;
 
 /// Offsets of the fields of a header.
 const CHECKSUM: usize = 16;
@@ -27,13 +27,13 @@ const TABLE_CHECKSUM: usize = 88;
 
 /// A header with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Header([u8; HEADER]);
+struct Header([u8; HEADER_BYTES]);
 
 impl Header {
     fn read(sector: &[u8]) -> Option<Self> {
         let header = Header(*sector.first_chunk()?);
-        let sound = header.0.starts_with(b"EFI PART") && header.u32_at(12) as usize == HEADER;
-        (sound && header.u32_at(CHECKSUM) == header.checksum()).then_some(header)
+        let is_valid = header.0.starts_with(b"EFI PART") && header.u32_at(12) as usize == HEADER_BYTES;
+        (is_valid && header.u32_at(CHECKSUM) == header.checksum()).then_some(header)
     }
 
     fn u32_at(&self, at: usize) -> u32 {
@@ -50,7 +50,7 @@ impl Header {
         crc32fast::hash(&bytes)
     }
 
-    fn with(mut self, fields: &[(usize, u64)]) -> Self {
+    fn with_fields(mut self, fields: &[(usize, u64)]) -> Self {
         for (at, value) in fields {
             self.0[*at..at + 8].copy_from_slice(&value.to_le_bytes());
         }
@@ -60,53 +60,66 @@ impl Header {
     }
 
     /// Size of the table in bytes.
-    fn table(&self) -> Option<u64> {
+    fn table_bytes(&self) -> Option<u64> {
         let bytes = u64::from(self.u32_at(ENTRY_COUNT)) * u64::from(self.u32_at(ENTRY_SIZE));
-        (1..=MAX_TABLE).contains(&bytes).then_some(bytes)
+        (1..=MAX_TABLE_BYTES).contains(&bytes).then_some(bytes)
     }
 }
 
 /// Moves the backup to the end of a disk that now has `size` bytes.
 pub(super) fn extend(disk: &File, size: u64) -> io::Result<()> {
-    let mut start = [0; START];
+    let mut start = [0; LEADING_BYTES];
     if size < start.len() as u64 {
         return Ok(());
     }
     disk.read_exact_at(&mut start, 0)?;
-    let (mbr, sector) = start.split_at(START / 2);
-    let last = size / SECTOR - 1;
-    let Some(header) = Header::read(sector).filter(|header| header.u64_at(BACKUP_LBA) < last) else { return Ok(()) };
-    let Some(bytes) = header.table() else { return Ok(()) };
-    let from = header.u64_at(TABLE_LBA);
-    let to = last.saturating_sub(bytes.div_ceil(SECTOR));
+    let (mbr, sector) = start.split_at(LEADING_BYTES / 2);
+    let last_lba = size / SECTOR_BYTES - 1;
+    let Some(header) = Header::read(sector).filter(|header| header.u64_at(BACKUP_LBA) < last_lba) else {
+        return Ok(());
+    };
+    let Some(bytes) = header.table_bytes() else { return Ok(()) };
+    let old_table_lba = header.u64_at(TABLE_LBA);
+    let new_table_lba = last_lba.saturating_sub(bytes.div_ceil(SECTOR_BYTES));
     // Never overwrite the range that the table declares usable, whatever its fields say.
-    if to <= header.u64_at(LAST_USABLE) || from.checked_mul(SECTOR).is_none_or(|from| from > size.saturating_sub(bytes))
+    if new_table_lba <= header.u64_at(LAST_USABLE)
+        || old_table_lba
+            .checked_mul(SECTOR_BYTES)
+            .is_none_or(|old_table_lba| old_table_lba > size.saturating_sub(bytes))
     {
         return Ok(());
     }
     let mut table = vec![0; usize::try_from(bytes).unwrap_or(0)];
-    disk.read_exact_at(&mut table, from * SECTOR)?;
+    disk.read_exact_at(&mut table, old_table_lba * SECTOR_BYTES)?;
     if crc32fast::hash(&table) != header.u32_at(TABLE_CHECKSUM) {
         return Ok(());
     }
     // Write the new backup first: the old header is valid until the new one replaces it.
-    let second = header.clone().with(&[(OWN_LBA, last), (BACKUP_LBA, 1), (LAST_USABLE, to - 1), (TABLE_LBA, to)]);
-    disk.write_all_at(&table, to * SECTOR)?;
-    disk.write_all_at(&second.0, last * SECTOR)?;
+    let backup_header = header.clone().with_fields(&[
+        (OWN_LBA, last_lba),
+        (BACKUP_LBA, 1),
+        (LAST_USABLE, new_table_lba - 1),
+        (TABLE_LBA, new_table_lba),
+    ]);
+    disk.write_all_at(&table, new_table_lba * SECTOR_BYTES)?;
+    disk.write_all_at(&backup_header.0, last_lba * SECTOR_BYTES)?;
     disk.sync_data()?;
-    disk.write_all_at(&header.with(&[(BACKUP_LBA, last), (LAST_USABLE, to - 1)]).0, SECTOR)?;
-    extend_protective_partition(disk, mbr, last)
+    disk.write_all_at(
+        &header.with_fields(&[(BACKUP_LBA, last_lba), (LAST_USABLE, new_table_lba - 1)]).0,
+        SECTOR_BYTES,
+    )?;
+    extend_protective_partition(disk, mbr, last_lba)
 }
 
 /// Extends the partition that protects the whole disk from tools without GPT support.
-fn extend_protective_partition(disk: &File, mbr: &[u8], last: u64) -> io::Result<()> {
+fn extend_protective_partition(disk: &File, mbr: &[u8], last_lba: u64) -> io::Result<()> {
     const FIRST: usize = 446;
     const KIND: usize = FIRST + 4;
     const LENGTH: usize = FIRST + 12;
     if mbr.get(KIND) != Some(&0xEE) || !mbr.ends_with(&[0x55, 0xAA]) {
         return Ok(());
     }
-    let length = u32::try_from(last).unwrap_or(u32::MAX);
+    let length = u32::try_from(last_lba).unwrap_or(u32::MAX);
     disk.write_all_at(&length.to_le_bytes(), LENGTH as u64)
 }
 
@@ -117,10 +130,10 @@ mod tests {
     /// A disk of `sectors` with a table of 128 entries, one of them in use.
     fn disk(sectors: u64) -> File {
         let disk = tempfile::tempfile().unwrap();
-        disk.set_len(sectors * SECTOR).unwrap();
+        disk.set_len(sectors * SECTOR_BYTES).unwrap();
         let mut table = vec![0; 128 * 128];
         table[..32].fill(7);
-        let mut header = [0; HEADER];
+        let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(b"EFI PART");
         header[8..16].copy_from_slice(&[0, 0, 1, 0, 92, 0, 0, 0]);
         header[ENTRY_COUNT..ENTRY_COUNT + 8].copy_from_slice(&[128, 0, 0, 0, 128, 0, 0, 0]);
@@ -128,14 +141,14 @@ mod tests {
         let fields = [(OWN_LBA, 1), (BACKUP_LBA, sectors - 1), (40, 34), (LAST_USABLE, sectors - 34), (TABLE_LBA, 2)];
         disk.write_all_at(&[0xEE], 450).unwrap();
         disk.write_all_at(&[0x55, 0xAA], 510).unwrap();
-        disk.write_all_at(&Header(header).with(&fields).0, SECTOR).unwrap();
-        disk.write_all_at(&table, 2 * SECTOR).unwrap();
+        disk.write_all_at(&Header(header).with_fields(&fields).0, SECTOR_BYTES).unwrap();
+        disk.write_all_at(&table, 2 * SECTOR_BYTES).unwrap();
         disk
     }
 
     fn read(disk: &File, sector: u64) -> Option<Header> {
-        let mut bytes = [0; START / 2];
-        disk.read_exact_at(&mut bytes, sector * SECTOR).unwrap();
+        let mut bytes = [0; LEADING_BYTES / 2];
+        disk.read_exact_at(&mut bytes, sector * SECTOR_BYTES).unwrap();
         Header::read(&bytes)
     }
 
@@ -143,16 +156,16 @@ mod tests {
     fn the_backup_moves_to_the_end() {
         let disk = disk(4096);
         for sectors in [8192, 8192, 8193] {
-            disk.set_len(sectors * SECTOR).unwrap();
-            extend(&disk, sectors * SECTOR).unwrap();
+            disk.set_len(sectors * SECTOR_BYTES).unwrap();
+            extend(&disk, sectors * SECTOR_BYTES).unwrap();
             let first = read(&disk, 1).unwrap();
             let second = read(&disk, sectors - 1).unwrap();
             assert_eq!([first.u64_at(BACKUP_LBA), first.u64_at(LAST_USABLE)], [sectors - 1, sectors - 34]);
             assert_eq!([second.u64_at(OWN_LBA), second.u64_at(BACKUP_LBA)], [sectors - 1, 1]);
             let mut one = [0; 64];
             let mut two = [0; 64];
-            disk.read_exact_at(&mut one, first.u64_at(TABLE_LBA) * SECTOR).unwrap();
-            disk.read_exact_at(&mut two, second.u64_at(TABLE_LBA) * SECTOR).unwrap();
+            disk.read_exact_at(&mut one, first.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
+            disk.read_exact_at(&mut two, second.u64_at(TABLE_LBA) * SECTOR_BYTES).unwrap();
             assert_eq!((one, one[0]), (two, 7));
             let mut length = [0; 4];
             disk.read_exact_at(&mut length, 458).unwrap();
@@ -169,8 +182,8 @@ mod tests {
         }
         // A bit of the header, a bit of the table, and fields that point elsewhere.
         let spoil: [fn(&File); 5] = [
-            |disk| disk.write_all_at(&[9], SECTOR + 50).unwrap(),
-            |disk| disk.write_all_at(&[9], 2 * SECTOR + 5).unwrap(),
+            |disk| disk.write_all_at(&[9], SECTOR_BYTES + 50).unwrap(),
+            |disk| disk.write_all_at(&[9], 2 * SECTOR_BYTES + 5).unwrap(),
             |disk| set(disk, &[(LAST_USABLE, u64::MAX)]),
             |disk| set(disk, &[(TABLE_LBA, u64::MAX / 8)]),
             |disk| set(disk, &[(ENTRY_COUNT, u64::MAX)]),
@@ -178,14 +191,14 @@ mod tests {
         for (case, spoil) in spoil.iter().enumerate() {
             let disk = disk(4096);
             spoil(&disk);
-            disk.set_len(8192 * SECTOR).unwrap();
-            extend(&disk, 8192 * SECTOR).unwrap();
+            disk.set_len(8192 * SECTOR_BYTES).unwrap();
+            extend(&disk, 8192 * SECTOR_BYTES).unwrap();
             assert_eq!(read(&disk, 8191), None, "case {case}");
         }
     }
 
     fn set(disk: &File, fields: &[(usize, u64)]) {
-        let header = read(disk, 1).unwrap().with(fields);
-        disk.write_all_at(&header.0, SECTOR).unwrap();
+        let header = read(disk, 1).unwrap().with_fields(fields);
+        disk.write_all_at(&header.0, SECTOR_BYTES).unwrap();
     }
 }

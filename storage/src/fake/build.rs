@@ -6,19 +6,19 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use uuid::Uuid;
 
-use super::snapshots::duplicate;
-use super::{FakeStore, State, Volume, clear, complete, host};
+use super::snapshots::copy_directory;
+use super::{FakeStore, State, Volume, host_error, remove_directory, require_volume};
 use crate::dir::make_empty;
 use crate::{Attached, Build, Error, Guid, NewVolume, disk};
 
-const ORIGIN: &str = "the volume's origin";
+const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 #[derive(Debug)]
 pub(super) struct FakeBuild {
     store: FakeStore,
-    to: NewVolume,
+    new_volume: NewVolume,
     /// Whether the volume exists, and keeps its snapshots.
-    refreshes: bool,
+    is_refresh: bool,
     directory: PathBuf,
     snapshots: Vec<(SnapshotId, Guid)>,
 }
@@ -27,11 +27,11 @@ impl FakeBuild {
     /// Starts a build. The caller must create the current state.
     pub(super) fn new(store: &FakeStore, to: &NewVolume, refreshes: bool) -> Self {
         let directory = store.base.join("builds").join(Uuid::new_v4().to_string());
-        FakeBuild { store: store.clone(), to: *to, refreshes, directory, snapshots: Vec::new() }
+        FakeBuild { store: store.clone(), new_volume: *to, is_refresh: refreshes, directory, snapshots: Vec::new() }
     }
 
     /// Directory of the present state.
-    pub(super) fn present(&self) -> PathBuf {
+    pub(super) fn state_directory(&self) -> PathBuf {
         self.directory.join("volume")
     }
 
@@ -39,35 +39,41 @@ impl FakeBuild {
         self.directory.join("snapshots").join(id.to_string())
     }
 
-    pub(super) fn empty(&self) -> Result<(), Error> {
-        let present = self.present();
-        clear(&present)?;
-        std::fs::create_dir_all(&present).and_then(|()| make_empty(&present, &self.to)).map_err(host)
+    pub(super) fn reset_to_empty(&self) -> Result<(), Error> {
+        let present = self.state_directory();
+        remove_directory(&present)?;
+        std::fs::create_dir_all(&present).and_then(|()| make_empty(&present, &self.new_volume)).map_err(host_error)
     }
 
     /// Adds a snapshot with the content of a directory.
-    pub(super) fn add(&mut self, content: &Path, id: SnapshotId, guid: Guid) -> Result<(), Error> {
-        duplicate(content, &self.snapshot_directory(id))?;
+    pub(super) fn add_snapshot(&mut self, content: &Path, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+        copy_directory(content, &self.snapshot_directory(id))?;
         self.snapshots.push((id, guid));
         Ok(())
     }
 
     /// Puts the volume into place.
     pub(super) fn install(&self, state: &mut State) -> Result<Attached, Error> {
-        let id = self.to.id;
+        let id = self.new_volume.id;
         let store = &self.store;
-        disk::fit(&self.present(), self.to.content, self.to.size, 0, ORIGIN)?;
-        let mut volume = Volume::new(&self.to);
-        if self.refreshes {
-            volume.snapshots = complete(state, id)?.snapshots.clone();
+        disk::check_and_resize(
+            &self.state_directory(),
+            self.new_volume.content,
+            self.new_volume.size,
+            0,
+            ORIGIN_IN_ERRORS,
+        )?;
+        let mut volume = Volume::new(&self.new_volume);
+        if self.is_refresh {
+            volume.snapshots = require_volume(state, id)?.snapshots.clone();
         } else {
-            clear(&store.snapshots_directory(id))?;
+            remove_directory(&store.snapshots_directory(id))?;
         }
         for (snapshot, _) in &self.snapshots {
-            put(&self.snapshot_directory(*snapshot), &store.snapshot_directory(id, *snapshot))?;
+            move_directory(&self.snapshot_directory(*snapshot), &store.snapshot_directory(id, *snapshot))?;
         }
-        clear(&store.path(id))?;
-        put(&self.present(), &store.path(id))?;
+        remove_directory(&store.path(id))?;
+        move_directory(&self.state_directory(), &store.path(id))?;
         volume.snapshots.extend(&self.snapshots);
         state.volumes.insert(id, volume);
         store.attach(id)
@@ -76,45 +82,45 @@ impl FakeBuild {
 
 impl Drop for FakeBuild {
     fn drop(&mut self) {
-        if let Err(error) = clear(&self.directory) {
+        if let Err(error) = remove_directory(&self.directory) {
             tracing::warn!(%error, "cannot remove an incomplete volume");
         }
     }
 }
 
-fn put(from: &Path, place: &Path) -> Result<(), Error> {
-    place.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::rename(from, place)).map_err(host)
+fn move_directory(from: &Path, to: &Path) -> Result<(), Error> {
+    to.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::rename(from, to)).map_err(host_error)
 }
 
-fn holds(state: &State, id: VolumeId, snapshot: SnapshotId) -> bool {
+fn has_snapshot(state: &State, id: VolumeId, snapshot: SnapshotId) -> bool {
     state.volumes.get(&id).is_some_and(|volume| volume.snapshots.iter().any(|(taken, _)| *taken == snapshot))
 }
 
 #[async_trait]
 impl Build for FakeBuild {
-    async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
-        drop(self.store.enter("state")?);
+    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+        drop(self.store.lock_or_inject_fault("state")?);
         if !keep {
-            self.empty()?;
+            self.reset_to_empty()?;
         }
-        disk::set_size(&self.present(), size)?;
-        disk::attach(&self.present(), true).map_err(host)
+        disk::set_size(&self.state_directory(), size)?;
+        disk::attach(&self.state_directory(), true).map_err(host_error)
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
         let is_taken = {
-            let state = self.store.enter("snapshot")?;
-            self.refreshes && holds(&state, self.to.id, id)
+            let state = self.store.lock_or_inject_fault("snapshot")?;
+            self.is_refresh && has_snapshot(&state, self.new_volume.id, id)
         };
         if is_taken || self.snapshots.iter().any(|(taken, _)| *taken == id) {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
-        disk::check(&self.present(), self.to.content, ORIGIN)?;
-        self.add(&self.present(), id, guid)
+        disk::check_directory(&self.state_directory(), self.new_volume.content, ORIGIN_IN_ERRORS)?;
+        self.add_snapshot(&self.state_directory(), id, guid)
     }
 
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {
-        let mut state = self.store.enter("finish")?;
+        let mut state = self.store.lock_or_inject_fault("finish")?;
         self.install(&mut state)
     }
 }

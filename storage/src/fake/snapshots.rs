@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
-use super::{FakeStore, State, clear, complete, host};
+use super::{FakeStore, State, host_error, remove_directory, require_volume};
 use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy, disk};
 
 impl FakeStore {
@@ -18,65 +18,65 @@ impl FakeStore {
     }
 
     pub(super) fn guid(&self, state: &State, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
-        let found = complete(state, id)?.snapshots.iter().find(|(taken, _)| *taken == snapshot);
+        let found = require_volume(state, id)?.snapshots.iter().find(|(taken, _)| *taken == snapshot);
         found.map(|(_, guid)| *guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
     pub(super) fn directory_at(&self, state: &State, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
         match point {
-            Point::Now => complete(state, id).map(|_| self.path(id)),
+            Point::Now => require_volume(state, id).map(|_| self.path(id)),
             Point::Snapshot(snapshot) => self.guid(state, id, snapshot).map(|_| self.snapshot_directory(id, snapshot)),
         }
     }
 }
 
-pub(super) fn duplicate(from: &Path, to: &Path) -> Result<(), Error> {
-    clear(to)?;
-    std::fs::create_dir_all(to).map_err(host)?;
-    copy::volume(from, to, &[], &mut |_| {}).map_err(host)
+pub(super) fn copy_directory(from: &Path, to: &Path) -> Result<(), Error> {
+    remove_directory(to)?;
+    std::fs::create_dir_all(to).map_err(host_error)?;
+    copy::volume(from, to, &[], &mut |_| {}).map_err(host_error)
 }
 
 #[async_trait]
 impl Snapshots for FakeStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        let mut state = self.enter("take")?;
-        complete(&state, id)?;
+        let mut state = self.lock_or_inject_fault("take")?;
+        require_volume(&state, id)?;
         if self.guid(&state, id, snapshot).is_ok() {
             return Ok(());
         }
-        duplicate(&self.path(id), &self.snapshot_directory(id, snapshot))?;
+        copy_directory(&self.path(id), &self.snapshot_directory(id, snapshot))?;
         state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, snapshot.into())));
         Ok(())
     }
 
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error> {
-        let state = self.enter("list_snapshots")?;
-        let taken = complete(&state, id).map(|volume| volume.snapshots.iter().map(|(taken, _)| *taken).collect());
+        let state = self.lock_or_inject_fault("list_snapshots")?;
+        let taken = require_volume(&state, id).map(|volume| volume.snapshots.iter().map(|(taken, _)| *taken).collect());
         Ok(taken.unwrap_or_default())
     }
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
-        let state = self.enter("guids")?;
-        Ok(complete(&state, id).map(|volume| volume.snapshots.clone()).unwrap_or_default())
+        let state = self.lock_or_inject_fault("guids")?;
+        Ok(require_volume(&state, id).map(|volume| volume.snapshots.clone()).unwrap_or_default())
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
-        let state = self.enter("restore")?;
+        let state = self.lock_or_inject_fault("restore")?;
         let source = self.directory_at(&state, id, Point::Snapshot(snapshot))?;
         let directory = self.path(id);
-        duplicate(&source, &directory)?;
+        copy_directory(&source, &directory)?;
         self.attach(id)
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        let mut state = self.enter("remove")?;
-        clear(&self.snapshot_directory(id, snapshot))?;
+        let mut state = self.lock_or_inject_fault("remove")?;
+        remove_directory(&self.snapshot_directory(id, snapshot))?;
         state.volumes.entry(id).and_modify(|volume| volume.snapshots.retain(|(taken, _)| *taken != snapshot));
         Ok(())
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        let state = self.enter("usage_snapshot")?;
+        let state = self.lock_or_inject_fault("usage_snapshot")?;
         self.directory_at(&state, id, Point::Snapshot(snapshot)).map(|_| 4096)
     }
 
@@ -85,7 +85,7 @@ impl Snapshots for FakeStore {
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let state = self.enter("view")?;
+        let state = self.lock_or_inject_fault("view")?;
         Ok(TreeView::new(self.directory_at(&state, id, point)?, None, None))
     }
 }

@@ -5,8 +5,8 @@ use basalt_model::{SnapshotId, VolumeId};
 
 use super::FakeStore;
 use super::build::FakeBuild;
-use super::snapshots::duplicate;
-use crate::{Attached, Built, Error, NewVolume, Point, Progress, Selection, Streams};
+use super::snapshots::copy_directory;
+use crate::{Attached, BuildStart, Error, NewVolume, Point, Progress, Selection, Streams};
 
 #[async_trait]
 impl Streams for FakeStore {
@@ -14,32 +14,35 @@ impl Streams for FakeStore {
         &self,
         from: VolumeId,
         selection: &Selection,
-        to: &NewVolume,
+        new_volume: &NewVolume,
         _progress: &Progress,
     ) -> Result<Attached, Error> {
-        let mut state = self.enter("copy")?;
-        if let Some(attached) = self.existing(&state, to)? {
+        let mut state = self.lock_or_inject_fault("copy")?;
+        if let Some(attached) = self.attach_existing(&state, new_volume)? {
             return Ok(attached);
         }
-        let mut build = FakeBuild::new(self, to, false);
+        let mut build = FakeBuild::new(self, new_volume, false);
         for (old, new) in &selection.snapshots {
             let directory = self.directory_at(&state, from, Point::Snapshot(*old))?;
             let guid = self.guid(&state, from, *old)?;
-            build.add(&directory, *new, guid)?;
+            build.add_snapshot(&directory, *new, guid)?;
         }
-        duplicate(&self.directory_at(&state, from, selection.point)?, &build.present())?;
+        copy_directory(&self.directory_at(&state, from, selection.point)?, &build.state_directory())?;
         build.install(&mut state)
     }
 
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
-        let state = self.enter("build")?;
-        let found = self.existing(&state, to)?;
-        let build = FakeBuild::new(self, to, base.is_some());
+    async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error> {
+        let state = self.lock_or_inject_fault("build")?;
+        let found = self.attach_existing(&state, new_volume)?;
+        let build = FakeBuild::new(self, new_volume, base.is_some());
         match (base, found) {
-            (None, Some(attached)) => return Ok(Built::Already(attached)),
-            (None, None) => build.empty()?,
-            (Some(base), _) => duplicate(&self.directory_at(&state, to.id, Point::Snapshot(base))?, &build.present())?,
+            (None, Some(attached)) => return Ok(BuildStart::Already(attached)),
+            (None, None) => build.reset_to_empty()?,
+            (Some(base), _) => copy_directory(
+                &self.directory_at(&state, new_volume.id, Point::Snapshot(base))?,
+                &build.state_directory(),
+            )?,
         }
-        Ok(Built::New(Box::new(build)))
+        Ok(BuildStart::New(Box::new(build)))
     }
 }

@@ -8,8 +8,8 @@ use tar::Header;
 
 use crate::confined::acl;
 
-const BLOCK: usize = 512;
-const NAME: usize = 100;
+const BLOCK_BYTES: usize = 512;
+const NAME_FIELD_BYTES: usize = 100;
 /// Largest values that fit into the octal fields of a header.
 const MAX_ID: u32 = 0o7_777_777;
 const MAX_SIZE: u64 = 0o77_777_777_777;
@@ -60,26 +60,26 @@ pub struct Layout {
 }
 
 impl Layout {
-    fn stored(&self) -> u64 {
+    fn stored_bytes(&self) -> u64 {
         self.runs.iter().map(|(start, end)| end - start).sum()
     }
 
     fn has_holes(&self) -> bool {
-        self.stored() != self.size
+        self.stored_bytes() != self.size
     }
 
     /// The sparse map in front of the data, in whole blocks. GNU tar makes a file only as long as its last extent says,
     /// so a hole at the end needs an empty one behind it.
-    fn map(&self) -> Vec<u8> {
+    fn sparse_map(&self) -> Vec<u8> {
         let end = self.runs.last().map_or(0, |(_, end)| *end);
-        let behind = (end < self.size).then_some((self.size, self.size));
-        let runs: Vec<_> = self.runs.iter().copied().chain(behind).collect();
-        let mut map = format!("{}\n", runs.len());
-        for (start, end) in runs {
+        let end_marker = (end < self.size).then_some((self.size, self.size));
+        let all_extents: Vec<_> = self.runs.iter().copied().chain(end_marker).collect();
+        let mut map = format!("{}\n", all_extents.len());
+        for (start, end) in all_extents {
             map.push_str(&format!("{start}\n{}\n", end - start));
         }
         let mut map = map.into_bytes();
-        map.resize(map.len().next_multiple_of(BLOCK), 0);
+        map.resize(map.len().next_multiple_of(BLOCK_BYTES), 0);
         map
     }
 }
@@ -96,20 +96,20 @@ impl<W: Write> Archive<W> {
     }
 
     /// Writes a member without data.
-    pub fn bare(&mut self, entry: &Entry) -> io::Result<()> {
-        self.head(entry, Vec::new(), &entry.path, 0)
+    pub fn append_empty(&mut self, entry: &Entry) -> io::Result<()> {
+        self.write_headers(entry, Vec::new(), &entry.path, 0)
     }
 
     /// A file whose data `write` outputs, extent by extent and exactly as long as `layout` says.
-    pub fn file(
+    pub fn append_file(
         &mut self,
         entry: &Entry,
         layout: &Layout,
         write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let stored = layout.stored();
+        let stored = layout.stored_bytes();
         if layout.has_holes() {
-            let map = layout.map();
+            let map = layout.sparse_map();
             let records = [
                 ("GNU.sparse.major", b"1".to_vec()),
                 ("GNU.sparse.minor", b"0".to_vec()),
@@ -117,10 +117,10 @@ impl<W: Write> Archive<W> {
                 ("GNU.sparse.realsize", layout.size.to_string().into_bytes()),
             ];
             let records = records.into_iter().map(|(key, value)| (key.as_bytes().to_vec(), value)).collect();
-            self.head(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored)?;
+            self.write_headers(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored)?;
             self.out.write_all(&map)?;
         } else {
-            self.head(entry, Vec::new(), &entry.path, stored)?
+            self.write_headers(entry, Vec::new(), &entry.path, stored)?
         }
         write(&mut self.out)?;
         self.pad(stored)
@@ -128,16 +128,22 @@ impl<W: Write> Archive<W> {
 
     /// Writes the end mark.
     pub fn finish(mut self) -> io::Result<W> {
-        self.out.write_all(&[0; 2 * BLOCK])?;
+        self.out.write_all(&[0; 2 * BLOCK_BYTES])?;
         Ok(self.out)
     }
 
-    fn head(&mut self, entry: &Entry, mut records: Vec<(Vec<u8>, Vec<u8>)>, path: &[u8], size: u64) -> io::Result<()> {
+    fn write_headers(
+        &mut self,
+        entry: &Entry,
+        mut records: Vec<(Vec<u8>, Vec<u8>)>,
+        path: &[u8],
+        size: u64,
+    ) -> io::Result<()> {
         let mut add = |key: &str, value: Vec<u8>| records.push((key.as_bytes().to_vec(), value));
-        if path.len() > NAME {
+        if path.len() > NAME_FIELD_BYTES {
             add("path", path.to_vec());
         }
-        if entry.link.len() > NAME {
+        if entry.link.len() > NAME_FIELD_BYTES {
             add("linkpath", entry.link.clone());
         }
         for (key, id) in [("uid", entry.uid), ("gid", entry.gid)] {
@@ -157,30 +163,30 @@ impl<W: Write> Archive<W> {
             (seconds, nanos) => add("mtime", format!("{seconds}.{nanos:09}").into_bytes()),
         }
         for (name, value) in &entry.xattrs {
-            records.push(([b"SCHILY.xattr.", escaped(name).as_slice()].concat(), value.clone()));
+            records.push(([b"SCHILY.xattr.", escape_xattr_name(name).as_slice()].concat(), value.clone()));
             records.extend(acl::pax_record(name, value));
         }
         if !records.is_empty() {
-            let body: Vec<u8> = records.iter().flat_map(|(key, value)| record(key, value)).collect();
+            let body: Vec<u8> = records.iter().flat_map(|(key, value)| pax_record(key, value)).collect();
             let extension = Entry::new(b"PaxHeaders.0/member".to_vec(), Kind::File);
-            self.out.write_all(header(&extension, &extension.path, b'x', body.len() as u64)?.as_bytes())?;
+            self.out.write_all(ustar_header(&extension, &extension.path, b'x', body.len() as u64)?.as_bytes())?;
             self.out.write_all(&body)?;
             self.pad(body.len() as u64)?;
         }
-        self.out.write_all(header(entry, path, entry.kind as u8, size)?.as_bytes())
+        self.out.write_all(ustar_header(entry, path, entry.kind as u8, size)?.as_bytes())
     }
 
     fn pad(&mut self, length: u64) -> io::Result<()> {
-        let rest = usize::try_from(length.wrapping_neg() % BLOCK as u64).unwrap_or(0);
-        self.out.write_all(&[0; BLOCK][..rest])
+        let rest = usize::try_from(length.wrapping_neg() % BLOCK_BYTES as u64).unwrap_or(0);
+        self.out.write_all(&[0; BLOCK_BYTES][..rest])
     }
 }
 
-fn header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header> {
+fn ustar_header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header> {
     let mut header = Header::new_ustar();
     let old = header.as_old_mut();
-    let path = &path[..path.len().min(NAME)];
-    let link = &entry.link[..entry.link.len().min(NAME)];
+    let path = &path[..path.len().min(NAME_FIELD_BYTES)];
+    let link = &entry.link[..entry.link.len().min(NAME_FIELD_BYTES)];
     old.name[..path.len()].copy_from_slice(path);
     old.linkname[..link.len()].copy_from_slice(link);
     old.linkflag = [kind];
@@ -198,7 +204,7 @@ fn header(entry: &Entry, path: &[u8], kind: u8, size: u64) -> io::Result<Header>
 }
 
 /// Escapes the name of an extended attribute for a pax key, which would end at `=`. Uses the escapes of GNU tar.
-fn escaped(name: &[u8]) -> Vec<u8> {
+fn escape_xattr_name(name: &[u8]) -> Vec<u8> {
     let parts = name.chunks(1).map(|byte| match byte {
         b"=" => &b"%3D"[..],
         b"%" => &b"%25"[..],
@@ -208,7 +214,7 @@ fn escaped(name: &[u8]) -> Vec<u8> {
 }
 
 /// `<length> <key>=<value>\n`, where the length counts itself.
-fn record(key: &[u8], value: &[u8]) -> Vec<u8> {
+fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
     let rest = key.len() + value.len() + 3;
     let mut length = rest + 1;
     while length != rest + length.to_string().len() {
@@ -227,7 +233,7 @@ mod tests {
     fn times_beyond_the_header_field_are_kept() {
         for modified in [(0, 0), (-5, 0), (-1, 250), (-86_401, 999_999_995), (1 << 33, 0), (910_692_730_085, 1)] {
             let mut archive = Archive::new(Vec::new());
-            archive.bare(&Entry { modified, ..Entry::new("file".into(), Kind::File) }).unwrap();
+            archive.append_empty(&Entry { modified, ..Entry::new("file".into(), Kind::File) }).unwrap();
             let bytes = archive.finish().unwrap();
             let member = crate::image::tarball::TarReader::new(bytes.as_slice()).next_member().unwrap().unwrap();
             assert_eq!(member.modified, modified);
@@ -243,7 +249,7 @@ mod tests {
         let names = ["system.posix_acl_access", "system.posix_acl_default"];
         let xattrs = names.map(|name| (name.into(), acl.clone())).into();
         let mut archive = Archive::new(Vec::new());
-        archive.bare(&Entry { mode: 0o770, xattrs, ..Entry::new("shared/".into(), Kind::Dir) }).unwrap();
+        archive.append_empty(&Entry { mode: 0o770, xattrs, ..Entry::new("shared/".into(), Kind::Dir) }).unwrap();
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("archive"), archive.finish().unwrap()).unwrap();
         let tar = Invocation::new("tar").args(["--acls", "-xf", "archive"]).directory(directory.path());
@@ -279,8 +285,10 @@ mod tests {
             let size = length(pieces) as u64;
             let starts = pieces.match_indices('x').map(|(at, _)| (at * PIECE) as u64);
             let layout = Layout { runs: starts.map(|at| (at, size.min(at + PIECE as u64))).collect(), size };
-            let data = vec![b'x'; usize::try_from(layout.stored()).unwrap()];
-            archive.file(&Entry::new(name.into(), Kind::File), &layout, &mut |out| out.write_all(&data)).unwrap();
+            let data = vec![b'x'; usize::try_from(layout.stored_bytes()).unwrap()];
+            archive
+                .append_file(&Entry::new(name.into(), Kind::File), &layout, &mut |out| out.write_all(&data))
+                .unwrap();
         }
         std::fs::write(directory.path().join("archive"), archive.finish().unwrap()).unwrap();
         HostRunner.run(Invocation::new("tar").args(["-xf", "archive"]).directory(directory.path())).await.unwrap();

@@ -30,7 +30,7 @@ pub enum Compression {
 }
 
 /// Memory limits of the decoders: a hostile header requests gigabytes.
-const XZ_MEMORY: u64 = 256 << 20;
+const XZ_MEMORY_LIMIT: u64 = 256 << 20;
 const ZSTD_WINDOW_LOG: u32 = 27;
 
 /// Detects the format of `file` by its first bytes.
@@ -69,8 +69,8 @@ fn is_tar(head: &[u8]) -> bool {
     }
 }
 
-/// Opens a file that must be a tarball. `seen` is called with the number of compressed bytes of each read.
-pub(crate) fn open_tarball(path: &Path, seen: impl Fn(u64) + Send + 'static) -> Result<Box<dyn Read + Send>, Error> {
+/// Opens a file that must be a tarball. `on_read` is called with the number of compressed bytes of each read.
+pub(crate) fn open_tarball(path: &Path, on_read: impl Fn(u64) + Send + 'static) -> Result<Box<dyn Read + Send>, Error> {
     let failed = |source| Error::io(path.display().to_string(), "open archive", source);
     let mut file = File::open(path).map_err(failed)?;
     let format = sniff(&mut file).map_err(failed)?.map_err(|why| Error::invalid("image", why))?;
@@ -80,7 +80,7 @@ pub(crate) fn open_tarball(path: &Path, seen: impl Fn(u64) + Send + 'static) -> 
             return Err(Error::invalid("image", "is not a tarball, which is required here"));
         }
     };
-    let input = BufReader::with_capacity(128 << 10, Counted { inner: file, seen });
+    let input = BufReader::with_capacity(128 << 10, CountingReader { inner: file, on_read });
     decoder(compression, input).map_err(failed)
 }
 
@@ -91,11 +91,11 @@ pub fn decoder(compression: Compression, input: impl BufRead + Send + 'static) -
         Compression::Gzip => Box::new(GzipReader::new(input)),
         Compression::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
         Compression::Xz => {
-            let stream = liblzma::stream::Stream::new_stream_decoder(XZ_MEMORY, liblzma::stream::CONCATENATED)?;
+            let stream = liblzma::stream::Stream::new_stream_decoder(XZ_MEMORY_LIMIT, liblzma::stream::CONCATENATED)?;
             Box::new(liblzma::bufread::XzDecoder::new_stream(input, stream))
         }
         Compression::Lzma => {
-            let stream = liblzma::stream::Stream::new_lzma_decoder(XZ_MEMORY)?;
+            let stream = liblzma::stream::Stream::new_lzma_decoder(XZ_MEMORY_LIMIT)?;
             Box::new(liblzma::bufread::XzDecoder::new_stream(input, stream))
         }
         Compression::Zstd => {
@@ -107,15 +107,15 @@ pub fn decoder(compression: Compression, input: impl BufRead + Send + 'static) -
     })
 }
 
-struct Counted<R, F> {
+struct CountingReader<R, F> {
     inner: R,
-    seen: F,
+    on_read: F,
 }
 
-impl<R: Read, F: Fn(u64)> Read for Counted<R, F> {
+impl<R: Read, F: Fn(u64)> Read for CountingReader<R, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
-        (self.seen)(length as u64);
+        (self.on_read)(length as u64);
         Ok(length)
     }
 }

@@ -4,9 +4,9 @@ use crate::Error;
 use std::io;
 
 /// The subject of errors about image archives.
-pub(super) const IMAGE: &str = "image";
+pub(super) const ERROR_SUBJECT: &str = "image";
 
-pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
+pub(super) fn refusal_error(refusal: super::rules::Refusal) -> Error {
     match refusal {
         super::rules::Refusal::NoSpace(_) => Error::NoSpace {
             place: "image".into(),
@@ -20,7 +20,7 @@ pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
 }
 
 /// Classifies an error from reading the archive named `what`. The archive is at fault, unless it is a system error.
-pub fn broken(what: &str, error: &io::Error) -> Error {
+pub fn archive_read_error(what: &str, error: &io::Error) -> Error {
     match error.raw_os_error() {
         Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
         None => Error::invalid(what, format!("is corrupt, truncated or not supported: {error}")),

@@ -15,18 +15,18 @@ pub struct Limits {
     /// Depth of nested directories.
     pub depth: usize,
     /// Length of a path in bytes.
-    pub path: usize,
+    pub path_bytes: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { bytes: u64::MAX, ratio: 100, ratio_floor: 4 << 30, entries: 2_000_000, depth: 128, path: 4095 }
+        Limits { bytes: u64::MAX, ratio: 100, ratio_floor: 4 << 30, entries: 2_000_000, depth: 128, path_bytes: 4095 }
     }
 }
 
 impl Limits {
     /// Bytes that an archive of `packed` compressed bytes may unpack to.
-    pub fn allowed(&self, packed: u64) -> u64 {
+    pub fn allowed_bytes(&self, packed: u64) -> u64 {
         self.bytes.min(packed.saturating_mul(self.ratio).max(self.ratio_floor))
     }
 }

@@ -5,14 +5,14 @@ use std::io::{self, BufRead, Read};
 use lz4_flex::frame::FrameDecoder;
 
 pub(super) struct Lz4Reader<R: Read> {
-    decoder: FrameDecoder<Input<R>>,
+    decoder: FrameDecoder<FailOnEof<R>>,
     in_frame: bool,
 }
 
 /// Reports end of input as an error, because the decoder would take it for the end of the frame at a block boundary.
-struct Input<R>(R);
+struct FailOnEof<R>(R);
 
-impl<R: Read> Read for Input<R> {
+impl<R: Read> Read for FailOnEof<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.0.read(buffer)? {
             0 if !buffer.is_empty() => Err(io::Error::new(io::ErrorKind::InvalidData, "the lz4 stream is truncated")),
@@ -23,7 +23,7 @@ impl<R: Read> Read for Input<R> {
 
 impl<R: BufRead> Lz4Reader<R> {
     pub(super) fn new(input: R) -> Self {
-        Lz4Reader { decoder: FrameDecoder::new(Input(input)), in_frame: false }
+        Lz4Reader { decoder: FrameDecoder::new(FailOnEof(input)), in_frame: false }
     }
 }
 

@@ -27,17 +27,17 @@ pub struct ImageMetadata {
 }
 
 #[derive(Deserialize)]
-struct Raw {
+struct RawMetadata {
     architecture: String,
     #[serde(default)]
     creation_date: i64,
     #[serde(default)]
     expiry_date: i64,
-    properties: Option<Texts>,
+    properties: Option<Properties>,
 }
 
 /// Plain values are text as written: the release `22.10` is not the number 22.1. One without a value is empty.
-pub(super) type Texts = BTreeMap<String, Option<String>>;
+pub(super) type Properties = BTreeMap<String, Option<String>>;
 
 /// Reads and parses `metadata.yaml` from a stream.
 pub(super) fn read(stream: &mut dyn Read) -> Result<ImageMetadata, Error> {
@@ -62,9 +62,9 @@ pub(super) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, serde_saph
 /// Parses `metadata.yaml`. Unknown keys are ignored.
 fn parse(text: &str) -> Result<ImageMetadata, Error> {
     let bad = |why: String| Error::invalid("image metadata.yaml", why);
-    let raw: Raw = from_yaml(text).map_err(|error| bad(error.to_string()))?;
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-    if raw.architecture.is_empty() || raw.architecture.len() > 32 || !raw.architecture.chars().all(plain) {
+    let raw: RawMetadata = from_yaml(text).map_err(|error| bad(error.to_string()))?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    if raw.architecture.is_empty() || raw.architecture.len() > 32 || !raw.architecture.chars().all(is_plain) {
         return Err(bad(format!("architecture {:?} is invalid", raw.architecture)));
     }
     let properties = raw.properties.unwrap_or_default();
@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<ImageMetadata, Error> {
     }
     Ok(ImageMetadata {
         architecture: kernel_name(raw.architecture),
-        creation_date: seconds(raw.creation_date),
-        expiry: seconds(raw.expiry_date),
+        creation_date: timestamp_from_seconds(raw.creation_date),
+        expiry: timestamp_from_seconds(raw.expiry_date),
         properties: properties.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect(),
     })
 }
@@ -92,7 +92,7 @@ fn kernel_name(architecture: String) -> String {
     known.to_owned()
 }
 
-fn seconds(value: i64) -> Timestamp {
+fn timestamp_from_seconds(value: i64) -> Timestamp {
     Timestamp(u64::try_from(value).unwrap_or(0).saturating_mul(1_000_000))
 }
 

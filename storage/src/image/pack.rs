@@ -14,13 +14,13 @@ use rustix::io::Errno;
 
 use super::archive::{Archive, Entry, Kind, Layout};
 use crate::confined::{Node, NodeKind, Tree, Visit};
-use crate::copy::next_data;
+use crate::copy::next_data_extent;
 use crate::properties::Properties;
 use crate::shift::Unshift;
 use crate::{Error, Progress};
 
 /// Maximum number of extents per file that readers accept. Beyond that, the smallest holes are stored as zeros.
-pub(super) const MAX_RUNS: usize = 4096;
+pub(super) const MAX_EXTENTS: usize = 4096;
 
 /// Selects which parts of a tree an archive includes.
 #[derive(Debug, Clone, Copy)]
@@ -46,25 +46,25 @@ pub struct Packer<'a, W> {
     fidelity: Fidelity,
     ids: Unshift,
     /// The first name of each file with several hard links.
-    linked: HashMap<(u64, u64), Vec<u8>>,
+    first_links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
     pub fn new(archive: &'a mut Archive<W>, progress: &'a Progress, fidelity: Fidelity, ids: Unshift) -> Self {
-        Packer { archive, progress, fidelity, ids, linked: HashMap::new() }
+        Packer { archive, progress, fidelity, ids, first_links: HashMap::new() }
     }
 
     /// Writes the directory `top` of a volume, as `name` in the archive.
-    pub fn tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
+    pub fn pack_tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
         volume.walk_below(Path::new(top), &mut |path, node, visit| match visit {
-            Visit::Enter => self.entry(&Path::new(name).join(path), node),
+            Visit::Enter => self.pack_entry(&Path::new(name).join(path), node),
             Visit::Leave => Ok(()),
         })
     }
 
-    fn entry(&mut self, path: &Path, node: &Node) -> io::Result<()> {
-        let found = node.attributes();
-        let kind = match found.kind {
+    fn pack_entry(&mut self, path: &Path, node: &Node) -> io::Result<()> {
+        let attributes = node.attributes();
+        let kind = match attributes.kind {
             NodeKind::File => Kind::File,
             NodeKind::Dir => Kind::Dir,
             NodeKind::Symlink => Kind::Symlink,
@@ -75,24 +75,24 @@ impl<'a, W: Write> Packer<'a, W> {
         };
         let path: Vec<u8> = path.components().collect::<PathBuf>().into_os_string().into_encoded_bytes();
         let mut entry = Entry {
-            mode: found.mode,
-            uid: self.ids.id(found.uid),
-            gid: self.ids.id(found.gid),
-            modified: found.modified,
-            device: found.device,
+            mode: attributes.mode,
+            uid: self.ids.guest_id(attributes.uid),
+            gid: self.ids.guest_id(attributes.gid),
+            modified: attributes.modified,
+            device: attributes.device,
             ..Entry::new(path.clone(), kind)
         };
-        if found.links > 1 && kind != Kind::Dir {
-            if let Some(first) = self.linked.get(&found.identity) {
+        if attributes.links > 1 && kind != Kind::Dir {
+            if let Some(first) = self.first_links.get(&attributes.identity) {
                 let link = first.clone();
-                return self.archive.bare(&Entry { kind: Kind::HardLink, link, ..entry });
+                return self.archive.append_empty(&Entry { kind: Kind::HardLink, link, ..entry });
             }
-            self.linked.insert(found.identity, path);
+            self.first_links.insert(attributes.identity, path);
         }
         for name in node.xattrs()?.into_iter().filter(|name| (self.fidelity.xattr)(name.as_bytes())) {
             if let Some(value) = node.xattr(&name)? {
                 let name = name.into_encoded_bytes();
-                let value = self.ids.xattr(&name, value);
+                let value = self.ids.translate_xattr(&name, value);
                 entry.xattrs.push((name, value));
             }
         }
@@ -100,31 +100,35 @@ impl<'a, W: Write> Packer<'a, W> {
             entry.xattrs.extend(Properties::read(node)?.encode());
         }
         match kind {
-            Kind::File => self.regular(&entry, node),
+            Kind::File => self.pack_regular_file(&entry, node),
             Kind::Symlink => {
-                entry.link = node.target()?.into_os_string().into_encoded_bytes();
-                self.archive.bare(&entry)
+                entry.link = node.link_target()?.into_os_string().into_encoded_bytes();
+                self.archive.append_empty(&entry)
             }
             Kind::Dir => {
                 entry.path.push(b'/');
-                self.archive.bare(&entry)
+                self.archive.append_empty(&entry)
             }
-            Kind::Fifo | Kind::HardLink | Kind::CharDevice | Kind::BlockDevice => self.archive.bare(&entry),
+            Kind::Fifo | Kind::HardLink | Kind::CharDevice | Kind::BlockDevice => self.archive.append_empty(&entry),
         }
     }
 
-    fn regular(&mut self, entry: &Entry, node: &Node) -> io::Result<()> {
-        let found = node.attributes();
+    fn pack_regular_file(&mut self, entry: &Entry, node: &Node) -> io::Result<()> {
+        let attributes = node.attributes();
         let file = node.reopen(true, false, false)?;
-        let layout = if found.allocated >= found.size { dense(found.size) } else { sparse(&file, found.size)? };
-        self.file(entry, &file, &layout)
+        let layout = if attributes.allocated >= attributes.size {
+            dense_layout(attributes.size)
+        } else {
+            sparse_layout(&file, attributes.size)?
+        };
+        self.pack_file(entry, &file, &layout)
     }
 
     /// Writes a file of this layout.
-    pub fn file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
+    pub fn pack_file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
         let progress = self.progress;
-        self.archive.file(entry, layout, &mut |out| {
-            layout.runs.iter().try_for_each(|(start, end)| copy(file, *start, *end, out))?;
+        self.archive.append_file(entry, layout, &mut |out| {
+            layout.runs.iter().try_for_each(|(start, end)| copy_extent(file, *start, *end, out))?;
             progress.add(layout.size);
             Ok(())
         })
@@ -132,34 +136,34 @@ impl<'a, W: Write> Packer<'a, W> {
 }
 
 /// The layout of a file without holes.
-pub fn dense(size: u64) -> Layout {
+pub fn dense_layout(size: u64) -> Layout {
     Layout { runs: if size == 0 { Vec::new() } else { vec![(0, size)] }, size }
 }
 
 /// The layout of a file that may have holes.
-pub fn sparse(file: &File, size: u64) -> io::Result<Layout> {
-    let mut runs = Vec::new();
+pub fn sparse_layout(file: &File, size: u64) -> io::Result<Layout> {
+    let mut extents = Vec::new();
     let mut at = 0;
-    while let Some((start, end)) = next_data(file, at, size)? {
-        runs.push((start, end));
+    while let Some((start, end)) = next_data_extent(file, at, size)? {
+        extents.push((start, end));
         at = end;
     }
-    Ok(Layout { runs: merged(runs, MAX_RUNS), size })
+    Ok(Layout { runs: merge_extents(extents, MAX_EXTENTS), size })
 }
 
-/// Joins runs over the smallest holes until `most` are left.
-pub(super) fn merged(runs: Vec<(u64, u64)>, most: usize) -> Vec<(u64, u64)> {
-    let Some(surplus) = runs.len().checked_sub(most).filter(|surplus| *surplus > 0) else { return runs };
+/// Joins runs over the smallest holes until `max_extents` are left.
+pub(super) fn merge_extents(extents: Vec<(u64, u64)>, max_extents: usize) -> Vec<(u64, u64)> {
+    let Some(surplus) = extents.len().checked_sub(max_extents).filter(|surplus| *surplus > 0) else { return extents };
     // Each hole is identified by the index of the run that follows it.
-    let mut holes: Vec<usize> = (1..runs.len()).collect();
-    holes.sort_by_key(|after| runs[*after].0 - runs[after - 1].1);
-    let mut firsts = holes.split_off(surplus);
-    firsts.extend([0, runs.len()]);
-    firsts.sort_unstable();
-    firsts.windows(2).map(|pair| (runs[pair[0]].0, runs[pair[1] - 1].1)).collect()
+    let mut holes: Vec<usize> = (1..extents.len()).collect();
+    holes.sort_by_key(|after| extents[*after].0 - extents[after - 1].1);
+    let mut group_starts = holes.split_off(surplus);
+    group_starts.extend([0, extents.len()]);
+    group_starts.sort_unstable();
+    group_starts.windows(2).map(|pair| (extents[pair[0]].0, extents[pair[1] - 1].1)).collect()
 }
 
-fn copy(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<()> {
+fn copy_extent(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<()> {
     let mut buffer = vec![0u8; usize::try_from(end.saturating_sub(at)).unwrap_or(usize::MAX).min(128 << 10)];
     while at < end {
         let want = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
@@ -193,7 +197,7 @@ pub(crate) enum Loss<'a> {
 
 impl Loss<'_> {
     /// Returns the error of a move, which must not lose anything of the file at `path`.
-    pub(crate) fn refusal(self, pool: &str, path: &Path) -> Error {
+    pub(crate) fn move_error(self, pool: &str, path: &Path) -> Error {
         let path = path.display();
         Error::invalid(
             pool,

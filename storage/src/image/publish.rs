@@ -19,9 +19,9 @@ use tokio::sync::mpsc;
 
 use self::output::{ChunkWriter, Compressor};
 use super::archive::{Archive, Entry, Kind};
-use super::metadata::Texts;
-use super::pack::{Fidelity, Packer, dense};
-use super::rules::{DISK, METADATA, ROOTFS, TEMPLATES};
+use super::metadata::Properties;
+use super::pack::{Fidelity, Packer, dense_layout};
+use super::rules::{METADATA, PACKED_DISK, ROOTFS, TEMPLATES};
 use super::store::TemporaryFile;
 use super::{ImageInfo, ImageStore, qcow2};
 use crate::confined::Tree;
@@ -29,7 +29,7 @@ use crate::shift::Unshift;
 use crate::{Error, Progress, TreeView, disk_of};
 
 /// A larger metadata file cannot come from an imported image, and is ignored.
-const MAX_METADATA: u64 = 1 << 20;
+const MAX_METADATA_BYTES: u64 = 1 << 20;
 
 /// Description of an image to be made.
 #[derive(Debug, Clone, Default)]
@@ -60,18 +60,18 @@ impl ImageStore {
         let disk = match disk_of(&view).map_err(|error| Error::io("volume", "look for disk", error))? {
             Some(raw) => {
                 let packed = import.temporary_file("disk");
-                super::reserve::guard(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
+                super::reserve::run_until_reserve(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
                 Some(packed)
             }
             None => None,
         };
-        let (chunks, mut made) = mpsc::channel(8);
+        let (chunks, mut receiver) = mpsc::channel(8);
         let progress = progress.clone();
         let pack = spawn_blocking("pack image", move || pack(&view, disk.as_ref(), &publication, &progress, chunks));
         let store = async {
-            while let Some(chunk) = made.recv().await {
+            while let Some(chunk) = receiver.recv().await {
                 // Close the channel on failure, or the packer would wait forever for space in it.
-                import.write(&chunk).await.inspect_err(|_| made.close())?;
+                import.write(&chunk).await.inspect_err(|_| receiver.close())?;
             }
             Ok::<_, Error>(())
         };
@@ -93,27 +93,29 @@ fn pack(
     let volume = Tree::open(view.volume())?;
     let out = Compressor::new(publication.compression, ChunkWriter::new(chunks))?;
     let mut archive = Archive::new(out);
-    let metadata = metadata(&volume, publication)?;
-    archive.file(&plain(METADATA, publication), &dense(metadata.len() as u64), &mut |out| out.write_all(&metadata))?;
-    let ids = Unshift::of(view.shifted());
+    let metadata = render_metadata(&volume, publication)?;
+    archive.append_file(&generated_entry(METADATA, publication), &dense_layout(metadata.len() as u64), &mut |out| {
+        out.write_all(&metadata)
+    })?;
+    let ids = Unshift::of(view.id_map());
     let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, ids);
     match disk {
-        None => packer.tree(&volume, ROOTFS, ROOTFS)?,
+        None => packer.pack_tree(&volume, ROOTFS, ROOTFS)?,
         Some(disk) => {
             let file = File::open(&disk.0)?;
             let size = file.metadata()?.len();
-            packer.file(&plain(DISK, publication), &file, &dense(size))?;
+            packer.pack_file(&generated_entry(PACKED_DISK, publication), &file, &dense_layout(size))?;
         }
     }
     if volume.exists(TEMPLATES)? {
         let mut packer = Packer::new(&mut archive, progress, Fidelity::IMAGE, Unshift::of(None));
-        packer.tree(&volume, TEMPLATES, TEMPLATES)?;
+        packer.pack_tree(&volume, TEMPLATES, TEMPLATES)?;
     }
     archive.finish()?.finish()?.finish()
 }
 
 /// An entry that does not come from the guest.
-fn plain(path: &str, publication: &Publication) -> Entry {
+fn generated_entry(path: &str, publication: &Publication) -> Entry {
     let modified = (i64::try_from(publication.created_at.secs()).unwrap_or(0), 0);
     Entry { modified, ..Entry::new(path.into(), Kind::File) }
 }
@@ -122,22 +124,22 @@ fn plain(path: &str, publication: &Publication) -> Entry {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct InheritedMetadata {
-    properties: Option<Texts>,
+    properties: Option<Properties>,
     templates: Option<BTreeMap<String, Template>>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Template {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    properties: Option<Texts>,
+    properties: Option<Properties>,
     #[serde(flatten)]
     rest: BTreeMap<String, Value>,
 }
 
 /// `metadata.yaml`, written as JSON, which is valid YAML.
-fn metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
+fn render_metadata(volume: &Tree, publication: &Publication) -> io::Result<Vec<u8>> {
     let old = match volume.open_file(METADATA) {
-        Ok(mut file) if file.metadata()?.len() <= MAX_METADATA => {
+        Ok(mut file) if file.metadata()?.len() <= MAX_METADATA_BYTES => {
             let mut bytes = Vec::new();
             io::Read::read_to_end(&mut file, &mut bytes)?;
             basalt_runtime::fs::decode_text(&bytes)?

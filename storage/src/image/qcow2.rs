@@ -20,7 +20,7 @@ use super::rules::Rules;
 use crate::Error;
 
 /// Number of bytes of a file that are checked.
-pub(super) const HEADER: usize = 104;
+pub(super) const HEADER_BYTES: usize = 104;
 /// Largest file of common file systems, hence the largest disk that can be unpacked.
 const MAX_SIZE: u64 = 16 << 40;
 
@@ -92,17 +92,17 @@ impl Header {
 }
 
 /// Checks the header of a file.
-pub(super) fn check(path: &Path) -> Result<Header, Error> {
-    let mut bytes = Vec::with_capacity(HEADER);
+pub(super) fn check_header(path: &Path) -> Result<Header, Error> {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES);
     let read = File::open(path).and_then(|file| {
         let length = file.metadata()?.len();
-        file.take(HEADER as u64).read_to_end(&mut bytes).map(|_| length)
+        file.take(HEADER_BYTES as u64).read_to_end(&mut bytes).map(|_| length)
     });
     let length = read.map_err(|error| Error::io(path.display().to_string(), "read disk", error))?;
-    Header::read(&bytes, length).map_err(refused)
+    Header::read(&bytes, length).map_err(disk_refused_error)
 }
 
-pub(super) fn refused(why: &'static str) -> Error {
+pub(super) fn disk_refused_error(why: &'static str) -> Error {
     Error::invalid("image refused", format!("its disk {why}"))
 }
 
@@ -114,15 +114,15 @@ pub(super) async fn unpack(
     mut rules: Rules,
 ) -> Result<(), Error> {
     let path = source.to_owned();
-    let header = spawn_blocking("read disk", move || check(&path)).await??;
-    let measured = match runner.run(measure(source)).await {
+    let header = spawn_blocking("read disk", move || check_header(&path)).await??;
+    let measured = match runner.run(measure_command(source)).await {
         Ok(measured) => measured,
         Err(error) => return Err(classify_failure(source, "measure disk", error).await),
     };
-    let measured: Measured = serde_json::from_slice(&measured.stdout)
+    let measured: MeasureOutput = serde_json::from_slice(&measured.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
-    rules.count(measured.required).map_err(error::refused)?;
-    match runner.run(convert(source, target, header.size)).await {
+    rules.count_member(measured.required).map_err(error::refusal_error)?;
+    match runner.run(convert_command(source, target, header.size)).await {
         Ok(_) => Ok(()),
         Err(error) => Err(classify_failure(source, "unpack disk", error).await),
     }
@@ -140,25 +140,25 @@ pub(super) async fn pack(runner: &dyn CommandRunner, source: &Path, target: &Pat
 
 /// Output of `qemu-img measure`.
 #[derive(Deserialize)]
-struct Measured {
+struct MeasureOutput {
     /// Size of the data in bytes if nothing is shared or compressed.
     required: u64,
 }
 
-fn measure(source: &Path) -> Invocation {
-    limited(MEASURE_DEADLINE, u64::MAX)
+fn measure_command(source: &Path) -> Invocation {
+    limited_command(MEASURE_DEADLINE, u64::MAX)
         .args(["measure", "-f", "qcow2", "-O", "qcow2", "--output=json"])
         .arg(source.to_string_lossy())
 }
 
-fn convert(source: &Path, target: &Path, size: u64) -> Invocation {
-    limited(UNPACK_DEADLINE, size)
+fn convert_command(source: &Path, target: &Path, size: u64) -> Invocation {
+    limited_command(UNPACK_DEADLINE, size)
         .args(["convert", "-f", "qcow2", "-O", "raw"])
         .args([source.to_string_lossy(), target.to_string_lossy()])
 }
 
 /// Runs `qemu-img` with limits for processor time, memory and the length of its output.
-fn limited(deadline: Duration, length: u64) -> Invocation {
+fn limited_command(deadline: Duration, length: u64) -> Invocation {
     let length = if length == u64::MAX { "unlimited".to_owned() } else { length.to_string() };
     let seconds = deadline.as_secs();
     // At the soft limit the program gets a signal that identifies the cause. If both limits were equal it would be
@@ -174,19 +174,19 @@ fn limited(deadline: Duration, length: u64) -> Invocation {
 }
 
 /// Exit code of `prlimit` if it does not find the program.
-const NOT_FOUND: i32 = 127;
+const NOT_FOUND_EXIT_CODE: i32 = 127;
 
 /// Classifies a failure of `qemu-img`. The image is at fault if the program rejected it, crashed, or reached a limit.
 /// Anything else is a possibly transient host problem: a full or broken disk, too little memory, or an external kill.
 async fn classify_failure(source: &Path, step: &str, error: ExecError) -> Error {
     let (refused, reason) = match &error {
-        ExecError::Failed { status, .. } if status.code() == Some(NOT_FOUND) => {
+        ExecError::Failed { status, .. } if status.code() == Some(NOT_FOUND_EXIT_CODE) => {
             return Error::unsupported("image", format!("program {PROGRAM} is not installed"));
         }
         ExecError::Failed { status, stderr, .. } => {
-            let ended = [Signal::KILL, Signal::TERM].map(Signal::as_raw);
-            let by_itself = status.signal().is_none_or(|signal| !ended.contains(&signal));
-            (by_itself && !is_write_error(stderr), format!("{step}: {status} {}", stderr.trim()))
+            let external_signals = [Signal::KILL, Signal::TERM].map(Signal::as_raw);
+            let ended_by_itself = status.signal().is_none_or(|signal| !external_signals.contains(&signal));
+            (ended_by_itself && !is_write_error(stderr), format!("{step}: {status} {}", stderr.trim()))
         }
         ExecError::NotFound { .. } | ExecError::Spawn { .. } | ExecError::Deadline { .. } | ExecError::Io { .. } => {
             (false, String::new())
@@ -221,7 +221,7 @@ mod tests {
     use crate::ErrorKind;
 
     fn header(fields: &[(usize, &[u8])]) -> Vec<u8> {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = vec![0; HEADER_BYTES];
         bytes[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
         bytes[28] = 1;
         for (at, value) in fields {
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(fault(failed, "error while writing at byte 0: Input/output error").await, ErrorKind::Host);
         assert_eq!(fault(failed, "error while writing at byte 0: Disk quota exceeded").await, ErrorKind::NoSpace);
         assert_eq!(fault(failed, "error while writing at byte 0: No space left on device").await, ErrorKind::NoSpace);
-        assert_eq!(fault(NOT_FOUND << 8, "").await, ErrorKind::Unsupported);
+        assert_eq!(fault(NOT_FOUND_EXIT_CODE << 8, "").await, ErrorKind::Unsupported);
         assert_eq!(fault(Signal::KILL.as_raw(), "").await, ErrorKind::Host, "no memory was left");
         for signal in [Signal::XCPU, Signal::XFSZ, Signal::ABORT] {
             assert_eq!(fault(signal.as_raw(), "").await, ErrorKind::Invalid);

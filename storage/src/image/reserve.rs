@@ -13,7 +13,7 @@ use crate::{Error, Space};
 const MAX_RESERVE: u64 = 1 << 30;
 /// Time between two checks while another program writes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Bytes that a [`Meter`] lets pass between two checks.
+/// Bytes that a [`ReserveMeter`] lets pass between two checks.
 const CHECK_STEP_BYTES: u64 = 1 << 20;
 
 /// Measures the file system that holds a directory. Blocks reserved for root count as used. Does blocking I/O.
@@ -35,39 +35,42 @@ impl Space {
     }
 
     /// Returns the bytes that can be written without using the reserve.
-    pub(crate) fn spare(self) -> u64 {
+    pub(crate) fn spare_bytes(self) -> u64 {
         self.total.saturating_sub(self.used).saturating_sub(self.reserve())
     }
 
     /// Checks that `bytes` more can be written without using the reserve.
-    pub fn check(self, place: &str, bytes: u64) -> Result<(), Error> {
+    pub fn check_reserve(self, error_context: &str, bytes: u64) -> Result<(), Error> {
         if self.total.saturating_sub(self.used) >= self.reserve().saturating_add(bytes) {
             return Ok(());
         }
         let reserve = self.reserve() >> 20;
         let step =
             format!("must leave {reserve}MiB free: delete unused images, snapshots or volumes, or enlarge the disk");
-        Err(Error::io(place, step, io::ErrorKind::StorageFull))
+        Err(Error::io(error_context, step, io::ErrorKind::StorageFull))
     }
 }
 
 /// Returns the bytes that can be written to a directory without using the reserve. Blocks.
-pub(crate) fn spare_blocking(directory: &Path) -> io::Result<u64> {
-    measure(directory).map(Space::spare)
+pub(crate) fn spare_bytes_blocking(directory: &Path) -> io::Result<u64> {
+    measure(directory).map(Space::spare_bytes)
 }
 
 /// Returns the bytes that can be written to a directory without using the reserve.
-pub async fn spare(directory: &Path) -> Result<u64, Error> {
-    space(directory).await.map(Space::spare)
+pub async fn spare_bytes(directory: &Path) -> Result<u64, Error> {
+    space(directory).await.map(Space::spare_bytes)
 }
 
 /// Checks that `bytes` more can be written to a directory without using the reserve.
 pub(super) async fn check(directory: &Path, bytes: u64) -> Result<(), Error> {
-    space(directory).await?.check(&directory.display().to_string(), bytes)
+    space(directory).await?.check_reserve(&directory.display().to_string(), bytes)
 }
 
 /// Runs `work`, which writes to the directory, and cancels it when it reaches the reserve.
-pub async fn guard<E: From<Error>>(directory: &Path, work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
+pub async fn run_until_reserve<E: From<Error>>(
+    directory: &Path,
+    work: impl Future<Output = Result<(), E>>,
+) -> Result<(), E> {
     tokio::pin!(work);
     loop {
         check(directory, 0).await?;
@@ -79,21 +82,21 @@ pub async fn guard<E: From<Error>>(directory: &Path, work: impl Future<Output = 
 
 /// Keeps an upload out of the reserve of the directory that it is written to.
 #[derive(Debug)]
-pub struct Meter {
+pub struct ReserveMeter {
     directory: PathBuf,
     /// Bytes that may still be written before the next check.
-    left: u64,
+    unchecked_bytes: u64,
 }
 
-impl Meter {
+impl ReserveMeter {
     /// Creates a meter that checks before the first byte.
     pub fn new(directory: &Path) -> Self {
-        Meter { directory: directory.to_owned(), left: 0 }
+        ReserveMeter { directory: directory.to_owned(), unchecked_bytes: 0 }
     }
 
     /// Checks that the next `bytes` can be written.
     pub async fn admit(&mut self, bytes: u64) -> Result<(), Error> {
-        self.left = match self.left.checked_sub(bytes) {
+        self.unchecked_bytes = match self.unchecked_bytes.checked_sub(bytes) {
             Some(left) => left,
             None => check(&self.directory, bytes + CHECK_STEP_BYTES).await.map(|()| CHECK_STEP_BYTES)?,
         };

@@ -25,11 +25,11 @@ pub const METADATA: &str = "metadata.yaml";
 pub const TEMPLATES: &str = "templates";
 pub(crate) const ROOTFS: &str = "rootfs";
 /// The disk of a virtual machine inside a unified image.
-pub(crate) const DISK: &str = "rootfs.img";
+pub(crate) const PACKED_DISK: &str = "rootfs.img";
 
 /// An archive of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum ImagePart {
     /// The single archive of a unified image.
     Unified,
     /// The metadata of a split image.
@@ -94,7 +94,7 @@ fn shown(path: &[u8]) -> String {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum PathClass {
     /// A directory that may have content.
     Dir,
     EmptyDir,
@@ -107,67 +107,78 @@ enum Class {
 /// Checks the members of one image, across all its archives.
 pub(crate) struct Rules {
     limits: Limits,
-    allowed: u64,
+    allowed_bytes: u64,
     entries: u64,
     bytes: u64,
     /// Type of each path, by a keyed hash of the path, because the uploader controls the number and length of the
     /// names.
-    known: HashMap<u64, Class>,
+    path_classes: HashMap<u64, PathClass>,
     hasher: RandomState,
 }
 
 impl Rules {
-    /// `packed` is the total length of the image's archives.
-    pub(crate) fn new(limits: Limits, packed: u64) -> Self {
-        let allowed = limits.allowed(packed);
-        Rules { limits, allowed, entries: 0, bytes: 0, known: HashMap::new(), hasher: RandomState::new() }
+    /// `packed_bytes` is the total length of the image's archives.
+    pub(crate) fn new(limits: Limits, packed_bytes: u64) -> Self {
+        let allowed = limits.allowed_bytes(packed_bytes);
+        Rules {
+            limits,
+            allowed_bytes: allowed,
+            entries: 0,
+            bytes: 0,
+            path_classes: HashMap::new(),
+            hasher: RandomState::new(),
+        }
     }
 
     /// Bytes that may still be unpacked. A stream is cut there, whatever its headers say.
-    pub(crate) fn allowed(&self) -> u64 {
-        self.allowed
+    pub(crate) fn allowed_bytes(&self) -> u64 {
+        self.allowed_bytes
     }
 
-    /// The refusal for a stream that exceeds [`Rules::allowed`].
-    pub(crate) fn too_large(&self) -> Refusal {
-        if self.allowed == self.limits.bytes { Refusal::NoSpace(self.allowed) } else { Refusal::TooLarge(self.allowed) }
+    /// The refusal for a stream that exceeds [`Rules::allowed_bytes`].
+    pub(crate) fn size_refusal(&self) -> Refusal {
+        if self.allowed_bytes == self.limits.bytes {
+            Refusal::NoSpace(self.allowed_bytes)
+        } else {
+            Refusal::TooLarge(self.allowed_bytes)
+        }
     }
 
     /// Counts a member and its bytes; for formats that other programs unpack, this is the only check.
-    pub(crate) fn count(&mut self, bytes: u64) -> Result<(), Refusal> {
+    pub(crate) fn count_member(&mut self, bytes: u64) -> Result<(), Refusal> {
         self.entries += 1;
         if self.entries > self.limits.entries {
             return Err(Refusal::TooMany(self.limits.entries));
         }
         self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.allowed { Err(self.too_large()) } else { Ok(()) }
+        if self.bytes > self.allowed_bytes { Err(self.size_refusal()) } else { Ok(()) }
     }
 
     /// Checks one member.
-    pub(crate) fn admit(&mut self, part: Part, member: &Member) -> Result<Action, Refusal> {
-        self.count(member.stored())?;
+    pub(crate) fn admit(&mut self, part: ImagePart, member: &Member) -> Result<Action, Refusal> {
+        self.count_member(member.stored_bytes())?;
         let refuse = |why| Refusal::Member { path: member.path.clone(), why };
         if i64::try_from(member.size).is_err() {
             return Err(refuse("is larger than the maximum file size"));
         }
-        let parts = self.split(&member.path).map_err(refuse)?;
+        let parts = self.split_path(&member.path).map_err(refuse)?;
         let (first, depth) = match (part, parts.first()) {
-            (Part::Root, _) => (ROOTFS.as_bytes(), parts.len() + 1),
-            (Part::Unified | Part::Metadata, None) => return Ok(Action::Skip),
-            (Part::Unified | Part::Metadata, Some(first)) => (*first, parts.len()),
+            (ImagePart::Root, _) => (ROOTFS.as_bytes(), parts.len() + 1),
+            (ImagePart::Unified | ImagePart::Metadata, None) => return Ok(Action::Skip),
+            (ImagePart::Unified | ImagePart::Metadata, Some(first)) => (*first, parts.len()),
         };
         let path: PathBuf = match part {
-            Part::Root => Path::new(ROOTFS).join(joined(&parts)),
-            Part::Unified | Part::Metadata => joined(&parts),
+            ImagePart::Root => Path::new(ROOTFS).join(join_components(&parts)),
+            ImagePart::Unified | ImagePart::Metadata => join_components(&parts),
         };
         let inner = &path;
-        if first == ROOTFS.as_bytes() && part != Part::Metadata {
-            return self.tree(inner, part, member).map_err(refuse);
+        if first == ROOTFS.as_bytes() && part != ImagePart::Metadata {
+            return self.admit_tree_member(inner, part, member).map_err(refuse);
         }
         if first == TEMPLATES.as_bytes() {
             return match member.kind {
                 MemberKind::File | MemberKind::Dir | MemberKind::HardLink => {
-                    self.tree(inner, part, member).map_err(refuse)
+                    self.admit_tree_member(inner, part, member).map_err(refuse)
                 }
                 MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => {
                     Err(refuse("is neither a file nor a directory, as required for templates"))
@@ -175,79 +186,79 @@ impl Rules {
             };
         }
         if depth == 1 && first == METADATA.as_bytes() {
-            self.claim_path(inner, Class::File).map_err(refuse)?;
+            self.claim_path(inner, PathClass::File).map_err(refuse)?;
             return if member.kind == MemberKind::File { Ok(Action::Metadata) } else { Err(refuse("is not a file")) };
         }
-        if depth == 1 && first == DISK.as_bytes() && part == Part::Unified {
-            self.claim_path(inner, Class::File).map_err(refuse)?;
+        if depth == 1 && first == PACKED_DISK.as_bytes() && part == ImagePart::Unified {
+            self.claim_path(inner, PathClass::File).map_err(refuse)?;
             return if member.kind == MemberKind::File { Ok(Action::Disk) } else { Err(refuse("is not a file")) };
         }
         Ok(Action::Skip)
     }
 
     /// Checks a member below `rootfs` or `templates`.
-    fn tree(&mut self, path: &Path, part: Part, member: &Member) -> Result<Action, &'static str> {
+    fn admit_tree_member(&mut self, path: &Path, part: ImagePart, member: &Member) -> Result<Action, &'static str> {
         if path.components().count() == 1 && member.kind != MemberKind::Dir {
             // If the root were a symbolic link, it could point to a directory of the host.
             return Err("is not a directory");
         }
         if member.kind == MemberKind::Device {
             // Remember the node, because later members may be hard links to it.
-            self.known.entry(self.key(path)).or_insert(Class::Device);
+            self.path_classes.entry(self.path_hash(path)).or_insert(PathClass::Device);
             let below_dev = path.strip_prefix(ROOTFS).is_ok_and(|inner| inner.starts_with("dev"));
             return Ok(if below_dev { Action::Skip } else { Action::Device(path.to_owned()) });
         }
-        self.parents(path)?;
+        self.check_parents(path)?;
         let path = path.to_owned();
         match member.kind {
-            MemberKind::Dir => self.claim_path(&path, Class::EmptyDir).map(|()| Action::Dir(path)),
-            MemberKind::File => self.claim_path(&path, Class::File).map(|()| Action::File(path)),
-            MemberKind::Fifo => self.claim_path(&path, Class::Other).map(|()| Action::Fifo(path)),
+            MemberKind::Dir => self.claim_path(&path, PathClass::EmptyDir).map(|()| Action::Dir(path)),
+            MemberKind::File => self.claim_path(&path, PathClass::File).map(|()| Action::File(path)),
+            MemberKind::Fifo => self.claim_path(&path, PathClass::Other).map(|()| Action::Fifo(path)),
             MemberKind::Symlink => {
-                if member.link.is_empty() || member.link.len() > self.limits.path || member.link.contains(&0) {
+                if member.link.is_empty() || member.link.len() > self.limits.path_bytes || member.link.contains(&0) {
                     return Err("is a link with an invalid target");
                 }
-                self.claim_path(&path, Class::Other).map(|()| Action::Symlink(path))
+                self.claim_path(&path, PathClass::Other).map(|()| Action::Symlink(path))
             }
-            MemberKind::HardLink => self.hard_link(path, part, &member.link),
+            MemberKind::HardLink => self.admit_hard_link(path, part, &member.link),
             MemberKind::Device => Err("is a device"),
         }
     }
 
-    fn hard_link(&mut self, path: PathBuf, part: Part, link: &[u8]) -> Result<Action, &'static str> {
-        let outside = "is a hard link out of the image";
-        let parts = self.split(link).map_err(|_| outside)?;
+    fn admit_hard_link(&mut self, path: PathBuf, part: ImagePart, link: &[u8]) -> Result<Action, &'static str> {
+        let outside_error = "is a hard link out of the image";
+        let parts = self.split_path(link).map_err(|_| outside_error)?;
         let existing = match part {
-            Part::Root => Path::new(ROOTFS).join(joined(&parts)),
-            Part::Unified | Part::Metadata => joined(&parts),
+            ImagePart::Root => Path::new(ROOTFS).join(join_components(&parts)),
+            ImagePart::Unified | ImagePart::Metadata => join_components(&parts),
         };
         if existing.components().next() != path.components().next() {
-            return Err(outside);
+            return Err(outside_error);
         }
-        match self.known.get(&self.key(&existing)) {
+        match self.path_classes.get(&self.path_hash(&existing)) {
             // This is how `tar` stores a file that it was given twice.
-            Some(Class::File | Class::Other) if existing == path => Ok(Action::Skip),
-            Some(Class::File | Class::Other) => {
-                self.claim_path(&path, Class::File).map(|()| Action::HardLink { path, existing })
+            Some(PathClass::File | PathClass::Other) if existing == path => Ok(Action::Skip),
+            Some(PathClass::File | PathClass::Other) => {
+                self.claim_path(&path, PathClass::File).map(|()| Action::HardLink { path, existing })
             }
-            Some(Class::Device) => self.claim_path(&path, Class::Device).map(|()| Action::Skip),
-            Some(Class::Dir | Class::EmptyDir) => Err("is a hard link to a directory"),
+            Some(PathClass::Device) => self.claim_path(&path, PathClass::Device).map(|()| Action::Skip),
+            Some(PathClass::Dir | PathClass::EmptyDir) => Err("is a hard link to a directory"),
             None => Err("is a hard link to a file that does not precede it"),
         }
     }
 
     /// Checks that all parents are directories; those that the image left out are created.
-    fn parents(&mut self, path: &Path) -> Result<(), &'static str> {
+    fn check_parents(&mut self, path: &Path) -> Result<(), &'static str> {
         for parent in path.ancestors().skip(1).take_while(|parent| !parent.as_os_str().is_empty()) {
-            match self.known.entry(self.key(parent)) {
-                Entry::Vacant(free) => drop(free.insert(Class::Dir)),
+            match self.path_classes.entry(self.path_hash(parent)) {
+                Entry::Vacant(free) => drop(free.insert(PathClass::Dir)),
                 Entry::Occupied(mut known) => match known.get() {
-                    Class::Dir | Class::EmptyDir => {
+                    PathClass::Dir | PathClass::EmptyDir => {
                         // The parents of this directory were checked when it was added.
-                        known.insert(Class::Dir);
+                        known.insert(PathClass::Dir);
                         return Ok(());
                     }
-                    Class::File | Class::Other | Class::Device => {
+                    PathClass::File | PathClass::Other | PathClass::Device => {
                         return Err("is below something that is not a directory");
                     }
                 },
@@ -256,24 +267,26 @@ impl Rules {
         Ok(())
     }
 
-    fn claim_path(&mut self, path: &Path, class: Class) -> Result<(), &'static str> {
-        let known = self.known.entry(self.key(path)).or_insert(class);
+    fn claim_path(&mut self, path: &Path, class: PathClass) -> Result<(), &'static str> {
+        let known = self.path_classes.entry(self.path_hash(path)).or_insert(class);
         match (*known, class) {
-            (Class::Dir, Class::Dir | Class::EmptyDir) => Ok(()),
-            (Class::Dir, Class::File | Class::Other | Class::Device) => Err("replaces a directory that has content"),
-            (Class::EmptyDir | Class::File | Class::Other | Class::Device, _) => {
+            (PathClass::Dir, PathClass::Dir | PathClass::EmptyDir) => Ok(()),
+            (PathClass::Dir, PathClass::File | PathClass::Other | PathClass::Device) => {
+                Err("replaces a directory that has content")
+            }
+            (PathClass::EmptyDir | PathClass::File | PathClass::Other | PathClass::Device, _) => {
                 *known = class;
                 Ok(())
             }
         }
     }
 
-    fn key(&self, path: &Path) -> u64 {
+    fn path_hash(&self, path: &Path) -> u64 {
         self.hasher.hash_one(path.as_os_str())
     }
 
-    fn split<'a>(&self, path: &'a [u8]) -> Result<Vec<&'a [u8]>, &'static str> {
-        if path.len() > self.limits.path {
+    fn split_path<'a>(&self, path: &'a [u8]) -> Result<Vec<&'a [u8]>, &'static str> {
+        if path.len() > self.limits.path_bytes {
             return Err("is too long");
         }
         let parts: Vec<_> = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();
@@ -290,7 +303,7 @@ impl Rules {
     }
 }
 
-fn joined(parts: &[&[u8]]) -> PathBuf {
+fn join_components(parts: &[&[u8]]) -> PathBuf {
     parts.iter().map(|part| OsStr::from_bytes(part)).collect()
 }
 

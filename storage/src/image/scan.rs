@@ -1,7 +1,7 @@
 //! Reads the archives of an image and checks each member against the rules. Uploads are validated this way without
 //! unpacking them.
 
-use super::error::{IMAGE, broken, refused};
+use super::error::{ERROR_SUBJECT, archive_read_error, refusal_error};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -9,14 +9,14 @@ use std::path::Path;
 use basalt_model::instance::Kind;
 
 use super::codec::{self, Format};
-use super::rules::{Action, Part, Rules};
+use super::rules::{Action, ImagePart, Rules};
 use super::tarball::{Member, TarReader};
 use super::{ImageFiles, ImageMetadata, Limits, metadata, qcow2, squashfs};
 use crate::{Error, Progress};
 
 /// Result of scanning a whole image.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct ScanResult {
     pub(super) metadata: ImageMetadata,
     pub(super) kind: Kind,
 }
@@ -29,76 +29,76 @@ pub struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Calls `take` with runs of bytes and their offsets.
-    pub(crate) fn copy(&mut self, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
-        self.reader.data(self.member, take)
+    /// Calls `visit` with runs of bytes and their offsets.
+    pub(crate) fn for_each_extent(&mut self, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.reader.data(self.member, visit)
     }
 
     /// The first bytes of the file.
-    fn start(&mut self) -> Result<Vec<u8>, Error> {
-        let mut bytes = vec![0; qcow2::HEADER];
-        let copied = self.copy(&mut |offset, run| {
+    fn read_qcow2_header(&mut self) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; qcow2::HEADER_BYTES];
+        let copied = self.for_each_extent(&mut |offset, extent| {
             let at = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-            let length = run.len().min(bytes.len() - at);
-            bytes[at..at + length].copy_from_slice(&run[..length]);
+            let length = extent.len().min(bytes.len() - at);
+            bytes[at..at + length].copy_from_slice(&extent[..length]);
             Ok(())
         });
-        copied.map_err(|error| broken(IMAGE, &error)).map(|()| bytes)
+        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error)).map(|()| bytes)
     }
 
     /// Parses the member as `metadata.yaml`.
-    pub(super) fn metadata(&mut self) -> Result<ImageMetadata, Error> {
+    pub(super) fn parse_metadata(&mut self) -> Result<ImageMetadata, Error> {
         let mut bytes = Vec::new();
         // Keep more than the allowed size, so that the parser below detects an oversized file.
-        let copied = self.copy(&mut |_, run| {
+        let copied = self.for_each_extent(&mut |_, extent| {
             if bytes.len() <= 2 << 20 {
-                bytes.extend_from_slice(run);
+                bytes.extend_from_slice(extent);
             }
             Ok(())
         });
-        copied.map_err(|error| broken(IMAGE, &error))?;
+        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         metadata::read(&mut bytes.as_slice())
     }
 }
 
 /// Called with the decision of the rules on each member.
-pub(super) type Visit<'a> = dyn FnMut(&Action, &Member, &mut Data<'_>) -> Result<(), Error> + 'a;
+pub(super) type MemberVisitor<'a> = dyn FnMut(&Action, &Member, &mut Data<'_>) -> Result<(), Error> + 'a;
 
 /// Reads one tarball to its end.
 pub(super) fn read(
     path: &Path,
-    part: Part,
+    part: ImagePart,
     rules: &mut Rules,
     progress: &Progress,
-    visit: &mut Visit<'_>,
+    visit: &mut MemberVisitor<'_>,
 ) -> Result<(), Error> {
     let progress = progress.clone();
     let stream = codec::open_tarball(path, move |bytes| progress.add(bytes))?;
     // Headers count too, so a stream may be somewhat longer than its files.
-    let most = rules.allowed().saturating_mul(2).saturating_add(64 << 20);
-    let stream: Box<dyn Read + Send> = Box::new(Bounded { inner: stream, left: most });
+    let max_bytes = rules.allowed_bytes().saturating_mul(2).saturating_add(64 << 20);
+    let stream: Box<dyn Read + Send> = Box::new(BoundedReader { inner: stream, remaining: max_bytes });
     let mut reader = TarReader::new(stream);
-    while let Some(member) = reader.next_member().map_err(|error| broken(IMAGE, &error))? {
-        let action = rules.admit(part, &member).map_err(refused)?;
+    while let Some(member) = reader.next_member().map_err(|error| archive_read_error(ERROR_SUBJECT, &error))? {
+        let action = rules.admit(part, &member).map_err(refusal_error)?;
         let mut data = Data { reader: &mut reader, member: &member };
         visit(&action, &member, &mut data)?;
     }
-    reader.finish().map_err(|error| broken(IMAGE, &error))
+    reader.finish().map_err(|error| archive_read_error(ERROR_SUBJECT, &error))
 }
 
 /// Reads everything that can be read without unpacking; returns the metadata and the kind of the image.
-pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<Found, Error> {
-    let part = if files.rootfs.is_some() { Part::Metadata } else { Part::Unified };
-    let mut rules = Rules::new(*limits, packed(files)?);
+pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<ScanResult, Error> {
+    let part = if files.rootfs.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
+    let mut rules = Rules::new(*limits, packed_bytes(files)?);
     let mut found = None;
     let mut kind = None;
-    let mut rooted = false;
+    let mut has_rootfs = false;
     read(&files.metadata, part, &mut rules, &Progress::new(), &mut |action, member, data| {
-        rooted |= action.path().is_some_and(|path| path.starts_with(super::rules::ROOTFS));
+        has_rootfs |= action.path().is_some_and(|path| path.starts_with(super::rules::ROOTFS));
         match action {
-            Action::Metadata => found = Some(data.metadata()?),
+            Action::Metadata => found = Some(data.parse_metadata()?),
             Action::Disk => {
-                qcow2::Header::read(&data.start()?, member.size).map_err(qcow2::refused)?;
+                qcow2::Header::read(&data.read_qcow2_header()?, member.size).map_err(qcow2::disk_refused_error)?;
                 kind = Some(Kind::VirtualMachine);
             }
             Action::Dir(path) | Action::File(path) if path.starts_with(super::rules::ROOTFS) => {
@@ -110,23 +110,23 @@ pub(super) fn scan_image(files: &ImageFiles, limits: &Limits) -> Result<Found, E
         Ok(())
     })?;
     let metadata = found.ok_or_else(|| Error::invalid("image", "holds no metadata.yaml"))?;
-    if rooted && kind == Some(Kind::VirtualMachine) {
-        return Err(two_roots());
+    if has_rootfs && kind == Some(Kind::VirtualMachine) {
+        return Err(two_roots_error());
     }
     if let Some(rootfs) = &files.rootfs {
         kind = Some(root_kind(rootfs, &mut rules)?);
     }
     let kind = kind.ok_or_else(|| Error::invalid("image", "contains neither rootfs/ nor a disk image"))?;
-    Ok(Found { metadata, kind })
+    Ok(ScanResult { metadata, kind })
 }
 
 fn root_kind(rootfs: &Path, rules: &mut Rules) -> Result<Kind, Error> {
-    match format(rootfs)? {
-        Format::Qcow2 => qcow2::check(rootfs).map(|_| Kind::VirtualMachine),
+    match detect_format(rootfs)? {
+        Format::Qcow2 => qcow2::check_header(rootfs).map(|_| Kind::VirtualMachine),
         Format::Squashfs => squashfs::check(rootfs).map(|()| Kind::Container),
         Format::Tar(_) => {
             let mut members = 0u64;
-            read(rootfs, Part::Root, rules, &Progress::new(), &mut |_, _, _| {
+            read(rootfs, ImagePart::Root, rules, &Progress::new(), &mut |_, _, _| {
                 members += 1;
                 Ok(())
             })?;
@@ -136,14 +136,14 @@ fn root_kind(rootfs: &Path, rules: &mut Rules) -> Result<Kind, Error> {
 }
 
 /// Format of a file, by its first bytes.
-pub(super) fn format(path: &Path) -> Result<Format, Error> {
+pub(super) fn detect_format(path: &Path) -> Result<Format, Error> {
     let failed = |source| Error::io(path.display().to_string(), "open archive", source);
     let mut file = File::open(path).map_err(failed)?;
     codec::sniff(&mut file).map_err(failed)?.map_err(|why| Error::invalid("image", why))
 }
 
 /// Total length of the image's archives in bytes.
-pub(super) fn packed(files: &ImageFiles) -> Result<u64, Error> {
+pub(super) fn packed_bytes(files: &ImageFiles) -> Result<u64, Error> {
     let mut sum = 0;
     for path in std::iter::once(&files.metadata).chain(&files.rootfs) {
         let found = std::fs::metadata(path);
@@ -152,19 +152,19 @@ pub(super) fn packed(files: &ImageFiles) -> Result<u64, Error> {
     Ok(sum)
 }
 
-pub(super) fn two_roots() -> Error {
+pub(super) fn two_roots_error() -> Error {
     Error::invalid("image", "contains both a rootfs and a disk")
 }
 
-struct Bounded<R> {
+struct BoundedReader<R> {
     inner: R,
-    left: u64,
+    remaining: u64,
 }
 
-impl<R: Read> Read for Bounded<R> {
+impl<R: Read> Read for BoundedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let got = self.inner.read(buffer)?;
-        self.left = self.left.checked_sub(got as u64).ok_or_else(|| {
+        self.remaining = self.remaining.checked_sub(got as u64).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 "it unpacks to far more bytes than expected for an image of its size",

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 
-use super::error::refused;
+use super::error::refusal_error;
 use super::rules::{ROOTFS, Refusal, Rules};
-use super::{Job, reserve};
+use super::{UnpackJob, reserve};
 use crate::confined::{NodeKind, Tree, Visit};
 use crate::{Error, ErrorKind};
 
@@ -25,7 +25,7 @@ const EXTRACT_DEADLINE: Duration = Duration::from_secs(1800);
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether this host can unpack squashfs.
-pub fn readable() -> bool {
+pub fn is_supported() -> bool {
     let directories = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/bin", "/sbin"];
     directories.iter().any(|directory| fs::exists(Path::new(directory).join(PROGRAM)))
 }
@@ -39,12 +39,12 @@ pub(super) fn check(path: &Path) -> Result<(), Error> {
     let why = match file.read_exact(&mut block) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Some("is cut off"),
         Err(error) => return Err(failed(error)),
-        Ok(()) => fault(&block, length),
+        Ok(()) => superblock_problem(&block, length),
     };
     why.map_or(Ok(()), |why| Err(Error::invalid("image", format!("the squashfs {why}"))))
 }
 
-fn fault(block: &[u8; 96], length: u64) -> Option<&'static str> {
+fn superblock_problem(block: &[u8; 96], length: u64) -> Option<&'static str> {
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| block[at + i]));
     if u16::from_le_bytes([block[28], block[29]]) != 4 {
         return Some("is not version 4");
@@ -53,38 +53,44 @@ fn fault(block: &[u8; 96], length: u64) -> Option<&'static str> {
 }
 
 /// Checks the listing, unpacks into `rootfs`, removes device nodes.
-pub(super) async fn extract(runner: &dyn CommandRunner, job: Job<'_>, mut rules: Rules) -> Result<(), Error> {
+pub(super) async fn extract(runner: &dyn CommandRunner, job: UnpackJob<'_>, mut rules: Rules) -> Result<(), Error> {
     let source = job.files.rootfs.as_deref().unwrap_or(&job.files.metadata);
-    let listing =
-        runner.run(list(source)).await.map_err(|error| classify_failure(job.place, "list squashfs", error))?;
-    check_listing(&listing.stdout, &mut rules).map_err(refused)?;
-    let into = job.into.to_owned();
-    let attributes = spawn_blocking("probe attributes", move || Attributes::probe(&into)).await?;
-    let attributes = attributes.map_err(|error| Error::io(job.place, "probe attributes", error))?;
-    let command = unpack(source, &job.into.join(ROOTFS), attributes);
+    let listing = runner
+        .run(list_command(source))
+        .await
+        .map_err(|error| classify_failure(job.error_context, "list squashfs", error))?;
+    check_listing(&listing.stdout, &mut rules).map_err(refusal_error)?;
+    let into = job.target.to_owned();
+    let attributes = spawn_blocking("probe attributes", move || XattrSupport::probe(&into)).await?;
+    let attributes = attributes.map_err(|error| Error::io(job.error_context, "probe attributes", error))?;
+    let command = unpack_command(source, &job.target.join(ROOTFS), attributes);
     let run = async {
-        runner.run(command).await.map(drop).map_err(|error| classify_failure(job.place, "unpack squashfs", error))
+        runner
+            .run(command)
+            .await
+            .map(drop)
+            .map_err(|error| classify_failure(job.error_context, "unpack squashfs", error))
     };
-    let done = reserve::guard(job.into, run).await;
+    let done = reserve::run_until_reserve(job.target, run).await;
     if done.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
         // The program was killed when its future was dropped. The caller removes what it has written.
         tokio::time::sleep(KILL_GRACE).await;
     }
     done?;
     job.progress.add(fs::metadata(source).map_or(0, |found| found.len()));
-    let into = job.into.join(ROOTFS);
+    let into = job.target.join(ROOTFS);
     spawn_blocking("remove devices", move || remove_devices(&into)).await?
 }
 
 /// Extended attributes that the file system supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attributes {
+enum XattrSupport {
     All,
     User,
     None,
 }
 
-impl Attributes {
+impl XattrSupport {
     fn probe(directory: &Path) -> io::Result<Self> {
         let tree = Tree::open(directory)?;
         drop(tree.create(".probe", 0o600)?);
@@ -92,26 +98,26 @@ impl Attributes {
         // cap_net_raw+ep, as `setcap` writes it.
         let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         let found = if node.set_xattr("security.capability", &capability).is_ok() {
-            Attributes::All
+            XattrSupport::All
         } else if node.set_xattr("user.probe", b"1").is_ok() {
-            Attributes::User
+            XattrSupport::User
         } else {
-            Attributes::None
+            XattrSupport::None
         };
         tree.remove(".probe")?;
         Ok(found)
     }
 }
 
-fn list(source: &Path) -> Invocation {
+fn list_command(source: &Path) -> Invocation {
     Invocation::new(PROGRAM).args(["-l", "-d", ""]).arg(source.to_string_lossy()).deadline(LIST_DEADLINE)
 }
 
-fn unpack(source: &Path, target: &Path, attributes: Attributes) -> Invocation {
+fn unpack_command(source: &Path, target: &Path, attributes: XattrSupport) -> Invocation {
     let xattrs = match attributes {
-        Attributes::All => "-xattrs",
-        Attributes::User => "-user-xattrs",
-        Attributes::None => "-no-xattrs",
+        XattrSupport::All => "-xattrs",
+        XattrSupport::User => "-user-xattrs",
+        XattrSupport::None => "-no-xattrs",
     };
     Invocation::new(PROGRAM)
         .args(["-no-progress", xattrs, "-d"])
@@ -122,20 +128,20 @@ fn unpack(source: &Path, target: &Path, attributes: Attributes) -> Invocation {
 
 /// Counts the files. A name with line breaks counts several times.
 fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
-    listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count(0))
+    listing.split(|byte| *byte == b'\n').try_for_each(|_| rules.count_member(0))
 }
 
 fn remove_devices(root: &Path) -> Result<(), Error> {
     let failed = |error| Error::io(root.display().to_string(), "remove devices", error);
     let tree = Tree::open(root).map_err(failed)?;
     let mut devices: Vec<PathBuf> = Vec::new();
-    let mut look = |path: &Path, node: &crate::confined::Node, visit: Visit| {
+    let mut collect_device = |path: &Path, node: &crate::confined::Node, visit: Visit| {
         if visit == Visit::Enter && matches!(node.attributes().kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
             devices.push(path.to_owned());
         }
         Ok::<_, io::Error>(())
     };
-    tree.walk(&mut look).map_err(failed)?;
+    tree.walk(&mut collect_device).map_err(failed)?;
     // Do not count nodes in /dev: every guest gets its own there.
     let count = devices.iter().filter(|path| !path.starts_with("dev")).count();
     if count > 0 {
@@ -145,11 +151,11 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
 }
 
 /// If the program ran and failed, the image is bad, unless the disk is full.
-fn classify_failure(place: &str, step: &str, error: ExecError) -> Error {
-    let ran = error.exit_code().is_some();
+fn classify_failure(error_context: &str, step: &str, error: ExecError) -> Error {
+    let has_run = error.exit_code().is_some();
     let stderr = error.stderr().trim().to_owned();
-    match Error::exec(place, step, error) {
-        Error::Host { .. } if ran => Error::invalid("image", format!("the squashfs cannot be unpacked: {stderr}")),
+    match Error::exec(error_context, step, error) {
+        Error::Host { .. } if has_run => Error::invalid("image", format!("the squashfs cannot be unpacked: {stderr}")),
         other => other,
     }
 }
@@ -171,16 +177,16 @@ mod tests {
         let mut block = [0u8; 96];
         block[28] = 4;
         block[40] = 96;
-        assert_eq!(fault(&block, 96), None);
-        assert_eq!(fault(&block, 95), Some("is cut off"));
+        assert_eq!(superblock_problem(&block, 96), None);
+        assert_eq!(superblock_problem(&block, 95), Some("is cut off"));
         block[28] = 3;
-        assert!(fault(&block, 96).is_some());
+        assert!(superblock_problem(&block, 96).is_some());
     }
 
     #[test]
     fn argument_vectors() {
-        assert_eq!(list(Path::new("/i/x.rootfs")).argv(), ["unsquashfs", "-l", "-d", "", "/i/x.rootfs"]);
-        let unpack = unpack(Path::new("/i/x"), Path::new("/p/rootfs"), Attributes::User);
+        assert_eq!(list_command(Path::new("/i/x.rootfs")).argv(), ["unsquashfs", "-l", "-d", "", "/i/x.rootfs"]);
+        let unpack = unpack_command(Path::new("/i/x"), Path::new("/p/rootfs"), XattrSupport::User);
         assert_eq!(unpack.argv(), ["unsquashfs", "-no-progress", "-user-xattrs", "-d", "/p/rootfs", "/i/x"]);
     }
 }

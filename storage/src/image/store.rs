@@ -28,7 +28,7 @@ use tokio::sync::OnceCell;
 use super::{ImageFiles, Limits, reserve, scan};
 use crate::Error;
 
-const IMPORT: &str = "import-";
+const IMPORT_PREFIX: &str = "import-";
 
 /// Result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,14 +75,14 @@ impl ImageStore {
     pub async fn begin_import(&self) -> Result<Import, Error> {
         self.prepare().await?;
         let number = self.inner.imports.fetch_add(1, Ordering::Relaxed);
-        let temp = self.inner.dir.join(format!("{IMPORT}{}-{number}", std::process::id()));
-        let file = create(&temp).await?;
+        let temp = self.inner.dir.join(format!("{IMPORT_PREFIX}{}-{number}", std::process::id()));
+        let file = create_upload_file(&temp).await?;
         let metadata = TemporaryFile(temp);
         Ok(Import {
             store: self.clone(),
             hash: Sha256::new(),
             size: 0,
-            meter: reserve::Meter::new(self.directory()),
+            meter: reserve::ReserveMeter::new(self.directory()),
             file,
             metadata,
             rootfs: None,
@@ -90,10 +90,10 @@ impl ImageStore {
     }
 
     /// The archives of an image, if this member holds it.
-    pub async fn get(&self, fp: &Fingerprint) -> Result<Option<ImageFiles>, Error> {
-        let files = self.files(fp);
+    pub async fn get(&self, fingerprint: &Fingerprint) -> Result<Option<ImageFiles>, Error> {
+        let files = self.file_paths(fingerprint);
         let exists = |path: PathBuf| async move {
-            tokio::fs::try_exists(&path).await.map_err(|error| failed(&path, "look for archive", error))
+            tokio::fs::try_exists(&path).await.map_err(|error| io_error(&path, "look for archive", error))
         };
         if !exists(files.metadata.clone()).await? {
             return Ok(None);
@@ -106,12 +106,12 @@ impl ImageStore {
     }
 
     /// Removes an image's archives; missing ones are a success.
-    pub async fn remove(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let files = self.files(fp);
+    pub async fn remove(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        let files = self.file_paths(fingerprint);
         for path in std::iter::once(files.metadata).chain(files.rootfs) {
             match tokio::fs::remove_file(&path).await {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed(&path, "remove archive", error));
+                    return Err(io_error(&path, "remove archive", error));
                 }
                 Ok(()) | Err(_) => {}
             }
@@ -123,7 +123,7 @@ impl ImageStore {
     pub async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
         self.prepare().await?;
         let dir = self.inner.dir.clone();
-        let names = spawn_blocking("list images", move || names(&dir)).await??;
+        let names = spawn_blocking("list images", move || list_names(&dir)).await??;
         Ok(names.into_iter().filter_map(|name| Fingerprint::new(name).ok()).collect())
     }
 
@@ -132,9 +132,9 @@ impl ImageStore {
         &self.inner.dir
     }
 
-    fn files(&self, fp: &Fingerprint) -> ImageFiles {
-        let metadata = self.inner.dir.join(fp.as_str());
-        let rootfs = Some(self.inner.dir.join(format!("{fp}.rootfs")));
+    fn file_paths(&self, fingerprint: &Fingerprint) -> ImageFiles {
+        let metadata = self.inner.dir.join(fingerprint.as_str());
+        let rootfs = Some(self.inner.dir.join(format!("{fingerprint}.rootfs")));
         ImageFiles { metadata, rootfs }
     }
 
@@ -151,7 +151,7 @@ pub struct Import {
     store: ImageStore,
     hash: Sha256,
     size: u64,
-    meter: reserve::Meter,
+    meter: reserve::ReserveMeter,
     file: tokio::fs::File,
     /// Renamed into place at the end.
     metadata: TemporaryFile,
@@ -164,7 +164,7 @@ impl Import {
         self.hash.update(bytes);
         self.size += bytes.len() as u64;
         self.meter.admit(bytes.len() as u64).await?;
-        self.file.write_all(bytes).await.map_err(|error| failed(&self.store.inner.dir, "write upload", error))
+        self.file.write_all(bytes).await.map_err(|error| io_error(&self.store.inner.dir, "write upload", error))
     }
 
     /// Ends the metadata part; the root follows.
@@ -176,7 +176,7 @@ impl Import {
         let mut name = self.metadata.0.clone().into_os_string();
         name.push(".rootfs");
         let temp = PathBuf::from(name);
-        self.file = create(&temp).await?;
+        self.file = create_upload_file(&temp).await?;
         self.rootfs = Some(TemporaryFile(temp));
         Ok(())
     }
@@ -203,18 +203,18 @@ impl Import {
         }
         let rootfs = self.rootfs.as_ref().map(|rootfs| rootfs.0.clone());
         let files = ImageFiles { metadata: self.metadata.0.clone(), rootfs };
-        let found = spawn_blocking("read image", move || scan::scan_image(&files, &Limits::default())).await??;
+        let scanned = spawn_blocking("read image", move || scan::scan_image(&files, &Limits::default())).await??;
         self.check_split(&fingerprint).await?;
         self.install(&fingerprint).await?;
         Ok(ImageInfo {
             fingerprint,
             size: self.size,
             format: if self.rootfs.is_some() { Format::Split } else { Format::Unified },
-            architecture: found.metadata.architecture,
-            kind: found.kind,
-            properties: found.metadata.properties,
-            creation_date: found.metadata.creation_date,
-            expiry: found.metadata.expiry,
+            architecture: scanned.metadata.architecture,
+            kind: scanned.kind,
+            properties: scanned.metadata.properties,
+            creation_date: scanned.metadata.creation_date,
+            expiry: scanned.metadata.expiry,
         })
     }
 
@@ -223,24 +223,24 @@ impl Import {
             self.file.flush().await?;
             self.file.sync_all().await
         };
-        synced.await.map_err(|error| failed(&self.store.inner.dir, "sync upload", error))
+        synced.await.map_err(|error| io_error(&self.store.inner.dir, "sync upload", error))
     }
 
     /// Refuses an upload that splits the bytes of an existing image differently. The fingerprint covers only the
     /// concatenated bytes, so installing the upload would corrupt that image.
-    async fn check_split(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let Some(found) = self.store.get(fp).await? else { return Ok(()) };
+    async fn check_split(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        let Some(existing) = self.store.get(fingerprint).await? else { return Ok(()) };
         let size = |path: PathBuf| async move {
             let read = tokio::fs::metadata(&path).await;
-            read.map(|found| found.len()).map_err(|error| failed(&path, "look at archive", error))
+            read.map(|existing| existing.len()).map_err(|error| io_error(&path, "look at archive", error))
         };
-        let alike = found.rootfs.is_some() == self.rootfs.is_some()
-            && size(found.metadata).await? == size(self.metadata.0.clone()).await?;
-        if alike { Ok(()) } else { Err(Error::invalid("image", "exists already, split into other files")) }
+        let is_split_alike = existing.rootfs.is_some() == self.rootfs.is_some()
+            && size(existing.metadata).await? == size(self.metadata.0.clone()).await?;
+        if is_split_alike { Ok(()) } else { Err(Error::invalid("image", "exists already, split into other files")) }
     }
 
-    async fn install(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let target = self.store.files(fp);
+    async fn install(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        let target = self.store.file_paths(fingerprint);
         let moves: Vec<_> = self.rootfs.iter().zip(target.rootfs).map(|(from, to)| (from.0.clone(), to)).collect();
         let moves: Vec<_> = moves.into_iter().chain([(self.metadata.0.clone(), target.metadata)]).collect();
         let dir = self.store.inner.dir.clone();
@@ -251,7 +251,7 @@ impl Import {
             File::open(&dir)?.sync_all()
         };
         let done = spawn_blocking("store image", install).await?;
-        done.map_err(|error| failed(&self.store.inner.dir, "store image", error))
+        done.map_err(|error| io_error(&self.store.inner.dir, "store image", error))
     }
 }
 
@@ -271,34 +271,36 @@ impl Drop for TemporaryFile {
     }
 }
 
-async fn create(path: &Path) -> Result<tokio::fs::File, Error> {
+async fn create_upload_file(path: &Path) -> Result<tokio::fs::File, Error> {
     let mut options = tokio::fs::OpenOptions::new();
     options.write(true).create_new(true).mode(0o600);
-    options.open(path).await.map_err(|error| failed(path, "create upload", error))
+    options.open(path).await.map_err(|error| io_error(path, "create upload", error))
 }
 
-fn names(dir: &Path) -> Result<Vec<String>, Error> {
+fn list_names(dir: &Path) -> Result<Vec<String>, Error> {
     let read = || -> io::Result<Vec<String>> {
         fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     };
-    read().map_err(|error| failed(dir, "list images", error))
+    read().map_err(|error| io_error(dir, "list images", error))
 }
 
 /// Removes uploads that a crash interrupted, and roots without metadata.
 fn sweep(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|error| failed(dir, "create directory", error))?;
-    let all = names(dir)?;
-    let orphan = |name: &str| name.strip_suffix(".rootfs").is_some_and(|fp| !all.iter().any(|other| other == fp));
-    for name in all.iter().filter(|name| name.starts_with(IMPORT) || orphan(name)) {
+    made.map_err(|error| io_error(dir, "create directory", error))?;
+    let all = list_names(dir)?;
+    let orphan = |name: &str| {
+        name.strip_suffix(".rootfs").is_some_and(|fingerprint| !all.iter().any(|other| other == fingerprint))
+    };
+    for name in all.iter().filter(|name| name.starts_with(IMPORT_PREFIX) || orphan(name)) {
         let path = dir.join(name);
         tracing::info!(path = %path.display(), "removing an unfinished upload");
-        fs::remove_file(&path).map_err(|error| failed(&path, "sweep upload", error))?;
+        fs::remove_file(&path).map_err(|error| io_error(&path, "sweep upload", error))?;
     }
     Ok(())
 }
 
-fn failed(path: &Path, step: &str, source: io::Error) -> Error {
+fn io_error(path: &Path, step: &str, source: io::Error) -> Error {
     Error::io(path.display().to_string(), step, source)
 }

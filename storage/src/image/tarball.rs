@@ -19,11 +19,11 @@ mod sparse;
 use pax::Records;
 use sparse::Segment;
 
-const BLOCK: usize = 512;
+const BLOCK_BYTES: usize = 512;
 /// Extension records and sparse maps above this are refused.
-const MAX_EXTENSION: u64 = 1 << 20;
+const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 /// Type of a directory in an incremental backup by GNU tar.
-const INCREMENTAL: u8 = b'D';
+const INCREMENTAL_DIRECTORY: u8 = b'D';
 
 /// Type of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct Member {
 
 impl Member {
     /// Bytes of the file that are not holes.
-    pub fn stored(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         match self.kind {
             MemberKind::File => self.segments.iter().map(|segment| segment.length).sum(),
             MemberKind::Dir | MemberKind::Symlink | MemberKind::HardLink | MemberKind::Fifo | MemberKind::Device => 0,
@@ -70,7 +70,7 @@ impl Member {
 pub struct TarReader<R> {
     stream: R,
     /// Unread bytes of the current member, with padding.
-    pending: u64,
+    unread_bytes: u64,
     /// Whether the end marker was read.
     ended: bool,
 }
@@ -85,7 +85,7 @@ struct Extensions {
 
 impl<R: Read> TarReader<R> {
     pub fn new(stream: R) -> Self {
-        TarReader { stream, pending: 0, ended: false }
+        TarReader { stream, unread_bytes: 0, ended: false }
     }
 
     /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was
@@ -96,35 +96,35 @@ impl<R: Read> TarReader<R> {
         }
         let mut extensions = Extensions::default();
         loop {
-            let pending = std::mem::take(&mut self.pending);
+            let pending = std::mem::take(&mut self.unread_bytes);
             self.discard(pending)?;
-            let Some(header) = self.header()? else {
+            let Some(header) = self.read_header()? else {
                 self.ended = true;
                 return Ok(None);
             };
-            let stored = size(&header)?;
+            let stored = entry_size(&header)?;
             match header.entry_type().as_byte() {
-                b'L' => extensions.path = Some(until_zero(self.extension(stored)?)),
-                b'K' => extensions.link = Some(until_zero(self.extension(stored)?)),
-                b'x' | b'X' => extensions.pax = Records::parse(&self.extension(stored)?)?,
+                b'L' => extensions.path = Some(until_zero(self.read_extension(stored)?)),
+                b'K' => extensions.link = Some(until_zero(self.read_extension(stored)?)),
+                b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored)?)?,
                 // Global records describe the archive, not its members.
-                b'g' if Records::parse(&self.extension(stored)?)?.get("GNU.volume.offset").is_some() => {
-                    return Err(later_volume());
+                b'g' if Records::parse(&self.read_extension(stored)?)?.get("GNU.volume.offset").is_some() => {
+                    return Err(multi_volume_error());
                 }
                 b'g' => {}
-                b'M' => return Err(later_volume()),
+                b'M' => return Err(multi_volume_error()),
                 // The archive's label.
                 b'V' => {
-                    self.pending = padded(stored)?;
+                    self.unread_bytes = padded(stored)?;
                     extensions = Extensions::default();
                 }
-                _ => return self.member(&header, extensions).map(Some),
+                _ => return self.parse_member(&header, extensions).map(Some),
             }
         }
     }
 
-    /// Calls `take` with the member's data, each run with its offset. Holes are left out.
-    pub fn data(&mut self, member: &Member, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+    /// Calls `visit` with the member's data, each run with its offset. Holes are left out.
+    pub fn data(&mut self, member: &Member, visit: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let longest = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
         let mut buffer = vec![0u8; usize::try_from(longest).unwrap_or(usize::MAX).min(128 << 10)];
         for segment in &member.segments {
@@ -133,10 +133,10 @@ impl<R: Read> TarReader<R> {
                 let want = buffer.len().min(usize::try_from(segment.length - done).unwrap_or(usize::MAX));
                 let got = self.stream.read(&mut buffer[..want])?;
                 if got == 0 {
-                    return Err(cut_off());
+                    return Err(truncated_error());
                 }
-                self.pending -= got as u64;
-                take(segment.offset + done, &buffer[..got])?;
+                self.unread_bytes -= got as u64;
+                visit(segment.offset + done, &buffer[..got])?;
                 done += got as u64;
             }
         }
@@ -146,10 +146,10 @@ impl<R: Read> TarReader<R> {
     /// The member's data as a stream. It must not have holes.
     pub fn stream(&mut self, member: &Member) -> io::Result<impl Read> {
         match member.segments.as_slice() {
-            [] | [Segment { offset: 0, .. }] if member.stored() == member.size => {
-                Ok(MemberData { reader: self, left: member.size })
+            [] | [Segment { offset: 0, .. }] if member.stored_bytes() == member.size => {
+                Ok(MemberData { reader: self, remaining: member.size })
             }
-            _ => Err(bad("an entry has holes but cannot be sparse")),
+            _ => Err(malformed_error("an entry has holes but cannot be sparse")),
         }
     }
 
@@ -160,10 +160,10 @@ impl<R: Read> TarReader<R> {
 
     /// Reads the next header. Zero blocks mark the end, unless another archive was appended (`tar -A`, `cat`). Any
     /// other trailing data is ignored.
-    fn header(&mut self) -> io::Result<Option<Header>> {
+    fn read_header(&mut self) -> io::Result<Option<Header>> {
         let mut header = Header::new_old();
         let mut ended = false;
-        while self.block(header.as_mut_bytes())? {
+        while self.read_block(header.as_mut_bytes())? {
             if header.as_bytes().iter().all(|byte| *byte == 0) {
                 ended = true;
             } else if is_header(&header) {
@@ -171,16 +171,16 @@ impl<R: Read> TarReader<R> {
             } else if ended {
                 return Ok(None);
             } else {
-                return Err(bad("a header checksum does not match"));
+                return Err(malformed_error("a header checksum does not match"));
             }
         }
-        if ended { Ok(None) } else { Err(cut_off()) }
+        if ended { Ok(None) } else { Err(truncated_error()) }
     }
 
     /// Reads a block; `false` if the stream ends before it is whole.
-    fn block(&mut self, block: &mut [u8; BLOCK]) -> io::Result<bool> {
+    fn read_block(&mut self, block: &mut [u8; BLOCK_BYTES]) -> io::Result<bool> {
         let mut filled = 0;
-        while filled < BLOCK {
+        while filled < BLOCK_BYTES {
             match self.stream.read(&mut block[filled..]) {
                 Ok(0) => return Ok(false),
                 Ok(got) => filled += got,
@@ -192,39 +192,40 @@ impl<R: Read> TarReader<R> {
     }
 
     /// The content of an extension header.
-    fn extension(&mut self, length: u64) -> io::Result<Vec<u8>> {
-        if length > MAX_EXTENSION {
-            return Err(bad("an extension record is too long"));
+    fn read_extension(&mut self, length: u64) -> io::Result<Vec<u8>> {
+        if length > MAX_EXTENSION_BYTES {
+            return Err(malformed_error("an extension record is too long"));
         }
-        let mut bytes = vec![0u8; usize::try_from(length).map_err(|_| bad("an extension record is too long"))?];
+        let mut bytes =
+            vec![0u8; usize::try_from(length).map_err(|_| malformed_error("an extension record is too long"))?];
         self.stream.read_exact(&mut bytes).map_err(map_eof)?;
         self.discard(padding(length))?;
         Ok(bytes)
     }
 
-    fn member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
+    fn parse_member(&mut self, header: &Header, extensions: Extensions) -> io::Result<Member> {
         let pax = &extensions.pax;
-        let kind = kind(header)?;
+        let kind = member_kind(header)?;
         let stored = match kind {
             MemberKind::HardLink if pax.get("size").is_none() => 0,
-            MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| size(header), Ok)?,
+            MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| entry_size(header), Ok)?,
             // The member's data lists the names in the directory.
-            MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL => size(header)?,
+            MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL_DIRECTORY => entry_size(header)?,
             // Old writers set a size on links and directories, but no data follows.
             MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,
         };
-        self.pending = padded(stored)?;
+        self.unread_bytes = padded(stored)?;
         let sparse = match (header.as_gnu(), header.entry_type().is_gnu_sparse()) {
-            (Some(gnu), true) => Some(sparse::gnu(gnu, &mut self.stream)?),
-            (None, true) => return Err(bad("a sparse entry has no GNU header")),
+            (Some(gnu), true) => Some(sparse::read_gnu_map(gnu, &mut self.stream)?),
+            (None, true) => return Err(malformed_error("a sparse entry has no GNU header")),
             (_, false) if pax.has_prefix("GNU.sparse.") => {
-                let (map, taken) = sparse::pax(pax, &mut self.stream, stored)?;
-                self.pending -= taken;
+                let (map, taken) = sparse::read_pax_map(pax, &mut self.stream, stored)?;
+                self.unread_bytes -= taken;
                 Some(map)
             }
             (_, false) => None,
         };
-        let in_stream = stored - (stored + padding(stored) - self.pending);
+        let in_stream = stored - (stored + padding(stored) - self.unread_bytes);
         let (segments, size) = sparse::validate(sparse, in_stream)?;
         let old = header.as_old();
         let name = pax.get("GNU.sparse.name").or(pax.get("path")).map(<[u8]>::to_vec);
@@ -235,15 +236,15 @@ impl<R: Read> TarReader<R> {
                 .map(<[u8]>::to_vec)
                 .or(extensions.link)
                 .unwrap_or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned).unwrap_or_default()),
-            kind: if kind == MemberKind::File && old_style_dir(header) { MemberKind::Dir } else { kind },
-            mode: number(&old.mode, || header.mode())? & 0o7777,
-            uid: id(pax.number("uid")?.map_or_else(|| number(&old.uid, || header.uid()), Ok)?)?,
-            gid: id(pax.number("gid")?.map_or_else(|| number(&old.gid, || header.gid()), Ok)?)?,
+            kind: if kind == MemberKind::File && is_old_style_dir(header) { MemberKind::Dir } else { kind },
+            mode: zero_if_blank(&old.mode, || header.mode())? & 0o7777,
+            uid: owner_id(pax.number("uid")?.map_or_else(|| zero_if_blank(&old.uid, || header.uid()), Ok)?)?,
+            gid: owner_id(pax.number("gid")?.map_or_else(|| zero_if_blank(&old.gid, || header.gid()), Ok)?)?,
             modified: match pax.time("mtime")? {
                 Some(time) => time,
-                None => (i64::try_from(number(&old.mtime, || header.mtime())?).unwrap_or(0), 0),
+                None => (i64::try_from(zero_if_blank(&old.mtime, || header.mtime())?).unwrap_or(0), 0),
             },
-            device: device(header),
+            device: device_number(header),
             size,
             xattrs: pax.xattrs(),
             segments,
@@ -252,52 +253,52 @@ impl<R: Read> TarReader<R> {
 
     fn discard(&mut self, length: u64) -> io::Result<()> {
         let skipped = io::copy(&mut (&mut self.stream).take(length), &mut io::sink())?;
-        if skipped == length { Ok(()) } else { Err(cut_off()) }
+        if skipped == length { Ok(()) } else { Err(truncated_error()) }
     }
 }
 
 /// The unread data of a member.
 struct MemberData<'a, R> {
     reader: &'a mut TarReader<R>,
-    left: u64,
+    remaining: u64,
 }
 
 impl<R: Read> Read for MemberData<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let want = buffer.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let want = buffer.len().min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         let got = self.reader.stream.read(&mut buffer[..want])?;
         if got == 0 && want > 0 {
-            return Err(cut_off());
+            return Err(truncated_error());
         }
-        self.reader.pending -= got as u64;
-        self.left -= got as u64;
+        self.reader.unread_bytes -= got as u64;
+        self.remaining -= got as u64;
         Ok(got)
     }
 }
 
 /// Some writers leave a field blank instead of writing zero.
-fn number<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn zero_if_blank<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { read() }
 }
 
-fn size(header: &Header) -> io::Result<u64> {
-    number(&header.as_old().size, || header.entry_size())
+fn entry_size(header: &Header) -> io::Result<u64> {
+    zero_if_blank(&header.as_old().size, || header.entry_size())
 }
 
-fn kind(header: &Header) -> io::Result<MemberKind> {
+fn member_kind(header: &Header) -> io::Result<MemberKind> {
     Ok(match header.entry_type().as_byte() {
         b'0' | 0 | b'7' | b'S' => MemberKind::File,
         b'1' => MemberKind::HardLink,
         b'2' => MemberKind::Symlink,
         b'3' | b'4' => MemberKind::Device,
-        b'5' | INCREMENTAL => MemberKind::Dir,
+        b'5' | INCREMENTAL_DIRECTORY => MemberKind::Dir,
         b'6' => MemberKind::Fifo,
-        other => return Err(bad(&format!("an entry has unknown type {:?}", char::from(other)))),
+        other => return Err(malformed_error(&format!("an entry has unknown type {:?}", char::from(other)))),
     })
 }
 
 /// The type and number of a device node. An old header has no number.
-fn device(header: &Header) -> Option<(NodeKind, u64)> {
+fn device_number(header: &Header) -> Option<(NodeKind, u64)> {
     let kind = match header.entry_type().as_byte() {
         b'3' => NodeKind::CharDevice,
         b'4' => NodeKind::BlockDevice,
@@ -309,13 +310,13 @@ fn device(header: &Header) -> Option<(NodeKind, u64)> {
 }
 
 /// Before POSIX, a directory was a file whose name ends with a slash.
-fn old_style_dir(header: &Header) -> bool {
+fn is_old_style_dir(header: &Header) -> bool {
     header.as_ustar().is_none() && header.as_gnu().is_none() && header.path_bytes().ends_with(b"/")
 }
 
-fn id(value: u64) -> io::Result<u32> {
+fn owner_id(value: u64) -> io::Result<u32> {
     // The highest id means "unchanged" to chown.
-    u32::try_from(value).ok().filter(|id| *id != u32::MAX).ok_or_else(|| bad("an owner id is too large"))
+    u32::try_from(value).ok().filter(|id| *id != u32::MAX).ok_or_else(|| malformed_error("an owner id is too large"))
 }
 
 fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
@@ -332,27 +333,31 @@ pub fn is_header(header: &Header) -> bool {
 }
 
 fn padded(length: u64) -> io::Result<u64> {
-    length.checked_add(padding(length)).ok_or_else(|| bad("a size is too large"))
+    length.checked_add(padding(length)).ok_or_else(|| malformed_error("a size is too large"))
 }
 
 /// Members are padded to whole blocks.
 fn padding(length: u64) -> u64 {
-    length.wrapping_neg() % BLOCK as u64
+    length.wrapping_neg() % BLOCK_BYTES as u64
 }
 
 fn map_eof(error: io::Error) -> io::Error {
-    if error.kind() == io::ErrorKind::UnexpectedEof && error.raw_os_error().is_none() { cut_off() } else { error }
+    if error.kind() == io::ErrorKind::UnexpectedEof && error.raw_os_error().is_none() {
+        truncated_error()
+    } else {
+        error
+    }
 }
 
-fn later_volume() -> io::Error {
-    bad("it is a later volume of a multi-volume archive: create the archive as one file")
+fn multi_volume_error() -> io::Error {
+    malformed_error("it is a later volume of a multi-volume archive: create the archive as one file")
 }
 
-fn cut_off() -> io::Error {
+fn truncated_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is cut off")
 }
 
-fn bad(why: &str) -> io::Error {
+fn malformed_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 

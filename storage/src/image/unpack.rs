@@ -17,46 +17,47 @@ use basalt_runtime::{CommandRunner, ignore_missing, spawn_blocking};
 use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
-use super::error::{IMAGE, broken};
+use super::error::{ERROR_SUBJECT, archive_read_error};
 use super::pack::{Fidelity, Loss, is_unsupported_xattr};
-use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
+use super::rules::{Action, ImagePart, METADATA, PACKED_DISK, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
-use super::{ImageFiles, Job, metadata, qcow2, reserve, squashfs};
+use super::{ImageFiles, UnpackJob, metadata, qcow2, reserve, squashfs};
 use crate::confined::{NodeKind, Tree, acl};
-use crate::properties::{self, NewSubvolumes, Properties};
+use crate::properties::{self, Properties, SubvolumeBudget};
 use crate::{Error, Progress, disk, sparse};
 
 /// Unpacks all parts of an image.
-pub async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
+pub async fn unpack(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
     // Add the pool's name, which the rules do not know, to an out-of-space error.
-    unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.place))?;
+    unpack_parts(runner, job).await.map_err(|error| error.in_pool(job.error_context))?;
     // Check the reserve once more: a program may have finished between two checks, and other writers share the pool.
-    reserve::check(job.into, 0).await
+    reserve::check(job.target, 0).await
 }
 
-async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
+async fn unpack_parts(runner: &dyn CommandRunner, job: UnpackJob<'_>) -> Result<(), Error> {
     let files = job.files.clone();
-    let into = job.into.to_owned();
-    let place = job.place.to_owned();
+    let into = job.target.to_owned();
+    let place = job.error_context.to_owned();
     let limits = job.limits;
     let progress = job.progress.clone();
     let tarballs = move || {
-        progress.set_total(scan::packed(&files)?);
-        let rules = Rules::new(limits, scan::packed(&files)?);
-        Tarballs { files, into, place, rules, progress }.unpack()
+        progress.set_total(scan::packed_bytes(&files)?);
+        let rules = Rules::new(limits, scan::packed_bytes(&files)?);
+        Tarballs { files, target: into, error_context: place, rules, progress }.unpack()
     };
     let rest = spawn_blocking("unpack image", tarballs).await??;
     match rest {
         Remaining::Nothing => Ok(()),
         Remaining::Squashfs(rules) => squashfs::extract(runner, job, rules).await,
         Remaining::Disk(source, rules) => {
-            qcow2::unpack(runner, &source, &job.into.join(disk::DISK), rules).await?;
-            let into = job.into.to_owned();
+            qcow2::unpack(runner, &source, &job.target.join(disk::DISK_FILE), rules).await?;
+            let into = job.target.to_owned();
             // The packed disk of a unified image was unpacked into this directory.
-            let removed =
-                spawn_blocking("remove packed disk", move || ignore_missing(std::fs::remove_file(into.join(DISK))));
-            removed.await?.map_err(|error| Error::io(job.place, "remove packed disk", error))
+            let removed = spawn_blocking("remove packed disk", move || {
+                ignore_missing(std::fs::remove_file(into.join(PACKED_DISK)))
+            });
+            removed.await?.map_err(|error| Error::io(job.error_context, "remove packed disk", error))
         }
     }
 }
@@ -71,8 +72,8 @@ enum Remaining {
 
 struct Tarballs {
     files: ImageFiles,
-    into: PathBuf,
-    place: String,
+    target: PathBuf,
+    error_context: String,
     rules: Rules,
     progress: Progress,
 }
@@ -80,15 +81,19 @@ struct Tarballs {
 impl Tarballs {
     /// Unpacks the parts that are tarballs.
     fn unpack(mut self) -> Result<Remaining, Error> {
-        let tree = Tree::open(&self.into).map_err(|error| Error::io(&self.place, "open directory", error))?;
-        let mut unpacker = Unpacker::new(&tree, IMAGE, &self.place, Fidelity::IMAGE);
-        let root =
-            self.files.rootfs.clone().map(|path| scan::format(&path).map(|format| (path, format))).transpose()?;
-        let first = if root.is_some() { Part::Metadata } else { Part::Unified };
+        let tree = Tree::open(&self.target).map_err(|error| Error::io(&self.error_context, "open directory", error))?;
+        let mut unpacker = Unpacker::new(&tree, ERROR_SUBJECT, &self.error_context, Fidelity::IMAGE);
+        let root = self
+            .files
+            .rootfs
+            .clone()
+            .map(|path| scan::detect_format(&path).map(|format| (path, format)))
+            .transpose()?;
+        let first = if root.is_some() { ImagePart::Metadata } else { ImagePart::Unified };
         let parts = [
             Some((self.files.metadata.clone(), first)),
             match &root {
-                Some((path, Format::Tar(_))) => Some((path.clone(), Part::Root)),
+                Some((path, Format::Tar(_))) => Some((path.clone(), ImagePart::Root)),
                 Some((path, Format::Squashfs)) => {
                     squashfs::check(path)?;
                     None
@@ -98,23 +103,23 @@ impl Tarballs {
         ];
         for (path, part) in parts.into_iter().flatten() {
             scan::read(&path, part, &mut self.rules, &self.progress, &mut |action, member, data| {
-                unpacker.take(action, member, data)
+                unpacker.create_member(action, member, data)
             })?;
         }
         unpacker.finish()?;
-        let holds = |name: &str| tree.exists(name).map_err(|error| Error::io(&self.place, "look", error));
-        if !holds(METADATA)? {
+        let exists = |name: &str| tree.exists(name).map_err(|error| Error::io(&self.error_context, "look", error));
+        if !exists(METADATA)? {
             return Err(Error::invalid("image", "holds no metadata.yaml"));
         }
         let packed = match root {
             Some((path, Format::Qcow2)) => Some(path),
             Some((_, Format::Squashfs)) => return Ok(Remaining::Squashfs(self.rules)),
-            Some((_, Format::Tar(_))) | None => holds(DISK)?.then(|| self.into.join(DISK)),
+            Some((_, Format::Tar(_))) | None => exists(PACKED_DISK)?.then(|| self.target.join(PACKED_DISK)),
         };
-        match (packed, holds(ROOTFS)?) {
-            (Some(_), true) => Err(scan::two_roots()),
+        match (packed, exists(ROOTFS)?) {
+            (Some(_), true) => Err(scan::two_roots_error()),
             (Some(path), false) => {
-                check_architecture(&tree, &self.place)?;
+                check_architecture(&tree, &self.error_context)?;
                 Ok(Remaining::Disk(path, self.rules))
             }
             (None, true) => Ok(Remaining::Nothing),
@@ -124,17 +129,17 @@ impl Tarballs {
 }
 
 /// A virtual machine needs the architecture of the host.
-fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
-    let mut file = tree.open_file(METADATA).map_err(|error| Error::io(place, "read metadata", error))?;
-    let found = metadata::read(&mut file)?.architecture;
+fn check_architecture(tree: &Tree, error_context: &str) -> Result<(), Error> {
+    let mut file = tree.open_file(METADATA).map_err(|error| Error::io(error_context, "read metadata", error))?;
+    let architecture = metadata::read(&mut file)?.architecture;
     let host = match std::env::consts::ARCH {
         "powerpc64" => "ppc64le",
         other => other,
     };
-    if found == host {
+    if architecture == host {
         Ok(())
     } else {
-        Err(Error::unsupported("image", format!("it is for {found}, and virtual machines run on {host} here")))
+        Err(Error::unsupported("image", format!("it is for {architecture}, and virtual machines run on {host} here")))
     }
 }
 
@@ -151,33 +156,33 @@ struct DeferredAttributes {
 pub struct Unpacker<'a> {
     tree: &'a Tree,
     /// Names the archive in errors.
-    what: &'static str,
+    archive_name: &'static str,
     /// Names the pool in errors.
-    place: &'a str,
+    pool_name: &'a str,
     fidelity: Fidelity,
     directories: HashMap<PathBuf, DeferredAttributes>,
-    subvolumes: NewSubvolumes,
+    subvolumes: SubvolumeBudget,
     /// Number of device nodes that were left out.
-    devices: u64,
+    skipped_devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
-    xattr_refused: bool,
+    has_warned_of_loss: bool,
     is_move: bool,
     /// Whether a new entry may inherit an ACL from its directory, which would grant what the original did not.
     has_default_acls: bool,
 }
 
 impl<'a> Unpacker<'a> {
-    /// `what` names the archive in errors, and `place` the pool.
-    pub fn new(tree: &'a Tree, what: &'static str, place: &'a str, fidelity: Fidelity) -> Self {
+    /// `archive_name` names the archive in errors, and `pool_name` the pool.
+    pub fn new(tree: &'a Tree, archive_name: &'static str, pool_name: &'a str, fidelity: Fidelity) -> Self {
         Unpacker {
             tree,
-            what,
-            place,
+            archive_name,
+            pool_name,
             fidelity,
             directories: HashMap::new(),
-            subvolumes: NewSubvolumes::of(tree),
-            devices: 0,
-            xattr_refused: false,
+            subvolumes: SubvolumeBudget::of(tree),
+            skipped_devices: 0,
+            has_warned_of_loss: false,
             is_move: false,
             has_default_acls: false,
         }
@@ -189,40 +194,40 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Creates one member as the rules have decided.
-    pub fn take(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
+    pub fn create_member(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
         match action {
             Action::Skip => Ok(()),
             Action::Device(path) => {
-                match member.device.filter(|device| self.fidelity.devices && is_harmless(*device)) {
+                match member.device.filter(|device| self.fidelity.devices && is_harmless_device(*device)) {
                     Some((kind, number)) => {
-                        self.make(path, |tree| tree.mknod(path, kind, 0o600, number))?;
+                        self.create_entry(path, |tree| tree.mknod(path, kind, 0o600, number))?;
                         self.set_special_attributes(path, member)
                     }
                     None => {
-                        self.devices += 1;
+                        self.skipped_devices += 1;
                         Ok(())
                     }
                 }
             }
-            Action::Disk => self.file(Path::new(DISK), member, data),
-            Action::Metadata => self.file(Path::new(METADATA), member, data),
-            Action::File(path) => self.file(path, member, data),
-            Action::Dir(path) => self.dir(path, member),
+            Action::Disk => self.create_file(Path::new(PACKED_DISK), member, data),
+            Action::Metadata => self.create_file(Path::new(METADATA), member, data),
+            Action::File(path) => self.create_file(path, member, data),
+            Action::Dir(path) => self.create_directory(path, member),
             Action::Symlink(path) => {
-                self.make(path, |tree| tree.symlink(OsStr::from_bytes(&member.link), path))?;
-                let node = self.context(path, self.tree.node(path))?;
-                self.context(path, node.chown(member.uid, member.gid))?;
+                self.create_entry(path, |tree| tree.symlink(OsStr::from_bytes(&member.link), path))?;
+                let node = self.with_context(path, self.tree.node(path))?;
+                self.with_context(path, node.chown(member.uid, member.gid))?;
                 // The kernel allows only some kinds of attributes on a link.
                 self.attributes(path, member, &mut |name, value| {
                     if name.as_bytes().starts_with(b"user.") { Ok(()) } else { node.set_xattr(name, value) }
                 })?;
-                self.context(path, node.set_modified(member.modified))
+                self.with_context(path, node.set_modified(member.modified))
             }
-            Action::HardLink { path, existing } => {
-                self.make(path, |tree| tree.node(existing)?.despite_protection(|| tree.hard_link(existing, path)))
-            }
+            Action::HardLink { path, existing } => self.create_entry(path, |tree| {
+                tree.node(existing)?.with_protection_suspended(|| tree.hard_link(existing, path))
+            }),
             Action::Fifo(path) => {
-                self.make(path, |tree| tree.mkfifo(path, 0o600))?;
+                self.create_entry(path, |tree| tree.mkfifo(path, 0o600))?;
                 self.set_special_attributes(path, member)
             }
         }
@@ -230,37 +235,37 @@ impl<'a> Unpacker<'a> {
 
     /// Sets the attributes of a special file.
     fn set_special_attributes(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
-        let node = self.context(path, self.tree.node(path))?;
-        self.context(path, node.chown(member.uid, member.gid))?;
+        let node = self.with_context(path, self.tree.node(path))?;
+        self.with_context(path, node.chown(member.uid, member.gid))?;
         let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
-        self.context(path, node.chmod(mode))?;
-        self.context(path, node.set_modified(member.modified))
+        self.with_context(path, node.chmod(mode))?;
+        self.with_context(path, node.set_modified(member.modified))
     }
 
-    fn file(&mut self, path: &Path, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
-        let file = self.make(path, |tree| tree.create(path, 0o600))?;
-        let mut failed = None;
-        let copied = data.copy(&mut |offset, run| {
-            write_run(&file, offset, run).map_err(|error| {
-                failed = Some(error);
+    fn create_file(&mut self, path: &Path, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
+        let file = self.create_entry(path, |tree| tree.create(path, 0o600))?;
+        let mut write_error = None;
+        let copied = data.for_each_extent(&mut |offset, run| {
+            write_without_zeros(&file, offset, run).map_err(|error| {
+                write_error = Some(error);
                 io::Error::other("not written")
             })
         });
-        if let Some(error) = failed {
-            return self.context(path, Err(error));
+        if let Some(error) = write_error {
+            return self.with_context(path, Err(error));
         }
-        copied.map_err(|error| broken(self.what, &error))?;
-        self.context(path, file.set_len(member.size))?;
+        copied.map_err(|error| archive_read_error(self.archive_name, &error))?;
+        self.with_context(path, file.set_len(member.size))?;
         // The owner first: changing it clears set-uid bits and capabilities.
-        self.context(path, fs::fchown(&file, Some(Uid::from_raw(member.uid)), Some(Gid::from_raw(member.gid))))?;
+        self.with_context(path, fs::fchown(&file, Some(Uid::from_raw(member.uid)), Some(Gid::from_raw(member.gid))))?;
         let mode = self
             .attributes(path, member, &mut |name, value| Ok(fs::fsetxattr(&file, name, value, XattrFlags::empty())?))?;
-        self.context(path, fs::fchmod(&file, Mode::from_raw_mode(mode)))?;
+        self.with_context(path, fs::fchmod(&file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: member.modified.0, tv_nsec: member.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
-        self.context(path, fs::futimens(&file, &times))?;
+        self.with_context(path, fs::futimens(&file, &times))?;
         let flags = self.properties(member).flags();
-        if !flags.is_empty() && !self.context(path, crate::confined::flags::write(&file, flags))? {
+        if !flags.is_empty() && !self.with_context(path, crate::confined::flags::write(&file, flags))? {
             self.handle_loss(path, Loss::Protection)?;
         }
         Ok(())
@@ -269,10 +274,10 @@ impl<'a> Unpacker<'a> {
     /// Accepts that the pool cannot store an attribute of a member, unless this is a move.
     fn handle_loss(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
         if self.is_move {
-            return Err(loss.refusal(self.place, path));
+            return Err(loss.move_error(self.pool_name, path));
         }
-        if !std::mem::replace(&mut self.xattr_refused, true) {
-            tracing::warn!(pool = self.place, %loss, "the file system does not support such attributes");
+        if !std::mem::replace(&mut self.has_warned_of_loss, true) {
+            tracing::warn!(pool = self.pool_name, %loss, "the file system does not support such attributes");
         }
         Ok(())
     }
@@ -281,41 +286,42 @@ impl<'a> Unpacker<'a> {
         Properties::decode(if self.fidelity.properties { &member.xattrs } else { &[] })
     }
 
-    fn dir(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
-        let present = self.tree.exists(path).and_then(|exists| exists.then(|| self.tree.stat(path)).transpose());
-        if self.context(path, present)?.is_none_or(|found| found.kind != NodeKind::Dir) {
-            self.make(path, |tree| tree.mkdir(path, 0o755))?;
+    fn create_directory(&mut self, path: &Path, member: &Member) -> Result<(), Error> {
+        let existing = self.tree.exists(path).and_then(|exists| exists.then(|| self.tree.stat(path)).transpose());
+        if self.with_context(path, existing)?.is_none_or(|found| found.kind != NodeKind::Dir) {
+            self.create_entry(path, |tree| tree.mkdir(path, 0o755))?;
         }
         let properties = self.properties(member);
         if self.subvolumes.admit(properties) {
-            self.context(path, properties::make_subvolume(self.tree, path))?;
+            self.with_context(path, properties::make_subvolume(self.tree, path))?;
         }
-        let node = self.context(path, self.tree.node(path))?;
-        self.context(path, node.chown(member.uid, member.gid))?;
+        let node = self.with_context(path, self.tree.node(path))?;
+        self.with_context(path, node.chown(member.uid, member.gid))?;
         let mode = self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
-        self.context(path, node.chmod(mode))?;
+        self.with_context(path, node.chmod(mode))?;
         self.directories.insert(path.to_owned(), DeferredAttributes { modified: member.modified, properties });
         Ok(())
     }
 
     /// Creates an entry, with the parent directories that the image left out, in place of an older one.
-    fn make<T>(&mut self, path: &Path, make: impl Fn(&Tree) -> io::Result<T>) -> Result<T, Error> {
+    fn create_entry<T>(&mut self, path: &Path, make: impl Fn(&Tree) -> io::Result<T>) -> Result<T, Error> {
         match make(self.tree) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.context(path, self.tree.remove(path))?;
+                self.with_context(path, self.tree.remove(path))?;
                 self.directories.remove(path);
             }
-            made => return self.context(path, made),
+            made => return self.with_context(path, made),
         }
-        let above: Vec<_> = path.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty()).collect();
-        for directory in above.into_iter().rev() {
+        let ancestors: Vec<_> =
+            path.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty()).collect();
+        for directory in ancestors.into_iter().rev() {
             match self.tree.mkdir(directory, 0o755) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                other => self.context(directory, other)?,
+                other => self.with_context(directory, other)?,
             }
         }
-        self.context(path, make(self.tree))
+        self.with_context(path, make(self.tree))
     }
 
     /// Sets the extended attributes of a member. Returns its mode, restricted if an ACL could not be stored.
@@ -328,7 +334,7 @@ impl<'a> Unpacker<'a> {
         let is_wanted = self.fidelity.xattr;
         let mut mode = member.mode;
         if self.has_default_acls {
-            self.context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
+            self.with_context(path, self.tree.node(path).and_then(|node| node.remove_acls()))?;
         }
         self.has_default_acls |= member.xattrs.iter().any(|(name, _)| name == b"system.posix_acl_default");
         for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted(name)) {
@@ -338,9 +344,12 @@ impl<'a> Unpacker<'a> {
                     self.handle_loss(path, Loss::Xattr(name))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                    return Err(Error::invalid(self.what, format!("{} has a broken attribute", path.display())));
+                    return Err(Error::invalid(
+                        self.archive_name,
+                        format!("{} has a broken attribute", path.display()),
+                    ));
                 }
-                other => self.context(path, other)?,
+                other => self.with_context(path, other)?,
             }
         }
         Ok(mode)
@@ -348,28 +357,29 @@ impl<'a> Unpacker<'a> {
 
     /// Whether any device nodes were skipped. Hard links to them then have no target.
     pub fn has_skipped_devices(&self) -> bool {
-        self.devices > 0
+        self.skipped_devices > 0
     }
 
     /// Completes the directories that do not contain `next`. An archive in depth-first order never returns to them, so
     /// only a few have to be remembered.
-    pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
+    pub fn complete_directories_outside(&mut self, next: &Path) -> Result<(), Error> {
         // Bytes are compared: in a deep tree, comparing components would take most of the time.
         let holds_next = |directory: &Path| {
             matches!(next.as_os_str().as_bytes().strip_prefix(directory.as_os_str().as_bytes()), Some([] | [b'/', ..]))
         };
-        let left: Vec<PathBuf> = self.directories.keys().filter(|directory| !holds_next(directory)).cloned().collect();
-        self.complete(left)
+        let finished: Vec<PathBuf> =
+            self.directories.keys().filter(|directory| !holds_next(directory)).cloned().collect();
+        self.complete_directories(finished)
     }
 
     /// Sets the final attributes of directories, children before their parents.
-    fn complete(&mut self, mut directories: Vec<PathBuf>) -> Result<(), Error> {
+    fn complete_directories(&mut self, mut directories: Vec<PathBuf>) -> Result<(), Error> {
         directories.sort_unstable_by_key(|path| std::cmp::Reverse(path.as_os_str().len()));
         for path in directories {
             let Some(DeferredAttributes { modified, properties }) = self.directories.remove(&path) else { continue };
-            let node = self.context(&path, self.tree.node(&path))?;
-            self.context(&path, node.set_modified(modified))?;
-            if !self.context(&path, properties.apply(&node))? {
+            let node = self.with_context(&path, self.tree.node(&path))?;
+            self.with_context(&path, node.set_modified(modified))?;
+            if !self.with_context(&path, properties.apply(&node))? {
                 self.handle_loss(&path, Loss::Protection)?;
             }
         }
@@ -383,34 +393,39 @@ impl<'a> Unpacker<'a> {
 
     /// Completes the directories.
     pub fn finish(mut self) -> Result<(), Error> {
-        self.complete(self.directories.keys().cloned().collect())?;
-        if self.devices > 0 {
-            tracing::info!(pool = self.place, of = self.what, count = self.devices, "skipped device nodes");
+        self.complete_directories(self.directories.keys().cloned().collect())?;
+        if self.skipped_devices > 0 {
+            tracing::info!(
+                pool = self.pool_name,
+                of = self.archive_name,
+                count = self.skipped_devices,
+                "skipped device nodes"
+            );
         }
         Ok(())
     }
 
-    fn context<T, E: Into<io::Error>>(&self, path: &Path, result: Result<T, E>) -> Result<T, Error> {
+    fn with_context<T, E: Into<io::Error>>(&self, path: &Path, result: Result<T, E>) -> Result<T, Error> {
         result.map_err(Into::into).map_err(|error: io::Error| match error.kind() {
             io::ErrorKind::FileTooLarge => Error::invalid(
-                self.what,
-                format!("{} is larger than the maximum file size in {}", path.display(), self.place),
+                self.archive_name,
+                format!("{} is larger than the maximum file size in {}", path.display(), self.pool_name),
             ),
-            _ => Error::io(self.place, format!("unpack {}", path.display()), error),
+            _ => Error::io(self.pool_name, format!("unpack {}", path.display()), error),
         })
     }
 }
 
 /// Whether a device node gives a guest no access: an overlayfs whiteout, or a device that every `/dev` has.
-pub fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
+pub fn is_harmless_device((kind, number): (NodeKind, u64)) -> bool {
     let major = fs::major(number);
     let minor = fs::minor(number);
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))
 }
 
 /// Zeros are left as a hole; `set_len` sets the length of the file.
-pub fn write_run(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
-    let mut data = sparse::runs(offset, run, sparse::PAGE).filter(|(.., zeros)| !zeros);
+pub fn write_without_zeros(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
+    let mut data = sparse::split_at_zeros(offset, run, sparse::PAGE_BYTES).filter(|(.., zeros)| !zeros);
     data.try_for_each(|(at, run, _)| file.write_all_at(run, at))
 }
 

@@ -2,14 +2,14 @@
 //! the root whose host id it names.
 
 /// The attribute's name.
-pub(super) const NAME: &str = "security.capability";
+pub(super) const XATTR_NAME: &str = "security.capability";
 
 const VERSION_MASK: u32 = 0xFF00_0000;
 const V2: u32 = 0x0200_0000;
 const V3: u32 = 0x0300_0000;
 
 /// The capability with a translated root. Unknown versions are not changed.
-pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Vec<u8> {
+pub(super) fn remap(value: &[u8], map_id: impl Fn(u32) -> u32) -> Vec<u8> {
     let word = |at: usize| value.get(at..at + 4).and_then(|b| <[u8; 4]>::try_from(b).ok()).map(u32::from_le_bytes);
     let Some(magic) = word(0) else { return value.to_vec() };
     let root = match (magic & VERSION_MASK, value.len()) {
@@ -17,7 +17,7 @@ pub(super) fn remap(value: &[u8], id: impl Fn(u32) -> u32) -> Vec<u8> {
         (V3, 24) => word(20).unwrap_or(0),
         _ => return value.to_vec(),
     };
-    let root = id(root);
+    let root = map_id(root);
     let flags = magic & !VERSION_MASK;
     let mut out = (if root == 0 { V2 } else { V3 } | flags).to_le_bytes().to_vec();
     out.extend_from_slice(&value[4..20]);

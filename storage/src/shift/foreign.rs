@@ -5,7 +5,7 @@ use std::path::Path;
 
 use basalt_runtime::spawn_blocking;
 
-use super::{capability, failed};
+use super::{capability, io_error};
 use crate::Error;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 
@@ -22,12 +22,12 @@ pub struct IdRange {
 
 /// The id map with which another server has shifted its files. Ids outside all ranges are unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ids {
+pub struct ForeignIdMap {
     pub users: Vec<IdRange>,
     pub groups: Vec<IdRange>,
 }
 
-impl Ids {
+impl ForeignIdMap {
     pub fn user(&self, id: u32) -> u32 {
         guest_id(&self.users, id)
     }
@@ -44,8 +44,8 @@ fn guest_id(ranges: &[IdRange], id: u32) -> u32 {
 
 /// Translates the owners of the tree at `root` from the map `ids` to the guest's own ids. Not crash-safe, so only for a
 /// tree under construction: after an interruption, the tree must be recreated.
-pub async fn translate(root: &Path, ids: &Ids) -> Result<(), Error> {
-    if *ids == Ids::default() {
+pub async fn translate(root: &Path, ids: &ForeignIdMap) -> Result<(), Error> {
+    if *ids == ForeignIdMap::default() {
         return Ok(());
     }
     let root = root.to_owned();
@@ -53,30 +53,32 @@ pub async fn translate(root: &Path, ids: &Ids) -> Result<(), Error> {
     let work = move || {
         let walk = || {
             Tree::open(&root)?.walk::<io::Error>(&mut |_, node, visit| match visit {
-                Visit::Enter => entry(node, &ids),
+                Visit::Enter => translate_entry(node, &ids),
                 Visit::Leave => Ok(()),
             })
         };
-        walk().map_err(|error| failed(&root, "translate owners", error))
+        walk().map_err(|error| io_error(&root, "translate owners", error))
     };
     spawn_blocking("translate owners", work).await?
 }
 
 /// A change of the owner clears set-uid bits and capabilities, so these are set again.
-fn entry(node: &Node, ids: &Ids) -> io::Result<()> {
-    let found = node.attributes();
-    let uid = ids.user(found.uid);
-    let gid = ids.group(found.gid);
-    if (uid, gid) == (found.uid, found.gid) {
+fn translate_entry(node: &Node, ids: &ForeignIdMap) -> io::Result<()> {
+    let attributes = node.attributes();
+    let uid = ids.user(attributes.uid);
+    let gid = ids.group(attributes.gid);
+    if (uid, gid) == (attributes.uid, attributes.gid) {
         return Ok(());
     }
-    let rights = if found.kind == NodeKind::File { node.xattr(capability::NAME)? } else { None };
+    let capabilities = if attributes.kind == NodeKind::File { node.xattr(capability::XATTR_NAME)? } else { None };
     node.chown(uid, gid)?;
-    if found.kind != NodeKind::Symlink {
-        node.chmod(found.mode)?;
+    if attributes.kind != NodeKind::Symlink {
+        node.chmod(attributes.mode)?;
     }
-    match rights {
-        Some(rights) => node.set_xattr(capability::NAME, &capability::remap(&rights, |id| ids.user(id))),
+    match capabilities {
+        Some(capabilities) => {
+            node.set_xattr(capability::XATTR_NAME, &capability::remap(&capabilities, |id| ids.user(id)))
+        }
         None => Ok(()),
     }
 }
@@ -98,7 +100,7 @@ mod tests {
         chown(&file, Some(100_005), Some(100_000)).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o4755)).unwrap();
         let range = IdRange { disk: 100_000, guest: 0, count: 65_536 };
-        translate(directory.path(), &Ids { users: vec![range], groups: vec![range] }).await.unwrap();
+        translate(directory.path(), &ForeignIdMap { users: vec![range], groups: vec![range] }).await.unwrap();
         let found = std::fs::metadata(&file).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (5, 0, 0o4755));
     }

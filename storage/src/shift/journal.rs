@@ -9,12 +9,12 @@ use std::path::Path;
 use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 
-use super::{Move, capability};
+use super::{IdShift, capability};
 use crate::confined::{NodeKind, Tree, Visit};
 
 /// Name of the journal, next to the root.
 pub(super) const FILE: &str = "idmap.journal";
-const SET_ID: u32 = 0o6000;
+const SET_ID_BITS: u32 = 0o6000;
 
 #[derive(Serialize, Deserialize)]
 struct ClearedBits {
@@ -28,13 +28,13 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     remove(volume)?;
     let mut out = BufWriter::new(volume.create(FILE, 0o600)?);
     tree.walk::<io::Error>(&mut |path, node, visit| {
-        let found = node.attributes();
-        if visit == Visit::Leave || found.kind != NodeKind::File {
+        let attributes = node.attributes();
+        if visit == Visit::Leave || attributes.kind != NodeKind::File {
             return Ok(());
         }
-        let capability = node.xattr(capability::NAME)?;
-        if found.mode & SET_ID != 0 || capability.is_some() {
-            let cleared = ClearedBits { path: path.as_os_str().as_bytes().to_vec(), mode: found.mode, capability };
+        let capability = node.xattr(capability::XATTR_NAME)?;
+        if attributes.mode & SET_ID_BITS != 0 || capability.is_some() {
+            let cleared = ClearedBits { path: path.as_os_str().as_bytes().to_vec(), mode: attributes.mode, capability };
             serde_json::to_writer(&mut out, &cleared)?;
             out.write_all(b"\n")?;
         }
@@ -44,12 +44,12 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
 }
 
 /// Restores the saved modes and capabilities, with the capabilities translated to the new root id.
-pub(super) fn apply(volume: &Tree, tree: &Tree, change: Move) -> io::Result<()> {
+pub(super) fn apply(volume: &Tree, tree: &Tree, change: IdShift) -> io::Result<()> {
     for line in BufReader::new(volume.open_file(FILE)?).lines() {
         let cleared: ClearedBits = serde_json::from_str(&line?)?;
         let node = tree.node(Path::new(OsStr::from_bytes(&cleared.path)))?;
         if let Some(value) = cleared.capability {
-            node.set_xattr(capability::NAME, &capability::remap(&value, |id| change.id(id)))?;
+            node.set_xattr(capability::XATTR_NAME, &capability::remap(&value, |id| change.translate(id)))?;
         }
         node.chmod(cleared.mode)?;
     }

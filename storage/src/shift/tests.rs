@@ -21,7 +21,7 @@ fn volume() -> (tempfile::TempDir, PathBuf) {
     tree.chown("link", 33, 34).unwrap();
     tree.chown("d", 65_534, 200_000).unwrap();
     tree.chmod("d/suid", 0o6755).unwrap();
-    tree.node("ping").unwrap().set_xattr(capability::NAME, &CAPABILITY).unwrap();
+    tree.node("ping").unwrap().set_xattr(capability::XATTR_NAME, &CAPABILITY).unwrap();
     let entries: [(u16, u16, u32); 5] =
         [(1, 6, u32::MAX), (2, 4, 1000), (4, 4, u32::MAX), (16, 6, u32::MAX), (32, 0, u32::MAX)];
     let mut acl = vec![2, 0, 0, 0];
@@ -29,7 +29,7 @@ fn volume() -> (tempfile::TempDir, PathBuf) {
         acl.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
         acl.extend(id.to_le_bytes());
     }
-    tree.node("acl").unwrap().set_xattr(acl::NAMES[0], &acl).unwrap();
+    tree.node("acl").unwrap().set_xattr(acl::XATTR_NAMES[0], &acl).unwrap();
     (dir, root)
 }
 
@@ -40,7 +40,7 @@ fn show(root: &Path) -> Shown {
     let tree = Tree::open(root).unwrap();
     tree.walk::<io::Error>(&mut |path, node, _| {
         let found = node.attributes();
-        let attributes = (node.xattr(capability::NAME)?, node.xattr(acl::NAMES[0])?);
+        let attributes = (node.xattr(capability::XATTR_NAME)?, node.xattr(acl::XATTR_NAMES[0])?);
         shown.insert(path.to_owned(), (found.uid, found.gid, found.mode, attributes.0, attributes.1));
         Ok(())
     })
@@ -59,7 +59,7 @@ fn there_and_back() {
     }
     let (_dir, root) = volume();
     let before = show(&root);
-    run(&root, map(1_000_000), &mut || Ok(())).unwrap();
+    shift_to(&root, map(1_000_000), &mut || Ok(())).unwrap();
     let shifted = show(&root);
     let at = |path: &str| &shifted[Path::new(path)];
     assert_eq!((at("plain").0, at("plain").1), (1_001_000, 1_001_001));
@@ -70,12 +70,12 @@ fn there_and_back() {
     assert_eq!(at("ping").3.as_ref().unwrap()[20..], 1_000_000u32.to_le_bytes());
     assert_eq!(at("acl").4.as_ref().unwrap()[16..20], 1_001_000u32.to_le_bytes());
     // Again to the same map, and to an overlapping one, which goes through guest ids.
-    run(&root, map(1_000_000), &mut || panic!("nothing is to be done")).unwrap();
-    run(&root, map(1_010_000), &mut || Ok(())).unwrap();
+    shift_to(&root, map(1_000_000), &mut || panic!("nothing is to be done")).unwrap();
+    shift_to(&root, map(1_010_000), &mut || Ok(())).unwrap();
     assert_eq!(show(&root)[Path::new("plain")].0, 1_011_000);
-    run(&root, IdMap::guest(u32::MAX), &mut || Ok(())).unwrap();
+    shift_to(&root, IdMap::guest(u32::MAX), &mut || Ok(())).unwrap();
     assert_eq!(show(&root), before);
-    let held = read_state(&super::volume(&root).unwrap()).unwrap();
+    let held = read_state(&open_volume(&root).unwrap()).unwrap();
     assert_eq!(held, Some(State::Done(map(0))), "as earlier releases read it");
 }
 
@@ -86,7 +86,7 @@ fn a_larger_map_includes_the_ids_beyond_the_old_one() {
     }
     let (_dir, root) = volume();
     let owners = |map| {
-        run(&root, map, &mut || Ok(())).unwrap();
+        shift_to(&root, map, &mut || Ok(())).unwrap();
         let shown = show(&root);
         (shown[Path::new("plain")].0, shown[Path::new("d")].1)
     };
@@ -111,16 +111,16 @@ fn resumes_after_a_crash_anywhere() {
 /// Interrupts the run before each of its steps in turn, then lets it finish.
 fn resumes_on_the_way_to(to: IdMap) {
     let (_dir, root) = volume();
-    run(&root, map(1_000_000), &mut || Ok(())).unwrap();
+    shift_to(&root, map(1_000_000), &mut || Ok(())).unwrap();
     let from = show(&root);
     let (_other, straight) = volume();
-    run(&straight, map(1_000_000), &mut || Ok(())).unwrap();
-    run(&straight, to, &mut || Ok(())).unwrap();
+    shift_to(&straight, map(1_000_000), &mut || Ok(())).unwrap();
+    shift_to(&straight, to, &mut || Ok(())).unwrap();
     let expect = show(&straight);
     let mut crashes = 0;
     for at in 0.. {
         let mut left = at;
-        let crashed = run(&root, to, &mut || {
+        let crashed = shift_to(&root, to, &mut || {
             left -= 1;
             if left < 0 { Err(io::Error::other("crash")) } else { Ok(()) }
         });
@@ -129,9 +129,9 @@ fn resumes_on_the_way_to(to: IdMap) {
         }
         crashes += 1;
         // The next run finishes what the interrupted one began.
-        run(&root, to, &mut || Ok(())).unwrap();
+        shift_to(&root, to, &mut || Ok(())).unwrap();
         assert_eq!(show(&root), expect, "after a crash at step {at}");
-        run(&root, map(1_000_000), &mut || Ok(())).unwrap();
+        shift_to(&root, map(1_000_000), &mut || Ok(())).unwrap();
         assert_eq!(show(&root), from, "back after a crash at step {at}");
     }
     assert!(crashes > 8, "{crashes}");
@@ -141,6 +141,6 @@ fn resumes_on_the_way_to(to: IdMap) {
 fn bad_maps_are_refused() {
     let (_dir, root) = volume();
     for (base, size) in [(0, 0), (1000, 65_536), (u32::MAX - 5, 10)] {
-        assert!(run(&root, IdMap { base, size }, &mut || Ok(())).is_err());
+        assert!(shift_to(&root, IdMap { base, size }, &mut || Ok(())).is_err());
     }
 }

@@ -5,8 +5,8 @@ use uuid::Uuid;
 
 use super::snapshots::{new_snapshot, read, write};
 use super::streams::{NOW, check_snapshots, is_empty, origin};
-use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
-use crate::{Build, Built, Error, ErrorKind, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
+use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
+use crate::{Build, BuildStart, Error, ErrorKind, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
@@ -21,8 +21,8 @@ pub(super) async fn suite(subject: &Subject) {
 /// Begins to build a volume that is not complete yet, or to refresh one.
 pub(super) async fn begin(store: &Store, to: &NewVolume, base: Option<SnapshotId>) -> Box<dyn Build> {
     match ok(store.streams.build(to, base).await) {
-        Built::New(build) => build,
-        Built::Already(attached) => panic!("{attached:?} is complete already"),
+        BuildStart::New(build) => build,
+        BuildStart::Already(attached) => panic!("{attached:?} is complete already"),
     }
 }
 
@@ -38,21 +38,21 @@ pub(super) async fn is_invisible(store: &Store, id: VolumeId) {
 }
 
 async fn states(store: &Store) {
-    let to = new_files(id(), Epoch(4), None);
+    let to = new_container_volume(id(), Epoch(4), None);
     let names = [new_snapshot(), new_snapshot()];
     let guid = foreign();
     let mut build = begin(store, &to, None).await;
-    let root = root_of(build.state(false, None).await);
+    let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
     write(&root, "a");
     is_invisible(store, to.id).await;
     ok(build.snapshot(names[0], guid).await);
-    let root = root_of(build.state(true, None).await);
+    let root = root_of(build.begin_state(true, None).await);
     assert_eq!(read(&root.path), "a: only-a", "it starts from the previous state");
     write(&root, "b");
     ok(build.snapshot(names[1], names[1].into()).await);
     is_invisible(store, to.id).await;
-    let root = root_of(build.state(false, None).await);
+    let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path), "it begins again");
     write(&root, "now");
     let root = root_of(build.finish().await);
@@ -63,18 +63,18 @@ async fn states(store: &Store) {
     let guids = [(names[0], guid), (names[1], names[1].into())];
     assert_eq!(ok(store.snapshots.guids(to.id).await), guids, "they survive restores, too");
     match ok(store.streams.build(&to, None).await) {
-        Built::Already(attached) => assert_eq!(Some(attached), ok(store.volumes.open(to.id).await)),
-        Built::New(build) => panic!("{build:?} although the volume is complete"),
+        BuildStart::Already(attached) => assert_eq!(Some(attached), ok(store.volumes.open(to.id).await)),
+        BuildStart::New(build) => panic!("{build:?} although the volume is complete"),
     }
     ok(store.volumes.destroy(to.id).await);
 }
 
 /// One state can be several snapshots, and the volume as well. Before the first one, the volume is empty.
 async fn unfilled_states(store: &Store) {
-    let to = new_files(id(), Epoch(1), None);
+    let to = new_container_volume(id(), Epoch(1), None);
     let names = [new_snapshot(), new_snapshot()];
     let mut build = begin(store, &to, None).await;
-    write(&root_of(build.state(true, None).await), "a");
+    write(&root_of(build.begin_state(true, None).await), "a");
     for name in names {
         ok(build.snapshot(name, name.into()).await);
     }
@@ -94,7 +94,7 @@ pub(super) async fn advance(build: &mut dyn Build, kept: SnapshotId, steps: usiz
     for step in 0..steps {
         match step {
             1 => ok(build.snapshot(kept, foreign()).await),
-            _ => write(&root_of(build.state(true, None).await), "x"),
+            _ => write(&root_of(build.begin_state(true, None).await), "x"),
         }
     }
 }
@@ -103,14 +103,14 @@ pub(super) async fn advance(build: &mut dyn Build, kept: SnapshotId, steps: usiz
 pub(super) const STEPS: usize = 3;
 
 async fn dropped_builds(store: &Store) {
-    let to = new_files(id(), Epoch(1), None);
+    let to = new_container_volume(id(), Epoch(1), None);
     for steps in 0..=STEPS {
         let mut build = begin(store, &to, None).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
         is_invisible(store, to.id).await;
     }
-    let root = ok(make_files(store, to.id, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, to.id, Epoch(1), Origin::Empty, None).await);
     assert!(is_empty(&root.path), "nothing is left of them");
     // Dropped builds are cleaned up by later calls, which must not take the volume for one of them.
     ok(store.volumes.space().await);
@@ -120,26 +120,26 @@ async fn dropped_builds(store: &Store) {
 
 async fn refreshes(store: &Store) {
     let (id, taken) = origin(store).await;
-    let to = new_files(id, Epoch(1), None);
+    let to = new_container_volume(id, Epoch(1), None);
     for steps in 0..=STEPS {
         let mut build = begin(store, &to, Some(taken[0])).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
         is_untouched(store, id, taken).await;
     }
-    if let Some(mut build) = ok(store.streams.renew(&to).await) {
-        assert_eq!(read(&root_of(build.state(true, None).await).path), NOW, "it starts from the current content");
+    if let Some(mut build) = ok(store.streams.begin_refresh(&to).await) {
+        assert_eq!(read(&root_of(build.begin_state(true, None).await).path), NOW, "it starts from the current content");
         drop(build);
         is_untouched(store, id, taken).await;
     }
     let name = new_snapshot();
     let guid = foreign();
     let mut build = begin(store, &to, Some(taken[0])).await;
-    let root = root_of(build.state(true, None).await);
+    let root = root_of(build.begin_state(true, None).await);
     assert_eq!(read(&root.path), "a: only-a", "it starts from the base");
     write(&root, "c");
     ok(build.snapshot(name, guid).await);
-    write(&root_of(build.state(true, None).await), "d");
+    write(&root_of(build.begin_state(true, None).await), "d");
     assert_eq!(read(&root_of(build.finish().await).path), "d: only-a only-c only-d");
     let guids = [(taken[0], taken[0].into()), (taken[1], taken[1].into()), (name, guid)];
     assert_eq!(ok(store.snapshots.guids(id).await), guids, "it keeps its snapshots");
@@ -154,7 +154,7 @@ async fn refreshes(store: &Store) {
     // A refresh that has nothing in common with the volume still keeps its snapshots.
     let last = new_snapshot();
     let mut build = begin(store, &to, Some(taken[1])).await;
-    let root = root_of(build.state(false, None).await);
+    let root = root_of(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
     write(&root, "e");
     ok(build.snapshot(last, last.into()).await);
@@ -180,7 +180,7 @@ pub(super) async fn is_untouched(store: &Store, id: VolumeId, taken: [SnapshotId
 
 async fn refusals(store: &Store) {
     let (from, taken) = origin(store).await;
-    let to = new_files(from, Epoch(1), None);
+    let to = new_container_volume(from, Epoch(1), None);
     for epoch in [0, 2] {
         let other = NewVolume { epoch: Epoch(epoch), ..to };
         for base in [None, Some(taken[0])] {
@@ -189,12 +189,15 @@ async fn refusals(store: &Store) {
         }
     }
     assert_eq!(kind(store.streams.build(&to, Some(new_snapshot())).await), ErrorKind::NotFound);
-    assert_eq!(kind(store.streams.build(&new_files(id(), Epoch(1), None), Some(taken[0])).await), ErrorKind::NotFound);
+    assert_eq!(
+        kind(store.streams.build(&new_container_volume(id(), Epoch(1), None), Some(taken[0])).await),
+        ErrorKind::NotFound
+    );
     // A snapshot id is refused if the volume or the build already has it.
     let mut build = begin(store, &to, Some(taken[0])).await;
     assert_eq!(kind(build.snapshot(taken[1], foreign()).await), ErrorKind::Invalid);
     drop(build);
-    let other = new_files(id(), Epoch(1), None);
+    let other = new_container_volume(id(), Epoch(1), None);
     let mut build = begin(store, &other, None).await;
     ok(build.snapshot(taken[0], foreign()).await);
     assert_eq!(kind(build.snapshot(taken[0], foreign()).await), ErrorKind::Invalid);
@@ -206,8 +209,8 @@ async fn refusals(store: &Store) {
 
 async fn copies_keep_guids(store: &Store) {
     let (from, taken) = origin(store).await;
-    let first = new_files(id(), Epoch(1), None);
-    let second = new_files(id(), Epoch(1), None);
+    let first = new_container_volume(id(), Epoch(1), None);
+    let second = new_container_volume(id(), Epoch(1), None);
     let names = [new_snapshot(), new_snapshot()];
     let guids = [(names[0], taken[0].into()), (names[1], taken[1].into())];
     for (from, olds, to) in [(from, taken, first), (first.id, names, second)] {

@@ -8,10 +8,10 @@ use basalt_model::Epoch;
 use super::build::begin;
 use super::snapshots::{new_snapshot, noise};
 use super::transfer::{receive, send};
-use super::{Subject, directory, id, kind, ok};
+use super::{Subject, expect_directory, id, kind, ok};
 use crate::{
-    Accounting, Attached, Content, Error, ErrorKind, Initial, NewVolume, Origin, Owner, Point, Progress, Selection,
-    Store,
+    Accounting, Attached, Content, Error, ErrorKind, InitialPermissions, NewVolume, Origin, Owner, Point, Progress,
+    Selection, Store,
 };
 
 pub(super) async fn suite(subject: &Subject) {
@@ -20,11 +20,11 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 async fn top_directories(store: &Store) {
-    let given = Initial { uid: 7, gid: 8, mode: 0o2750 };
-    for (initial, expect) in [(Initial::default(), (0, 0, 0o711)), (given, (7, 8, 0o2750))] {
+    let given = InitialPermissions { uid: 7, gid: 8, mode: 0o2750 };
+    for (initial, expect) in [(InitialPermissions::default(), (0, 0, 0o711)), (given, (7, 8, 0o2750))] {
         let volume = NewVolume { initial, ..NewVolume::custom(id(), Epoch(2), Content::Files, None) };
         let top = |attached: Result<Attached, Error>| {
-            let found = std::fs::metadata(directory(ok(attached)).path).expect("the root directory exists");
+            let found = std::fs::metadata(expect_directory(ok(attached)).path).expect("the root directory exists");
             (found.uid(), found.gid(), found.mode() & 0o7777)
         };
         assert_eq!(top(store.volumes.ensure(&volume, Origin::Empty).await), expect);
@@ -37,7 +37,7 @@ async fn top_directories(store: &Store) {
         assert_eq!(top(begin(store, &volume, Some(taken)).await.finish().await), expect);
         assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").owner, Owner::Custom);
         ok(store.volumes.destroy(volume.id).await);
-        assert_eq!(top(begin(store, &volume, None).await.state(false, None).await), expect, "an empty state");
+        assert_eq!(top(begin(store, &volume, None).await.begin_state(false, None).await), expect, "an empty state");
         ok(store.volumes.destroy(volume.id).await);
     }
 }
@@ -68,7 +68,7 @@ async fn iso_images(store: &Store) {
     let volume = new(None);
     let taken = new_snapshot();
     let mut build = begin(store, &volume, None).await;
-    match ok(build.state(false, Some(LENGTH as u64)).await) {
+    match ok(build.begin_state(false, Some(LENGTH as u64)).await) {
         Attached::Device { disk, size, .. } => {
             assert_eq!(size, LENGTH as u64);
             fill(&disk, &content);

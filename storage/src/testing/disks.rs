@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::build::begin;
 use super::snapshots::new_snapshot;
 use super::transfer::{receive, send};
-use super::{Subject, id, kind, new_files, ok, used};
+use super::{Subject, id, kind, new_container_volume, ok, used};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection};
 
 const GIB: u64 = 1 << 30;
@@ -130,7 +130,7 @@ async fn copies(subject: &Subject) {
         ok(store.volumes.destroy(to.id).await);
     }
     // Refused: a copy to a smaller disk, and one to a container.
-    for wrong in [new_disk(Some(GIB / 2)), new_files(id(), Epoch(1), None)] {
+    for wrong in [new_disk(Some(GIB / 2)), new_container_volume(id(), Epoch(1), None)] {
         let refused = store.streams.copy(from.id, &Selection::of(Point::Now), &wrong, &progress).await;
         assert_eq!(kind(refused), ErrorKind::Invalid);
         assert!(ok(store.volumes.find(wrong.id).await).is_none_or(|found| !found.complete));
@@ -150,7 +150,7 @@ async fn transfers(subject: &Subject) {
     let states = ok(send(store, from.id, &selection).await);
     let bytes: usize = states.iter().map(|state| state.stream.len()).sum();
     assert!(bytes < 1 << 20, "{bytes} bytes: a stream contains no zeros");
-    let wrong = new_files(id(), Epoch(1), None);
+    let wrong = new_container_volume(id(), Epoch(1), None);
     assert_eq!(kind(receive(store, &wrong, &states).await), ErrorKind::Invalid);
     ok(store.volumes.destroy(wrong.id).await);
     let got = Disk::of(receive(store, &to, &states).await);
@@ -193,14 +193,14 @@ async fn states(subject: &Subject) {
     let to = new_disk(None);
     let mut build = begin(store, &to, None).await;
     for (name, text, size) in [(names[0], "a", 128 << 20), (names[1], "b", 64 << 20)] {
-        let disk = Disk::of(build.state(true, Some(size)).await);
+        let disk = Disk::of(build.begin_state(true, Some(size)).await);
         assert_eq!(disk.size, size);
         disk.write(text);
         ok(build.snapshot(name, name.into()).await);
     }
-    let disk = Disk::of(build.state(true, None).await);
+    let disk = Disk::of(build.begin_state(true, None).await);
     assert_eq!((disk.read().as_str(), disk.size), ("bb", 64 << 20), "it is the previous state");
-    let disk = Disk::of(build.state(false, Some(256 << 20)).await);
+    let disk = Disk::of(build.begin_state(false, Some(256 << 20)).await);
     disk.write("c");
     assert_eq!(Disk::of(build.finish().await).size, 256 << 20);
     for (name, expect, size) in [(names[0], "aa", 128 << 20), (names[1], "bb", 64 << 20)] {
@@ -211,7 +211,7 @@ async fn states(subject: &Subject) {
     // The volume has its own size, whatever that of the last state.
     let larger = new_disk(Some(GIB));
     let mut build = begin(store, &larger, None).await;
-    Disk::of(build.state(false, Some(64 << 20)).await).write("a");
+    Disk::of(build.begin_state(false, Some(64 << 20)).await).write("a");
     let disk = Disk::of(build.finish().await);
     assert_eq!((disk.read().as_str(), disk.size), ("aa", GIB));
     ok(store.volumes.destroy(larger.id).await);

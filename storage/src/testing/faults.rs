@@ -9,17 +9,17 @@ use super::build::{STEPS, advance, begin, is_untouched};
 use super::snapshots::{new_snapshot, noise, read, write};
 use super::streams::origin;
 use super::transfer::{receive, send};
-use super::{archive_with, id, import, make_files, new_files, ok, open_root, root_of};
-use crate::{Built, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
+use super::{archive_with, id, import, make_container_volume, new_container_volume, ok, open_root, root_of};
+use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
 
 /// Builds and refreshes volumes, and forgets them after each step, as `kill -9` does. `open` opens the pool.
 pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
     for steps in 0..=STEPS {
         let store = ok(open().await);
         let (old, taken) = origin(&store).await;
-        let new = new_files(id(), Epoch(1), None);
+        let new = new_container_volume(id(), Epoch(1), None);
         let kept = new_snapshot();
-        for (to, base) in [(new, None), (new_files(old, Epoch(1), None), Some(taken[0]))] {
+        for (to, base) in [(new, None), (new_container_volume(old, Epoch(1), None), Some(taken[0]))] {
             let mut build = begin(&store, &to, base).await;
             advance(&mut *build, kept, steps).await;
             std::mem::forget(build);
@@ -29,7 +29,10 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         assert!(ok(store.volumes.find(new.id).await).is_none_or(|found| !found.complete));
         is_untouched(&store, old, taken).await;
         // Simulate a kill directly after a successful refresh.
-        write(&root_of(begin(&store, &new_files(old, Epoch(1), None), Some(taken[0])).await.finish().await), "x");
+        write(
+            &root_of(begin(&store, &new_container_volume(old, Epoch(1), None), Some(taken[0])).await.finish().await),
+            "x",
+        );
         drop(store);
         let store = ok(open().await);
         let root = ok(open_root(&store, old).await).expect("the volume exists");
@@ -53,14 +56,14 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     let taken = new_snapshot();
     let ballast = id();
     let progress = Progress::new();
-    let root = ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
     std::fs::write(root.path.join("large"), noise(LARGE)).expect("there is space at first");
     write(&root, "a");
     ok(store.snapshots.take(from, taken).await);
     write(&root, "now");
     let now = Selection::of(Point::Now);
     let states = ok(send(store, from, &now).await);
-    fill(store, &ok(make_files(store, ballast, Epoch(1), Origin::Empty, None).await)).await;
+    fill(store, &ok(make_container_volume(store, ballast, Epoch(1), Origin::Empty, None).await)).await;
 
     let second = new_snapshot();
     if !lacks_space(store, store.snapshots.take(from, second).await).await {
@@ -69,15 +72,15 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     assert_eq!(ok(store.snapshots.list(from).await), [taken]);
     lacks_space(store, store.images.ensure(&fp, &files, &progress).await).await;
     ok(store.images.destroy(&fp).await);
-    let copy = new_files(id(), Epoch(1), None);
-    let received = new_files(id(), Epoch(1), None);
+    let copy = new_container_volume(id(), Epoch(1), None);
+    let received = new_container_volume(id(), Epoch(1), None);
     let failed = lacks_space(store, store.streams.copy(from, &now, &copy, &progress).await).await;
     is_gone_if(failed, store, copy.id).await;
     let failed = lacks_space(store, receive(store, &received, &states).await).await;
     assert!(failed, "a pool cannot receive more than it has space for");
     is_gone_if(failed, store, received.id).await;
-    match store.streams.build(&new_files(from, Epoch(1), None), Some(taken)).await {
-        Ok(Built::New(mut build)) => match build.state(true, None).await.map(super::directory) {
+    match store.streams.build(&new_container_volume(from, Epoch(1), None), Some(taken)).await {
+        Ok(BuildStart::New(mut build)) => match build.begin_state(true, None).await.map(super::expect_directory) {
             Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
             Ok(root) => {
                 let written = std::fs::write(root.path.join("more"), noise(LARGE))
@@ -85,7 +88,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
                 assert!(written.is_err());
             }
         },
-        Ok(Built::Already(attached)) => panic!("{attached:?} is complete already"),
+        Ok(BuildStart::Already(attached)) => panic!("{attached:?} is complete already"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
     }
     is_free_again(store).await;

@@ -6,7 +6,7 @@ use tokio::io::AsyncReadExt;
 use super::build::is_invisible;
 use super::snapshots::{new_snapshot, noise, read};
 use super::streams::{check_snapshots, origin};
-use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
+use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
 
 pub(super) async fn suite(subject: &Subject) {
@@ -18,9 +18,9 @@ pub(super) async fn suite(subject: &Subject) {
     let mut changes = Vec::new();
     ok(native.send(from, None, taken[0], &mut whole, &progress).await);
     ok(native.send(from, Some(taken[0]), taken[1], &mut changes, &progress).await);
-    assert_eq!(progress.get().0, (whole.len() + changes.len()) as u64, "bytes are counted");
+    assert_eq!(progress.done_and_total().0, (whole.len() + changes.len()) as u64, "bytes are counted");
 
-    let to = new_files(id(), Epoch(3), None);
+    let to = new_container_volume(id(), Epoch(3), None);
     let names = [new_snapshot(), new_snapshot()];
     // A stream that is cut off, and changes to a state that is not there.
     for mut bad in [&whole[..whole.len() / 2], &changes[..]] {
@@ -32,7 +32,7 @@ pub(super) async fn suite(subject: &Subject) {
     let mut build = ok(native.build(&to, None).await);
     let mut cut = &whole[..whole.len() / 2];
     assert_eq!(kind(build.receive(names[0], taken[0].into(), &mut cut, &progress).await), ErrorKind::Invalid);
-    match ok(build.token().await) {
+    match ok(build.resume_token().await) {
         // Resuming sends only the rest. A token is refused for another snapshot.
         Some(token) => {
             let mut rest = Vec::new();
@@ -67,7 +67,7 @@ pub(super) async fn suite(subject: &Subject) {
 
 /// A volume that follows another one keeps its last state until the next one has been received completely.
 async fn follows(store: &Store, native: &dyn Native, whole: &[u8], changes: &[u8], taken: [SnapshotId; 2]) {
-    let to = NewVolume { follows: true, ..new_files(id(), Epoch(3), None) };
+    let to = NewVolume { is_replica: true, ..new_container_volume(id(), Epoch(3), None) };
     let progress = Progress::new();
     let mut build = ok(native.build(&to, None).await);
     ok(build.receive(taken[0], taken[0].into(), &mut &*whole, &progress).await);
@@ -89,7 +89,7 @@ async fn follows(store: &Store, native: &dyn Native, whole: &[u8], changes: &[u8
 async fn others_come_and_go(store: &Store, native: &dyn Native) {
     let from = id();
     let taken = [new_snapshot(), new_snapshot(), new_snapshot()];
-    let root = ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
     // Larger than the pipe buffers, so that the send is still running below.
     let content = noise(4 << 20);
     std::fs::write(root.path.join("large"), &content).expect("a root can be written");
@@ -109,7 +109,7 @@ async fn others_come_and_go(store: &Store, native: &dyn Native) {
     let (sent, stream) = tokio::join!(send, receive);
     ok(sent);
     assert_eq!(ok(store.snapshots.list(from).await), [taken[0], taken[2]]);
-    let to = new_files(id(), Epoch(1), None);
+    let to = new_container_volume(id(), Epoch(1), None);
     let mut build = ok(native.build(&to, None).await);
     ok(build.receive(taken[0], taken[0].into(), &mut stream.as_slice(), &Progress::new()).await);
     let arrived = std::fs::read(root_of(build.finish().await).path.join("large")).expect("it has the file");

@@ -1,11 +1,11 @@
-//! Conformance of [`NewVolume::replaces`].
+//! Conformance of [`NewVolume::may_replace`].
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read, write};
 use super::streams::{NOW, check_snapshots, origin};
 use super::transfer::{receive, send, truncated};
-use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
+use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) async fn suite(subject: &Subject) {
@@ -15,10 +15,10 @@ pub(super) async fn suite(subject: &Subject) {
     let (from, taken) = origin(store).await;
     let id = id();
     let own = new_snapshot();
-    let root = ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
     write(&root, "old");
     ok(store.snapshots.take(id, own).await);
-    let next = |epoch| NewVolume { replaces: true, ..new_files(id, Epoch(epoch), None) };
+    let next = |epoch| NewVolume { may_replace: true, ..new_container_volume(id, Epoch(epoch), None) };
     let everything = |names: [SnapshotId; 2]| {
         let snapshots = taken.into_iter().zip(names).collect();
         Selection { point: Point::Now, snapshots }

@@ -5,7 +5,7 @@ use std::path::Path;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
-use super::{Subject, id, kind, make_files, ok, open_root, root_of};
+use super::{Subject, id, kind, make_container_volume, ok, open_root, root_of};
 use crate::{ErrorKind, Origin, Point, Root};
 
 pub(super) fn new_snapshot() -> SnapshotId {
@@ -45,7 +45,7 @@ async fn missing_objects(subject: &Subject) {
     assert!(ok(snapshots.list(id).await).is_empty());
     assert_eq!(kind(snapshots.view(id, Point::Now).await), ErrorKind::NotFound);
     ok(snapshots.remove(id, snapshot).await);
-    ok(make_files(&subject.store, id, Epoch(1), Origin::Empty, None).await);
+    ok(make_container_volume(&subject.store, id, Epoch(1), Origin::Empty, None).await);
     assert!(ok(snapshots.list(id).await).is_empty());
     for missing in [
         kind(snapshots.restore(id, snapshot).await),
@@ -64,7 +64,7 @@ async fn restores(subject: &Subject) {
     let snapshots = &subject.store.snapshots;
     let id = id();
     let size = subject.quotas.then_some(64 << 20);
-    let root = ok(make_files(store, id, Epoch(3), Origin::Empty, size).await);
+    let root = ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await);
     let taken = [new_snapshot(), new_snapshot(), new_snapshot()];
     for (snapshot, text) in taken.iter().zip(["a", "b", "c"]) {
         write(&root, text);
@@ -91,7 +91,7 @@ async fn restores(subject: &Subject) {
         assert_eq!(ok(snapshots.list(id).await), taken, "all snapshots remain (restore {at})");
         let found = ok(store.volumes.list().await);
         assert_eq!((found.len(), found[0].epoch, found[0].complete), (1, Epoch(3), true), "and so does the stamp");
-        assert_eq!(ok(make_files(store, id, Epoch(3), Origin::Empty, size).await), root);
+        assert_eq!(ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await), root);
         write(&root, "after");
     }
     // Taken after a restore: it is the newest, whatever the volume was restored from.
@@ -118,7 +118,7 @@ async fn restores(subject: &Subject) {
     ok(store.volumes.destroy(id).await);
     assert!(ok(snapshots.list(id).await).is_empty());
     // A new volume with the same id has nothing of the old one.
-    ok(make_files(store, id, Epoch(4), Origin::Empty, None).await);
+    ok(make_container_volume(store, id, Epoch(4), Origin::Empty, None).await);
     assert!(ok(snapshots.list(id).await).is_empty());
     assert_eq!(kind(snapshots.restore(id, last).await), ErrorKind::NotFound);
     ok(store.volumes.destroy(id).await);
@@ -135,7 +135,7 @@ async fn views(subject: &Subject, id: VolumeId, first: SnapshotId) {
     drop(one);
     ok(snapshots.view(id, Point::Now).await);
     assert_eq!(read(&two.root()), "a: only-a", "dropping one view does not affect another");
-    assert_eq!(two.shifted(), None);
+    assert_eq!(two.id_map(), None);
 }
 
 async fn image_volumes(subject: &Subject) {
@@ -144,7 +144,7 @@ async fn image_volumes(subject: &Subject) {
     let (fp, files) = &subject.image;
     let id = id();
     ok(store.images.ensure(fp, files, &crate::Progress::new()).await);
-    let root = ok(make_files(store, id, Epoch(1), Origin::Image(fp), None).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Image(fp), None).await);
     let taken = [new_snapshot(), new_snapshot()];
     for (snapshot, text) in taken.iter().zip(["a", "b"]) {
         write(&root, text);
@@ -156,7 +156,7 @@ async fn image_volumes(subject: &Subject) {
     let root = root_of(snapshots.restore(id, taken[1]).await);
     assert_eq!(read(&root.path), "b: only-a only-b", "snapshots outlive the image");
     if subject.contents {
-        assert!(root.path.join(super::CONTENT.0).exists());
+        assert!(root.path.join(super::SAMPLE_FILE.0).exists());
     }
     ok(store.volumes.destroy(id).await);
     assert!(ok(store.images.list().await).is_empty());

@@ -6,7 +6,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read, write};
 use super::transfer::{receive, send, truncated};
-use super::{Subject, id, kind, make_files, new_files, ok, open_root, root_of};
+use super::{Subject, id, kind, make_container_volume, new_container_volume, ok, open_root, root_of};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
 pub(super) const NOW: &str = "now: only-a only-b only-now";
@@ -15,7 +15,7 @@ pub(super) const NOW: &str = "now: only-a only-b only-now";
 pub(super) async fn origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
     let id = id();
     let taken = [new_snapshot(), new_snapshot()];
-    let root = ok(make_files(store, id, Epoch(1), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, None).await);
     for (snapshot, text) in taken.iter().zip(["a", "b"]) {
         write(&root, text);
         ok(store.snapshots.take(id, *snapshot).await);
@@ -25,7 +25,7 @@ pub(super) async fn origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
 }
 
 fn new(epoch: u64) -> NewVolume {
-    new_files(id(), Epoch(epoch), None)
+    new_container_volume(id(), Epoch(epoch), None)
 }
 
 pub(super) async fn suite(subject: &Subject) {
@@ -118,7 +118,7 @@ async fn copies_outlive(subject: &Subject) {
         assert_eq!(read(&root.path), expect);
     }
     // The id of a removed volume can be used again.
-    ok(make_files(store, from, Epoch(1), Origin::Empty, None).await);
+    ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
     ok(store.volumes.destroy(from).await);
     for to in copies {
         ok(store.volumes.destroy(to.id).await);
@@ -139,7 +139,7 @@ async fn refusals(subject: &Subject) {
         assert_eq!(kind(send(store, from, &selection).await), ErrorKind::NotFound);
         assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete));
     }
-    ok(make_files(store, to.id, to.epoch, Origin::Empty, None).await);
+    ok(make_container_volume(store, to.id, to.epoch, Origin::Empty, None).await);
     assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing is left of a rejected copy");
     ok(store.volumes.destroy(to.id).await);
     if !subject.quotas {
@@ -185,7 +185,7 @@ async fn broken_streams(subject: &Subject) {
     ok(store.volumes.destroy(to.id).await);
     // A broken stream, then an empty volume with the same id.
     assert_eq!(kind(receive(store, &to, &truncated(&states, 0)).await), ErrorKind::Invalid);
-    let root = ok(make_files(store, to.id, Epoch(2), Origin::Empty, None).await);
+    let root = ok(make_container_volume(store, to.id, Epoch(2), Origin::Empty, None).await);
     assert!(is_empty(&root.path), "nothing is left of it");
     ok(store.volumes.destroy(to.id).await);
     ok(store.volumes.destroy(from).await);

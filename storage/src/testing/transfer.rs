@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use basalt_model::{SnapshotId, VolumeId};
 
-use crate::delta::{self, Before, State};
-use crate::{Attached, Built, Error, NewVolume, Point, Progress, Selection, Store};
+use crate::delta::{self, ReceiverContent, State};
+use crate::{Attached, BuildStart, Error, NewVolume, Point, Progress, Selection, Store};
 
 /// One state of a volume, for a receiver that has nothing of it.
 #[derive(Debug, Clone)]
@@ -23,10 +23,10 @@ pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Resul
     let mut states = Vec::new();
     for (point, snapshot) in snapshots.chain([(selection.point, None)]) {
         let view = Arc::new(store.snapshots.view(from, point).await?);
-        let state = State { view, live: point == Point::Now };
+        let state = State { view, is_live: point == Point::Now };
         let disk_size = delta::disk_size(state.clone()).await?;
         let mut stream = Vec::new();
-        delta::send_changes(Before::Nothing, &state, &mut stream).await?;
+        delta::send_changes(ReceiverContent::Nothing, &state, &mut stream).await?;
         states.push(SentState { snapshot, disk_size, stream });
     }
     Ok(states)
@@ -35,11 +35,11 @@ pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Resul
 /// Builds a volume from the states that [`send`] has returned.
 pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Result<Attached, Error> {
     let mut build = match store.streams.build(to, None).await? {
-        Built::Already(attached) => return Ok(attached),
-        Built::New(build) => build,
+        BuildStart::Already(attached) => return Ok(attached),
+        BuildStart::New(build) => build,
     };
     for state in states {
-        let into = build.state(false, state.disk_size).await?;
+        let into = build.begin_state(false, state.disk_size).await?;
         delta::receive_changes("test pool", &into, &mut state.stream.as_slice(), &Progress::new()).await?;
         if let Some(snapshot) = state.snapshot {
             build.snapshot(snapshot, snapshot.into()).await?;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use basalt_runtime::spawn_blocking;
 use tokio::io::AsyncRead;
 
-use super::block::{self, Reader, bad};
-use super::record::{Meta, Part, Record, Run};
-use super::{broken, unpack};
+use super::block::{self, Reader, malformed_error};
+use super::record::{Meta, Record, Run, RunKind};
+use super::{stream_read_error, unpack};
 use crate::{Error, Progress};
 
 /// Memory limit for the entries of one stream, in bytes.
@@ -76,7 +76,7 @@ pub enum Segment {
 impl Layout {
     /// Returns the segment that starts at `offset`; `None` at the end of the file.
     pub fn segment(&self, offset: u64) -> Option<Segment> {
-        (offset < self.size).then(|| match self.within(offset..self.size).next() {
+        (offset < self.size).then(|| match self.extents_in(offset..self.size).next() {
             Some(Extent { start, end, stream, position }) if start == offset => {
                 let (offset, length) = block::locate(position);
                 Segment::Data { stream, offset, length: length.min(end - start) }
@@ -86,7 +86,7 @@ impl Layout {
     }
 
     /// Returns the extents, clipped to a range of the file.
-    fn within(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
+    fn extents_in(&self, range: Range<u64>) -> impl Iterator<Item = Extent> {
         let first = self.extents.partition_point(|extent| extent.end <= range.start);
         self.extents[first..].iter().map_while(move |extent| {
             let start = extent.start.max(range.start);
@@ -105,13 +105,13 @@ pub struct Catalog {
 
 impl Catalog {
     /// Reads the next change stream of the chain to its end.
-    pub async fn apply(self, place: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
+    pub async fn apply(self, error_context: &str, input: &mut (dyn AsyncRead + Send + Unpin)) -> Result<Self, Error> {
         let (blocks, read) = block::channel();
         let scan = Scan { input: Reader::new(read), stream: self.streams, memory: 0 };
-        let scanned = spawn_blocking("catalog changes", move || scan.tree(&self.top));
+        let scanned = spawn_blocking("catalog changes", move || scan.read_tree(&self.top));
         let ignored_progress = Progress::new();
         tokio::select! {
-            done = scanned => done?.map_err(|error| broken(place, error)),
+            done = scanned => done?.map_err(|error| stream_read_error(error_context, error)),
             never = block::read(blocks, input, &ignored_progress) => match never {},
         }
     }
@@ -129,7 +129,7 @@ impl Entry {
     }
 }
 
-fn entry(meta: Meta, content: Content) -> (Vec<u8>, Arc<Entry>) {
+fn named_entry(meta: Meta, content: Content) -> (Vec<u8>, Arc<Entry>) {
     let Meta { name, mode, uid, gid, modified: (modified, _), .. } = meta;
     (name, Arc::new(Entry { mode, uid, gid, modified, content }))
 }
@@ -137,7 +137,7 @@ fn entry(meta: Meta, content: Content) -> (Vec<u8>, Arc<Entry>) {
 /// A directory whose records are being read.
 struct OpenDirectory<'a> {
     meta: Meta,
-    before: Option<&'a Entries>,
+    old_entries: Option<&'a Entries>,
     entries: Entries,
 }
 
@@ -148,92 +148,98 @@ struct Scan {
 }
 
 impl Scan {
-    fn tree(mut self, before: &Entries) -> io::Result<Catalog> {
+    fn read_tree(mut self, old_entries: &Entries) -> io::Result<Catalog> {
         let mut parents = Vec::new();
-        let mut current = OpenDirectory { meta: Meta::default(), before: Some(before), entries: Entries::new() };
-        let missing = || bad("refers to a file that does not exist");
+        let mut current =
+            OpenDirectory { meta: Meta::default(), old_entries: Some(old_entries), entries: Entries::new() };
+        let missing = || malformed_error("refers to a file that does not exist");
         loop {
-            let before = current.before;
-            let former = |name: &[u8]| before?.get(name);
+            let old_entries = current.old_entries;
+            let old_entry = |name: &[u8]| old_entries?.get(name);
             let (name, entry) = match Record::read(&mut self.input)? {
                 Record::Dir(meta) if parents.len() < crate::confined::MAX_DEPTH => {
-                    let before = former(&meta.name).and_then(|entry| entry.entries());
-                    parents
-                        .push(std::mem::replace(&mut current, OpenDirectory { meta, before, entries: Entries::new() }));
+                    let old_entries = old_entry(&meta.name).and_then(|entry| entry.entries());
+                    parents.push(std::mem::replace(
+                        &mut current,
+                        OpenDirectory { meta, old_entries, entries: Entries::new() },
+                    ));
                     continue;
                 }
                 Record::Up => {
-                    let done = std::mem::replace(&mut current, parents.pop().ok_or_else(|| bad("leaves its tree"))?);
-                    entry(done.meta, Content::Directory(done.entries))
+                    let done = std::mem::replace(
+                        &mut current,
+                        parents.pop().ok_or_else(|| malformed_error("leaves its tree"))?,
+                    );
+                    named_entry(done.meta, Content::Directory(done.entries))
                 }
-                Record::File(meta, size) => entry(meta, self.runs(&Layout::default(), size)?),
-                Record::Patch(meta, size) => match former(&meta.name).map(|entry| &entry.content) {
-                    Some(Content::File(before)) => entry(meta, self.runs(before, size)?),
+                Record::File(meta, size) => named_entry(meta, self.read_file_layout(&Layout::default(), size)?),
+                Record::Patch(meta, size) => match old_entry(&meta.name).map(|entry| &entry.content) {
+                    Some(Content::File(old_entries)) => named_entry(meta, self.read_file_layout(old_entries, size)?),
                     Some(_) | None => return Err(missing()),
                 },
                 Record::Symlink(meta, target) => {
-                    self.reserve(target.len())?;
-                    entry(meta, Content::Symlink(target))
+                    self.account_memory(target.len())?;
+                    named_entry(meta, Content::Symlink(target))
                 }
-                Record::Special(meta, ..) => entry(meta, Content::Special),
+                Record::Special(meta, ..) => named_entry(meta, Content::Special),
                 Record::Keep(name) => {
-                    let kept = former(&name).cloned().ok_or_else(missing)?;
+                    let kept = old_entry(&name).cloned().ok_or_else(missing)?;
                     (name, kept)
                 }
                 Record::HardLink { name, existing } => {
-                    (name, earlier(parents.iter().chain([&current]), &existing).ok_or_else(missing)?)
+                    (name, find_link_target(parents.iter().chain([&current]), &existing).ok_or_else(missing)?)
                 }
                 Record::Mark(_) => continue,
                 Record::End { .. } if parents.is_empty() => {
-                    unpack::end(self.input)?;
+                    unpack::check_end(self.input)?;
                     return Ok(Catalog { top: current.entries, streams: self.stream + 1 });
                 }
                 Record::Dir(_) | Record::Disk(_) | Record::End { .. } | Record::Last => {
-                    return Err(bad("is not a valid tree of files"));
+                    return Err(malformed_error("is not a valid tree of files"));
                 }
             };
-            self.reserve(ENTRY_OVERHEAD + name.len())?;
+            self.account_memory(ENTRY_OVERHEAD + name.len())?;
             current.entries.insert(name, entry);
         }
     }
 
     /// Reads the runs of a file. The ranges between them keep their previous content.
-    fn runs(&mut self, before: &Layout, size: u64) -> io::Result<Content> {
+    fn read_file_layout(&mut self, old_layout: &Layout, size: u64) -> io::Result<Content> {
         let mut extents = Vec::new();
         let mut at = 0;
         loop {
-            let (run, part) = match Run::read(&mut self.input)?.unmarked() {
-                (Run::END, Part::Data) => break,
-                (_, Part::Same) => continue,
+            let (run, part) = match Run::read(&mut self.input)?.split_kind() {
+                (Run::END, RunKind::Data) => break,
+                (_, RunKind::Same) => continue,
                 other => other,
             };
-            let end = run.end(at..size)?;
-            self.reserve(size_of::<Extent>())?;
-            extents.extend(before.within(at..run.offset));
-            if part == Part::Data {
+            let end = run.checked_end(at..size)?;
+            self.account_memory(size_of::<Extent>())?;
+            extents.extend(old_layout.extents_in(at..run.offset));
+            if part == RunKind::Data {
                 let position = self.input.skip(run.length)?;
                 extents.push(Extent { start: run.offset, end, stream: self.stream, position });
             }
             at = end;
         }
-        extents.extend(before.within(at..size));
+        extents.extend(old_layout.extents_in(at..size));
         extents.shrink_to_fit();
         Ok(Content::File(Arc::new(Layout { size, extents })))
     }
 
-    fn reserve(&mut self, bytes: usize) -> io::Result<()> {
+    fn account_memory(&mut self, bytes: usize) -> io::Result<()> {
         self.memory += bytes;
         if self.memory <= MEMORY_LIMIT {
             Ok(())
         } else {
-            Err(bad("is too large to be listed: restore all of it instead"))
+            Err(malformed_error("is too large to be listed: restore all of it instead"))
         }
     }
 }
 
 /// Finds the target of a hard link. Its path passes through directories that are still open, then through complete
 /// ones.
-fn earlier<'a>(mut open: impl Iterator<Item = &'a OpenDirectory<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
+fn find_link_target<'a>(mut open: impl Iterator<Item = &'a OpenDirectory<'a>>, path: &[u8]) -> Option<Arc<Entry>> {
     let mut names = path.split(|byte| *byte == b'/').peekable();
     let top = open.next()?;
     let deepest = open.take_while(|open| names.next_if(|name| *name == open.meta.name).is_some()).last().unwrap_or(top);

@@ -43,18 +43,18 @@ use crate::{Attached, Error, Progress, TreeView, disk};
 use describe::{NewCache, Options};
 pub use estimate::Baseline;
 use kept::ChecksumCache;
-use known::{Description, Known, KnownTree};
+use known::{BaseTree, Description, ReceiverState};
 
 /// A state of a volume that can be read.
 #[derive(Debug, Clone)]
 pub struct State {
     pub view: Arc<TreeView>,
     /// Whether the files may change while they are read.
-    pub live: bool,
+    pub is_live: bool,
 }
 
 /// The receiver's content, against which the changes are computed.
-pub enum Before<'a> {
+pub enum ReceiverContent<'a> {
     /// The receiver is empty.
     Nothing,
     /// The receiver has this state, which the sender has too.
@@ -66,66 +66,66 @@ pub enum Before<'a> {
     Original(&'a mut (dyn AsyncRead + Send + Unpin)),
 }
 
-impl Debug for Before<'_> {
+impl Debug for ReceiverContent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Before::Nothing => "Nothing",
-            Before::Tree(_) => "Tree",
-            Before::Described(_) => "Described",
-            Before::Original(_) => "Original",
+            ReceiverContent::Nothing => "Nothing",
+            ReceiverContent::Tree(_) => "Tree",
+            ReceiverContent::Described(_) => "Described",
+            ReceiverContent::Original(_) => "Original",
         })
     }
 }
 
 /// Writes how a state differs from what the receiver has; nothing if it does not. A description is read to its end.
 pub async fn send_changes(
-    before: Before<'_>,
-    now: &State,
+    before: ReceiverContent<'_>,
+    state: &State,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    send_changes_with(before, now, None, out).await
+    send_changes_with(before, state, None, out).await
 }
 
 /// Like [`send_changes`], given the descriptions of both states: only what differs is read.
 pub async fn send_described_changes(
     before: &mut (dyn AsyncRead + Send + Unpin),
-    now: &State,
+    state: &State,
     description: &mut (dyn AsyncRead + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
     let (blocks, read) = block::channel();
     let ignored_progress = Progress::new();
-    let own = ChecksumCache::current(block::Reader::new(read));
+    let own_checksums = ChecksumCache::current(block::Reader::new(read));
     tokio::select! {
-        done = send_changes_with(Before::Described(before), now, Some(own), out) => done,
+        done = send_changes_with(ReceiverContent::Described(before), state, Some(own_checksums), out) => done,
         never = block::read(blocks, description, &ignored_progress) => match never {},
     }
 }
 
 async fn send_changes_with(
-    before: Before<'_>,
+    before: ReceiverContent<'_>,
     now: &State,
-    own: Option<ChecksumCache>,
+    own_checksums: Option<ChecksumCache>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let (blocks, made) = block::channel();
+    let (blocks, block_receiver) = block::channel();
     let now = now.clone();
-    let place = now.view.volume().display().to_string();
+    let error_context = now.view.volume().display().to_string();
     let ignored_progress = Progress::new();
-    let is_original = matches!(before, Before::Original(_));
+    let is_original = matches!(before, ReceiverContent::Original(_));
     let (known, described) = match before {
-        Before::Nothing => (Ok(Known::Nothing), None),
-        Before::Tree(state) => (KnownTree::open(&state, &now).map(Known::Tree), None),
-        Before::Described(input) | Before::Original(input) => {
+        ReceiverContent::Nothing => (Ok(ReceiverState::Nothing), None),
+        ReceiverContent::Tree(state) => (BaseTree::open(&state, &now).map(ReceiverState::Tree), None),
+        ReceiverContent::Described(input) | ReceiverContent::Original(input) => {
             let (sender, description) = block::channel();
             let mut description = Description::new(block::Reader::new(description));
             description.is_original = is_original;
-            (Ok(Known::Described(Box::new(description))), Some((sender, input)))
+            (Ok(ReceiverState::Described(Box::new(description))), Some((sender, input)))
         }
     };
-    let known = known.map_err(|error| Error::io(&place, "open the previous state", error))?;
-    let compare = spawn_blocking("compare volumes", move || compare::changes(known, &now, own, blocks));
-    let work = async { tokio::join!(compare, block::write(made, out, &ignored_progress)) };
+    let known = known.map_err(|error| Error::io(&error_context, "open the previous state", error))?;
+    let compare = spawn_blocking("compare volumes", move || compare::write_changes(known, &now, own_checksums, blocks));
+    let work = async { tokio::join!(compare, block::write(block_receiver, out, &ignored_progress)) };
     let (compared, written) = match described {
         None => work.await,
         // `block::read` never returns: it forwards its errors to the comparison.
@@ -136,24 +136,25 @@ async fn send_changes_with(
     };
     let compared = compared?;
     // A broken connection makes the comparison fail as well: report the cause.
-    written.map_err(|error| Error::io(&place, "write changes", error))?;
-    compared.map_err(|error| Error::io(&place, "compare volumes", error))
+    written.map_err(|error| Error::io(&error_context, "write changes", error))?;
+    compared.map_err(|error| Error::io(&error_context, "compare volumes", error))
 }
 
 /// Applies a stream of changes to a state under construction. `progress` counts the processed bytes of the volume,
 /// whether they were sent or not. A truncated, damaged or malicious stream is [`Error::Invalid`].
 pub async fn receive_changes(
-    place: &str,
+    error_context: &str,
     into: &Attached,
     input: &mut (dyn AsyncRead + Send + Unpin),
     progress: &Progress,
 ) -> Result<(), Error> {
     let (blocks, read) = block::channel();
-    let name = place.to_owned();
+    let name = error_context.to_owned();
     let into = into.clone();
     let counted = progress.clone();
-    let apply =
-        spawn_blocking("apply changes", move || unpack::changes(&name, &into, block::Reader::new(read), &counted));
+    let apply = spawn_blocking("apply changes", move || {
+        unpack::apply_changes(&name, &into, block::Reader::new(read), &counted)
+    });
     let ignored_progress = Progress::new();
     tokio::select! {
         done = apply => done?,
@@ -167,14 +168,14 @@ pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -
 }
 
 /// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this writes an extent
-/// map to `map`, and reads only what has changed since `earlier`, which is such a map or empty.
+/// map to `map`, and reads only what has changed since `earlier_map`, which is such a map or empty.
 pub async fn describe_since(
     state: State,
-    earlier: &mut (dyn AsyncRead + Send + Unpin),
+    earlier_map: &mut (dyn AsyncRead + Send + Unpin),
     map: &mut (dyn AsyncWrite + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    describe_snapshot(state, earlier, map, None, out).await
+    describe_snapshot(state, earlier_map, map, None, out).await
 }
 
 /// Like [`describe_since`] without an earlier map, and like [`send_changes`] from nothing, but reads the data only
@@ -185,19 +186,19 @@ pub async fn describe_and_send(
     map: &mut (dyn AsyncWrite + Send + Unpin),
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), Error> {
-    let (blocks, made) = block::channel();
-    let mut earlier = tokio::io::empty();
+    let (blocks, block_receiver) = block::channel();
+    let mut earlier_map = tokio::io::empty();
     let ignored_progress = Progress::new();
-    let place = state.view.volume().display().to_string();
-    let describe = describe_snapshot(state, &mut earlier, map, Some(block::Writer::new(blocks)), out);
-    let (described, written) = tokio::join!(describe, block::write(made, changes, &ignored_progress));
-    written.map_err(|error| Error::io(place, "write changes", error))?;
+    let error_context = state.view.volume().display().to_string();
+    let describe = describe_snapshot(state, &mut earlier_map, map, Some(block::Writer::new(blocks)), out);
+    let (described, written) = tokio::join!(describe, block::write(block_receiver, changes, &ignored_progress));
+    written.map_err(|error| Error::io(error_context, "write changes", error))?;
     described
 }
 
 async fn describe_snapshot(
     state: State,
-    earlier: &mut (dyn AsyncRead + Send + Unpin),
+    earlier_map: &mut (dyn AsyncRead + Send + Unpin),
     map: &mut (dyn AsyncWrite + Send + Unpin),
     full: Option<block::Writer>,
     out: &mut (dyn AsyncWrite + Send + Unpin),
@@ -205,42 +206,44 @@ async fn describe_snapshot(
     let (old_blocks, old) = block::channel();
     let (new_blocks, new) = block::channel();
     let ignored_progress = Progress::new();
-    let place = state.view.volume().display().to_string();
-    let maps = if state.live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
-    let describe = describe_with(state, Options { next: None, maps, full }, out, pending());
+    let error_context = state.view.volume().display().to_string();
+    let maps = if state.is_live { None } else { Some((block::Reader::new(old), block::Writer::new(new_blocks))) };
+    let describe =
+        describe_with(state, Options { cache_update: None, extent_maps: maps, full_stream: full }, out, pending());
     let work = async { tokio::join!(describe, block::write(new, map, &ignored_progress)) };
     let (described, written) = tokio::select! {
         done = work => done,
-        never = block::read(old_blocks, earlier, &ignored_progress) => match never {},
+        never = block::read(old_blocks, earlier_map, &ignored_progress) => match never {},
     };
-    written.map_err(|error| Error::io(place, "write extent map", error))?;
+    written.map_err(|error| Error::io(error_context, "write extent map", error))?;
     described
 }
 
 /// Updates the checksum cache beside the files of a volume, reading only the files that have changed. A description or
 /// comparison of the volume, or of a new snapshot of it, then need not read unchanged files. `state` must be the
 /// current state. After a failure there is no cache, and all files are read.
-pub async fn remember(state: State) -> Result<(), Error> {
-    remember_until(state, pending()).await
+pub async fn cache_checksums(state: State) -> Result<(), Error> {
+    cache_checksums_until(state, pending()).await
 }
 
-/// Like [`remember`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all
+/// Like [`cache_checksums`], but fails once `stop` completes. Unlike a dropped call, it returns only when it has closed all
 /// files.
-pub async fn remember_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
+pub async fn cache_checksums_until(state: State, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let volume = state.view.volume().to_owned();
-    let place = state.view.volume().display().to_string();
+    let error_context = state.view.volume().display().to_string();
     let directory = volume.clone();
     let next = spawn_blocking("open checksums", move || NewCache::begin(&directory)).await?;
-    let NewCache { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
+    let NewCache { old_cache: kept, reliable_before: settled, file } =
+        next.map_err(|error| Error::io(&error_context, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
-    let options = Options { next: Some((kept, settled)), ..Options::default() };
+    let options = Options { cache_update: Some((kept, settled)), ..Options::default() };
     let done = describe_with(state, options, &mut file, stop).await;
     // Waits for a write that is in progress.
     drop(file.into_std().await);
     if done.is_err() {
         // An incomplete cache is unusable and would only take space.
-        let removed = spawn_blocking("remove checksums", move || describe::remove(&volume)).await?;
-        removed.map_err(|error| Error::io(place, "remove checksums", error))?;
+        let removed = spawn_blocking("remove checksums", move || describe::remove_cache(&volume)).await?;
+        removed.map_err(|error| Error::io(error_context, "remove checksums", error))?;
     }
     done
 }
@@ -251,8 +254,8 @@ async fn describe_with(
     out: &mut (dyn AsyncWrite + Send + Unpin),
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
-    let (blocks, made) = block::channel();
-    let place = state.view.volume().display().to_string();
+    let (blocks, block_receiver) = block::channel();
+    let error_context = state.view.volume().display().to_string();
     let ignored_progress = Progress::new();
     let describe =
         spawn_blocking("describe volume", move || describe::describe(&state, options, block::Writer::new(blocks)));
@@ -260,57 +263,57 @@ async fn describe_with(
         tokio::select! {
             biased;
             () = stop => Err(io::ErrorKind::Interrupted.into()),
-            written = block::write(made, out, &ignored_progress) => written,
+            written = block::write(block_receiver, out, &ignored_progress) => written,
         }
     };
     let (described, written) = tokio::join!(describe, write);
     let described = described?;
-    written.map_err(|error| Error::io(&place, "write description", error))?;
-    described.map_err(|error| Error::io(&place, "describe volume", error))
+    written.map_err(|error| Error::io(&error_context, "write description", error))?;
+    described.map_err(|error| Error::io(&error_context, "describe volume", error))
 }
 
 /// Whether two states of this pool are the same.
 pub async fn is_same(one: State, other: State) -> Result<bool, Error> {
-    let place = other.view.volume().display().to_string();
+    let error_context = other.view.volume().display().to_string();
     let compare = move || -> io::Result<bool> {
         // Nobody receives the changes, so the first one ends the comparison.
         let (blocks, _) = block::channel();
-        match compare::changes(Known::Tree(KnownTree::open(&one, &other)?), &other, None, blocks) {
+        match compare::write_changes(ReceiverState::Tree(BaseTree::open(&one, &other)?), &other, None, blocks) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
             done => done.map(|()| true),
         }
     };
     let compared = spawn_blocking("compare volumes", compare).await?;
-    compared.map_err(|error| Error::io(place, "compare volumes", error))
+    compared.map_err(|error| Error::io(error_context, "compare volumes", error))
 }
 
 /// Returns the approximate number of bytes in a state, and the size of its disk or ISO image.
 pub async fn measure(state: State) -> Result<(u64, Option<u64>), Error> {
-    let place = state.view.volume().display().to_string();
+    let error_context = state.view.volume().display().to_string();
     let measured = spawn_blocking("measure volume", move || compare::measure(&state.view)).await?;
-    measured.map_err(|error| Error::io(place, "measure volume", error))
+    measured.map_err(|error| Error::io(error_context, "measure volume", error))
 }
 
 /// Estimates the bytes needed to send a state, reading only samples of large files. A dropped call stops reading, and
-/// releases `held` once it has closed all files.
-pub async fn estimate(baseline: Baseline, state: State, held: impl Send + 'static) -> Result<u64, Error> {
-    let place = state.view.volume().display().to_string();
+/// releases `lock_guard` once it has closed all files.
+pub async fn estimate(baseline: Baseline, state: State, lock_guard: impl Send + 'static) -> Result<u64, Error> {
+    let error_context = state.view.volume().display().to_string();
     let cancellation = Cancellation::default();
     let _guard = cancellation.cancel_on_drop();
     let estimate = move || {
-        let bytes = estimate::bytes(&baseline, &state, &cancellation);
-        drop((baseline, state, held));
+        let bytes = estimate::bytes_to_send(&baseline, &state, &cancellation);
+        drop((baseline, state, lock_guard));
         bytes
     };
     let estimated = spawn_blocking("estimate changes", estimate).await?;
-    estimated.map_err(|error| Error::io(place, "estimate changes", error))
+    estimated.map_err(|error| Error::io(error_context, "estimate changes", error))
 }
 
 /// The size of the disk or ISO image in a state.
 pub async fn disk_size(state: State) -> Result<Option<u64>, Error> {
-    let place = state.view.volume().display().to_string();
+    let error_context = state.view.volume().display().to_string();
     let found = spawn_blocking("find disk", move || disk::image(&state.view)).await?;
-    found.map(|image| image.map(|(_, size)| size)).map_err(|error| Error::io(place, "find disk", error))
+    found.map(|image| image.map(|(_, size)| size)).map_err(|error| Error::io(error_context, "find disk", error))
 }
 
 #[cfg(test)]

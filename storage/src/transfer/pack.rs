@@ -10,13 +10,13 @@ use std::path::Path;
 use super::block::Writer;
 use super::record::{self, Meta, Record, Run};
 use crate::confined::{Attributes, Node, NodeKind};
-use crate::copy::next_data;
+use crate::copy::next_data_extent;
 use crate::properties::Properties;
 use crate::shift::Unshift;
 
 /// Size of the blocks in which sparse files are searched for zeros.
-const PIECE: usize = 64 << 10;
-static ZEROS: [u8; PIECE] = [0; PIECE];
+const ZERO_SCAN_BYTES: usize = 64 << 10;
+static ZEROS: [u8; ZERO_SCAN_BYTES] = [0; ZERO_SCAN_BYTES];
 
 /// Writes the entries of one tree.
 pub(super) struct Packer<'a> {
@@ -25,47 +25,51 @@ pub(super) struct Packer<'a> {
     /// The first name that was written of each file with several hard links.
     pub(super) linked: HashMap<(u64, u64), Vec<u8>>,
     pub(super) entries: u64,
-    pub(super) whole: bool,
+    pub(super) must_be_complete: bool,
 }
 
 impl Packer<'_> {
     /// Returns a hard link record if the file was already written under another name.
-    pub(super) fn link(&mut self, path: &Path, found: &Attributes) -> Option<Record> {
-        if found.links < 2 || found.kind == NodeKind::Dir {
+    pub(super) fn hard_link_record(&mut self, path: &Path, attributes: &Attributes) -> Option<Record> {
+        if attributes.links < 2 || attributes.kind == NodeKind::Dir {
             return None;
         }
-        if let Some(first) = self.linked.get(&found.identity) {
+        if let Some(first) = self.linked.get(&attributes.identity) {
             return Some(Record::HardLink { name: name_of(path), existing: first.clone() });
         }
-        self.linked.insert(found.identity, record::path(path));
+        self.linked.insert(attributes.identity, record::path_bytes(path));
         None
     }
 
     /// The runs of a file.
-    pub(super) fn data(&mut self, node: &Node) -> io::Result<()> {
-        let found = node.attributes();
-        if found.size > 0 {
-            self.content(&node.reopen(true, false, false)?, found.size, found.allocated >= found.size)?;
+    pub(super) fn write_data(&mut self, node: &Node) -> io::Result<()> {
+        let attributes = node.attributes();
+        if attributes.size > 0 {
+            self.write_content(
+                &node.reopen(true, false, false)?,
+                attributes.size,
+                attributes.allocated >= attributes.size,
+            )?;
         }
         Run::END.write(self.out)
     }
 
-    fn content(&mut self, file: &File, size: u64, dense: bool) -> io::Result<()> {
+    fn write_content(&mut self, file: &File, size: u64, dense: bool) -> io::Result<()> {
         let mut at = 0;
         while at < size {
             let (start, end) = if dense {
                 (0, size)
             } else {
-                match next_data(file, at, size)? {
+                match next_data_extent(file, at, size)? {
                     Some(run) => run,
                     None => break,
                 }
             };
             if dense {
                 Run { offset: start, length: end - start }.write(self.out)?;
-                self.out.put_file(file, start, end - start, self.whole)?;
+                self.out.put_file(file, start, end - start, self.must_be_complete)?;
             } else {
-                self.without_zeros(file, start, end)?;
+                self.write_without_zeros(file, start, end)?;
             }
             at = end;
         }
@@ -73,14 +77,14 @@ impl Packer<'_> {
     }
 
     /// Data of a sparse file, without its zeros: some file systems do not report holes, and return them as data.
-    fn without_zeros(&mut self, file: &File, mut at: u64, end: u64) -> io::Result<()> {
-        let mut piece = vec![0; PIECE];
+    fn write_without_zeros(&mut self, file: &File, mut at: u64, end: u64) -> io::Result<()> {
+        let mut piece = vec![0; ZERO_SCAN_BYTES];
         while at < end {
-            let want = PIECE.min(usize::try_from(end - at).unwrap_or(PIECE));
+            let want = ZERO_SCAN_BYTES.min(usize::try_from(end - at).unwrap_or(ZERO_SCAN_BYTES));
             let mut got = 0;
             while got < want {
                 match file.read_at(&mut piece[got..want], at + got as u64) {
-                    Ok(0) if self.whole => return Err(io::ErrorKind::UnexpectedEof.into()),
+                    Ok(0) if self.must_be_complete => return Err(io::ErrorKind::UnexpectedEof.into()),
                     Ok(0) => break,
                     Ok(more) => got += more,
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -99,27 +103,27 @@ impl Packer<'_> {
 
 /// The record of an entry, without the data of a file.
 pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Record> {
-    let found = node.attributes();
+    let attributes = node.attributes();
     let mut xattrs = Vec::new();
     for name in node.xattrs()?.into_iter().filter(|name| super::is_sent_xattr(name.as_bytes())) {
         if let Some(value) = node.xattr(&name)? {
             let name = name.into_encoded_bytes();
-            let value = ids.xattr(&name, value);
+            let value = ids.translate_xattr(&name, value);
             xattrs.push((name, value));
         }
     }
     xattrs.extend(Properties::read(node)?.encode());
     // File systems list them in any order, and descriptions are compared.
     xattrs.sort();
-    let uid = ids.id(found.uid);
-    let gid = ids.id(found.gid);
-    let meta = Meta { name: name_of(path), mode: found.mode, uid, gid, modified: found.modified, xattrs };
-    Ok(match found.kind {
+    let uid = ids.guest_id(attributes.uid);
+    let gid = ids.guest_id(attributes.gid);
+    let meta = Meta { name: name_of(path), mode: attributes.mode, uid, gid, modified: attributes.modified, xattrs };
+    Ok(match attributes.kind {
         NodeKind::Dir => Record::Dir(meta),
-        NodeKind::File => Record::File(meta, found.size),
-        NodeKind::Symlink => Record::Symlink(meta, node.target()?.into_os_string().into_encoded_bytes()),
+        NodeKind::File => Record::File(meta, attributes.size),
+        NodeKind::Symlink => Record::Symlink(meta, node.link_target()?.into_os_string().into_encoded_bytes()),
         NodeKind::Fifo | NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => {
-            Record::Special(meta, found.kind, found.device)
+            Record::Special(meta, attributes.kind, attributes.device)
         }
     })
 }

@@ -10,7 +10,7 @@
 //!         B size run* 0 0                    the same of the disk, which has no entry in the tree
 //!         M bytes                            progress: so much of the volume has been compared
 //! attributes  name mode uid gid seconds nanos (xattr-name value)*
-//! run     offset length data                 marked offsets come without data: see `Part`
+//! run     offset length data                 marked offsets come without data: see `RunKind`
 //! ```
 //!
 //! An entry contains only its own name: a path results from descending into directories. All input is bounded and
@@ -20,7 +20,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 
-use super::block::{Reader, Writer, bad};
+use super::block::{Reader, Writer, malformed_error};
 use crate::confined::NodeKind;
 
 const MAX_NAME: usize = 255;
@@ -67,7 +67,7 @@ pub(super) struct Run {
 
 /// What follows a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum RunKind {
     /// The run's data.
     Data,
     /// Nothing: this part of the file has become a hole.
@@ -77,34 +77,37 @@ pub(super) enum Part {
 }
 
 /// Marks the offset of a hole. No file is that long.
-const HOLE: u64 = 1 << 63;
-const SAME: u64 = u64::MAX;
+const HOLE_FLAG: u64 = 1 << 63;
+const UNCHANGED_OFFSET: u64 = u64::MAX;
 
 impl Run {
     pub(super) const END: Run = Run { offset: 0, length: 0 };
 
     pub(super) fn hole(offset: u64, length: u64) -> Self {
-        Run { offset: offset | HOLE, length }
+        Run { offset: offset | HOLE_FLAG, length }
     }
 
-    pub(super) fn same(length: u64) -> Self {
-        Run { offset: SAME, length }
+    pub(super) fn unchanged(length: u64) -> Self {
+        Run { offset: UNCHANGED_OFFSET, length }
     }
 
     /// Splits a run into its plain offset and length, and the kind that its offset encodes.
-    pub(super) fn unmarked(self) -> (Self, Part) {
+    pub(super) fn split_kind(self) -> (Self, RunKind) {
         let part = match self.offset {
-            SAME => Part::Same,
-            offset if offset & HOLE != 0 => Part::Hole,
-            _ => Part::Data,
+            UNCHANGED_OFFSET => RunKind::Same,
+            offset if offset & HOLE_FLAG != 0 => RunKind::Hole,
+            _ => RunKind::Data,
         };
-        (Run { offset: self.offset & !HOLE, ..self }, part)
+        (Run { offset: self.offset & !HOLE_FLAG, ..self }, part)
     }
 
     /// Returns the end of an unmarked run, which must lie in the remaining range of its file.
-    pub(super) fn end(self, rest: Range<u64>) -> io::Result<u64> {
+    pub(super) fn checked_end(self, rest: Range<u64>) -> io::Result<u64> {
         let is_inside = |end: &u64| self.length > 0 && self.offset >= rest.start && *end <= rest.end;
-        self.offset.checked_add(self.length).filter(is_inside).ok_or_else(|| bad("contains data outside of its file"))
+        self.offset
+            .checked_add(self.length)
+            .filter(is_inside)
+            .ok_or_else(|| malformed_error("contains data outside of its file"))
     }
 
     pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {
@@ -113,14 +116,14 @@ impl Run {
     }
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
-        Ok(Run { offset: number(input)?, length: number(input)? })
+        Ok(Run { offset: read_u64(input)?, length: read_u64(input)? })
     }
 }
 
 impl Record {
     pub(super) fn write(&self, out: &mut Writer) -> io::Result<()> {
         match self {
-            Record::End { entries } => numbered(b'E', *entries, out),
+            Record::End { entries } => write_tagged_number(b'E', *entries, out),
             Record::Last => out.put(b"Z"),
             Record::Dir(meta) => meta.write(b'D', out),
             Record::Up => out.put(b"U"),
@@ -130,86 +133,90 @@ impl Record {
             }
             Record::Symlink(meta, target) => {
                 meta.write(b'L', out)?;
-                text(out, target, MAX_LINK_TARGET)
+                write_text(out, target, MAX_LINK_TARGET)
             }
             Record::Special(meta, kind, device) => {
                 meta.write(b'S', out)?;
-                out.put(&[special(*kind).ok_or_else(|| bad("cannot represent this entry type"))?])?;
+                out.put(&[special_code(*kind).ok_or_else(|| malformed_error("cannot represent this entry type"))?])?;
                 out.put(&device.to_le_bytes())
             }
             Record::HardLink { name, existing } => {
                 out.put(b"H")?;
-                text(out, name, MAX_NAME)?;
-                text(out, existing, MAX_PATH)
+                write_text(out, name, MAX_NAME)?;
+                write_text(out, existing, MAX_PATH)
             }
             Record::Keep(name) => {
                 out.put(b"K")?;
-                text(out, name, MAX_NAME)
+                write_text(out, name, MAX_NAME)
             }
             Record::Patch(meta, size) => {
                 meta.write(b'P', out)?;
                 out.put(&size.to_le_bytes())
             }
-            Record::Disk(size) => numbered(b'B', *size, out),
-            Record::Mark(bytes) => numbered(b'M', *bytes, out),
+            Record::Disk(size) => write_tagged_number(b'B', *size, out),
+            Record::Mark(bytes) => write_tagged_number(b'M', *bytes, out),
         }
     }
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
-        Ok(match byte(input)? {
-            b'E' => Record::End { entries: number(input)? },
+        Ok(match read_byte(input)? {
+            b'E' => Record::End { entries: read_u64(input)? },
             b'Z' => Record::Last,
             b'D' => Record::Dir(Meta::read(input)?),
             b'U' => Record::Up,
-            b'F' => Record::File(Meta::read(input)?, number(input)?),
+            b'F' => Record::File(Meta::read(input)?, read_u64(input)?),
             b'L' => {
                 let meta = Meta::read(input)?;
                 let target = read_text(input, MAX_LINK_TARGET)?;
                 if target.is_empty() || target.contains(&0) {
-                    return Err(bad("contains a link with an invalid target"));
+                    return Err(malformed_error("contains a link with an invalid target"));
                 }
                 Record::Symlink(meta, target)
             }
             b'S' => {
                 let meta = Meta::read(input)?;
-                let kind = byte(input)?;
-                let kind = SPECIAL.iter().find(|(code, _)| *code == kind).map(|(_, kind)| *kind);
-                Record::Special(meta, kind.ok_or_else(|| bad("contains an entry of an unknown type"))?, number(input)?)
+                let kind = read_byte(input)?;
+                let kind = SPECIAL_CODES.iter().find(|(code, _)| *code == kind).map(|(_, kind)| *kind);
+                Record::Special(
+                    meta,
+                    kind.ok_or_else(|| malformed_error("contains an entry of an unknown type"))?,
+                    read_u64(input)?,
+                )
             }
             b'H' => {
-                let name = name(input)?;
+                let name = read_name(input)?;
                 let existing = read_text(input, MAX_PATH)?;
                 if existing.split(|byte| *byte == b'/').all(is_name) {
                     Record::HardLink { name, existing }
                 } else {
-                    return Err(bad("contains a hard link out of its tree"));
+                    return Err(malformed_error("contains a hard link out of its tree"));
                 }
             }
-            b'K' => Record::Keep(name(input)?),
-            b'P' => Record::Patch(Meta::read(input)?, number(input)?),
-            b'B' => Record::Disk(number(input)?),
-            b'M' => Record::Mark(number(input)?),
-            _ => return Err(bad("contains a record of an unknown type")),
+            b'K' => Record::Keep(read_name(input)?),
+            b'P' => Record::Patch(Meta::read(input)?, read_u64(input)?),
+            b'B' => Record::Disk(read_u64(input)?),
+            b'M' => Record::Mark(read_u64(input)?),
+            _ => return Err(malformed_error("contains a record of an unknown type")),
         })
     }
 }
 
-fn numbered(tag: u8, number: u64, out: &mut Writer) -> io::Result<()> {
+fn write_tagged_number(tag: u8, number: u64, out: &mut Writer) -> io::Result<()> {
     out.put(&[tag])?;
     out.put(&number.to_le_bytes())
 }
 
-const SPECIAL: [(u8, NodeKind); 4] =
+const SPECIAL_CODES: [(u8, NodeKind); 4] =
     [(0, NodeKind::Fifo), (1, NodeKind::Socket), (2, NodeKind::CharDevice), (3, NodeKind::BlockDevice)];
 
-fn special(kind: NodeKind) -> Option<u8> {
-    SPECIAL.iter().find(|(_, known)| *known == kind).map(|(code, _)| *code)
+fn special_code(kind: NodeKind) -> Option<u8> {
+    SPECIAL_CODES.iter().find(|(_, known)| *known == kind).map(|(code, _)| *code)
 }
 
 impl Meta {
     fn write(&self, tag: u8, out: &mut Writer) -> io::Result<()> {
         out.put(&[tag])?;
-        text(out, &self.name, MAX_NAME)?;
+        write_text(out, &self.name, MAX_NAME)?;
         for number in [self.mode, self.uid, self.gid] {
             out.put(&number.to_le_bytes())?;
         }
@@ -217,25 +224,25 @@ impl Meta {
         out.put(&self.modified.1.to_le_bytes())?;
         let bytes: usize = self.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         if self.xattrs.len() > MAX_XATTRS || bytes > MAX_XATTRS_BYTES {
-            return Err(bad("cannot represent this many extended attributes on one entry"));
+            return Err(malformed_error("cannot represent this many extended attributes on one entry"));
         }
         out.put(&u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX).to_le_bytes())?;
         for (name, value) in &self.xattrs {
-            text(out, name, MAX_NAME)?;
-            text(out, value, MAX_XATTR_VALUE)?;
+            write_text(out, name, MAX_NAME)?;
+            write_text(out, value, MAX_XATTR_VALUE)?;
         }
         Ok(())
     }
 
     fn read(input: &mut Reader) -> io::Result<Self> {
-        let name = name(input)?;
+        let name = read_name(input)?;
         let mode = read_u32(input)?;
         let uid = read_u32(input)?;
         let gid = read_u32(input)?;
-        let modified = (i64::from_le_bytes(number(input)?.to_le_bytes()), read_u32(input)?);
+        let modified = (i64::from_le_bytes(read_u64(input)?.to_le_bytes()), read_u32(input)?);
         // The highest id means "unchanged" to chown.
         if mode > 0o7777 || uid == u32::MAX || gid == u32::MAX || modified.1 >= 1_000_000_000 {
-            return Err(bad("contains an invalid mode, owner or time"));
+            return Err(malformed_error("contains an invalid mode, owner or time"));
         }
         let count = read_u32(input)? as usize;
         let mut xattrs = Vec::new();
@@ -245,7 +252,7 @@ impl Meta {
             let value = read_text(input, MAX_XATTR_VALUE)?;
             bytes += name.len() + value.len();
             if name.is_empty() || name.contains(&0) || bytes > MAX_XATTRS_BYTES || count > MAX_XATTRS {
-                return Err(bad("contains invalid extended attributes"));
+                return Err(malformed_error("contains invalid extended attributes"));
             }
             xattrs.push((name, value));
         }
@@ -253,9 +260,9 @@ impl Meta {
     }
 }
 
-fn name(input: &mut Reader) -> io::Result<Vec<u8>> {
+fn read_name(input: &mut Reader) -> io::Result<Vec<u8>> {
     let name = read_text(input, MAX_NAME)?;
-    if is_name(&name) { Ok(name) } else { Err(bad("contains an invalid name")) }
+    if is_name(&name) { Ok(name) } else { Err(malformed_error("contains an invalid name")) }
 }
 
 fn is_name(name: &[u8]) -> bool {
@@ -263,9 +270,10 @@ fn is_name(name: &[u8]) -> bool {
     plain && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
-fn text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
+fn write_text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
     let length = if text.len() <= max_length { u32::try_from(text.len()).ok() } else { None };
-    let length = length.ok_or_else(|| bad(&format!("cannot represent a field of more than {max_length} bytes")))?;
+    let length =
+        length.ok_or_else(|| malformed_error(&format!("cannot represent a field of more than {max_length} bytes")))?;
     out.put(&length.to_le_bytes())?;
     out.put(text)
 }
@@ -273,30 +281,30 @@ fn text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
 fn read_text(input: &mut Reader, max_length: usize) -> io::Result<Vec<u8>> {
     let length = read_u32(input)? as usize;
     if length > max_length {
-        return Err(bad("contains a string that is too long"));
+        return Err(malformed_error("contains a string that is too long"));
     }
-    input.bytes(length)
+    input.read_vec(length)
 }
 
-fn byte(input: &mut Reader) -> io::Result<u8> {
+fn read_byte(input: &mut Reader) -> io::Result<u8> {
     let mut byte = [0];
-    input.exact(&mut byte)?;
+    input.read_exact(&mut byte)?;
     Ok(byte[0])
 }
 
 pub(super) fn read_u32(input: &mut Reader) -> io::Result<u32> {
     let mut bytes = [0; 4];
-    input.exact(&mut bytes)?;
+    input.read_exact(&mut bytes)?;
     Ok(u32::from_le_bytes(bytes))
 }
 
-pub(super) fn number(input: &mut Reader) -> io::Result<u64> {
+pub(super) fn read_u64(input: &mut Reader) -> io::Result<u64> {
     let mut bytes = [0; 8];
-    input.exact(&mut bytes)?;
+    input.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
 }
 
 /// A path in a tree, as it is sent.
-pub(super) fn path(path: &std::path::Path) -> Vec<u8> {
+pub(super) fn path_bytes(path: &std::path::Path) -> Vec<u8> {
     path.as_os_str().as_bytes().to_vec()
 }

@@ -7,7 +7,7 @@ use basalt_runtime::spawn_blocking;
 use proptest::prelude::*;
 
 use super::block::{Reader, Writer, channel};
-use super::delta::{Before, State, receive_changes, send_changes};
+use super::delta::{ReceiverContent, State, receive_changes, send_changes};
 use super::record::{Meta, Record, Run};
 use super::*;
 use crate::confined::{NodeKind, Tree};
@@ -23,12 +23,12 @@ pub(crate) fn is_root() -> bool {
 }
 
 fn state(volume: &Path, map: Option<IdMap>) -> State {
-    State { view: Arc::new(TreeView::new(volume.to_owned(), map, None)), live: false }
+    State { view: Arc::new(TreeView::new(volume.to_owned(), map, None)), is_live: false }
 }
 
 async fn packed(volume: &Path, map: Option<IdMap>) -> Vec<u8> {
     let mut stream = Vec::new();
-    send_changes(Before::Nothing, &state(volume, map), &mut stream).await.unwrap();
+    send_changes(ReceiverContent::Nothing, &state(volume, map), &mut stream).await.unwrap();
     stream
 }
 
@@ -96,7 +96,7 @@ pub(super) fn shown(base: &Path) -> Vec<String> {
         }
         let content = match found.kind {
             NodeKind::File => format!("{:?}", crc32fast::hash(&std::fs::read(base.join(path)).unwrap())),
-            NodeKind::Symlink => format!("{:?}", node.target()?),
+            NodeKind::Symlink => format!("{:?}", node.link_target()?),
             _ => String::new(),
         };
         let mut xattrs: Vec<_> = node.xattrs()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
@@ -148,7 +148,7 @@ async fn ids_are_sent_as_the_guests_own() {
     let root = from.join("rootfs");
     crate::shift::shift(&root, 1_000_000, 65_536).await.unwrap();
     assert_ne!(shown(&from), before);
-    let map = crate::shift::recover(&root).unwrap();
+    let map = crate::shift::finish_interrupted(&root).unwrap();
     let stream = packed(&from, map).await;
     unpacked(&stream, &to).await.unwrap();
     assert_eq!(shown(&to), before);
@@ -387,7 +387,7 @@ async fn a_lost_peer_is_an_error() {
     std::fs::write(from.join("rootfs/large"), vec![7; 8 << 20]).unwrap();
     let (mut near, far) = tokio::io::duplex(4096);
     drop(far);
-    let error = send_changes(Before::Nothing, &state(&from, None), &mut near).await.unwrap_err();
+    let error = send_changes(ReceiverContent::Nothing, &state(&from, None), &mut near).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Host, "{error}");
     let reader = Reader::new(channel().1);
     assert!(spawn_blocking("read", move || reader.end()).await.unwrap().is_err());

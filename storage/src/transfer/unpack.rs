@@ -14,40 +14,45 @@ use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-use super::block::{Reader, bad};
+use super::block::{Reader, malformed_error};
 use super::record::{Meta, Record};
-use super::{STAMPS, broken};
+use super::{STAMPS, stream_read_error};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree, acl};
-use crate::disk::IMAGES;
+use crate::disk::IMAGE_FILES;
 use crate::image::pack::{Loss, is_unsupported_xattr};
-use crate::properties::{self, NewSubvolumes, Properties};
+use crate::properties::{self, Properties, SubvolumeBudget};
 use crate::{Attached, Error, Progress};
 use content::Target;
 use former::clear_attributes;
 
 /// Checks that nothing follows the tree.
-pub(super) fn end(mut input: Reader) -> io::Result<()> {
+pub(super) fn check_end(mut input: Reader) -> io::Result<()> {
     match Record::read(&mut input)? {
         Record::Last => input.end(),
-        _ => Err(bad("continues after the volume")),
+        _ => Err(malformed_error("continues after the volume")),
     }
 }
 
 /// Applies the changes in a stream to a state. Entries that the stream does not name are removed.
-pub(super) fn changes(place: &str, into: &Attached, mut input: Reader, progress: &Progress) -> Result<(), Error> {
-    let failed = |error| Error::io(place, "open directory", error);
-    let root = Tree::open(into.volume()).map_err(failed)?.forced();
-    let mut left = names(&root).map_err(failed)?;
-    left.retain(|name| !STAMPS.iter().chain(&IMAGES).any(|apart| name == apart));
+pub(super) fn apply_changes(
+    error_context: &str,
+    into: &Attached,
+    mut input: Reader,
+    progress: &Progress,
+) -> Result<(), Error> {
+    let failed = |error| Error::io(error_context, "open directory", error);
+    let root = Tree::open(into.volume()).map_err(failed)?.clearing_protection();
+    let mut unvisited = entry_names(&root).map_err(failed)?;
+    unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|apart| name == apart));
     let disk = match into {
         Attached::Directory(_) => None,
         Attached::Device { disk, size, .. } => Some((disk.as_path(), *size)),
     };
-    Unpacker::new(place, &root, left, disk, progress).all(&mut input)?;
-    end(input).map_err(|error| broken(place, error))
+    Unpacker::new(error_context, &root, unvisited, disk, progress).apply_all(&mut input)?;
+    check_end(input).map_err(|error| stream_read_error(error_context, error))
 }
 
-fn names(tree: &Tree) -> io::Result<BTreeSet<OsString>> {
+fn entry_names(tree: &Tree) -> io::Result<BTreeSet<OsString>> {
     Ok(tree.read_dir("")?.into_iter().map(|entry| entry.name).collect())
 }
 
@@ -56,22 +61,22 @@ struct OpenDirectory {
     tree: Tree,
     meta: Meta,
     /// Entries of the previous state that no record has named yet. They are removed when the directory is complete.
-    left: BTreeSet<OsString>,
+    unvisited: BTreeSet<OsString>,
 }
 
 struct Unpacker<'a> {
-    place: &'a str,
+    error_context: &'a str,
     root: &'a Tree,
-    /// Like [`OpenDirectory::left`], for the root directory.
-    left: BTreeSet<OsString>,
+    /// Like [`OpenDirectory::unvisited`], for the root directory.
+    unvisited: BTreeSet<OsString>,
     /// The directories from the root to the current one.
-    open: Vec<OpenDirectory>,
+    open_directories: Vec<OpenDirectory>,
     entries: u64,
     /// Whether the file system has refused an attribute, which is logged once.
     xattr_refused: bool,
     /// Hard-linked files that a record has kept. A second `Keep` record for the same inode gets a separate copy.
-    kept: HashSet<(u64, u64)>,
-    subvolumes: NewSubvolumes,
+    kept_inodes: HashSet<(u64, u64)>,
+    subvolumes: SubvolumeBudget,
     /// The disk or ISO image of the state, and its size.
     disk: Option<(&'a Path, u64)>,
     progress: &'a Progress,
@@ -79,21 +84,21 @@ struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     fn new(
-        place: &'a str,
+        error_context: &'a str,
         root: &'a Tree,
-        left: BTreeSet<OsString>,
+        unvisited: BTreeSet<OsString>,
         disk: Option<(&'a Path, u64)>,
         progress: &'a Progress,
     ) -> Self {
-        let subvolumes = NewSubvolumes::of(root);
+        let subvolumes = SubvolumeBudget::of(root);
         Unpacker {
-            place,
+            error_context,
             root,
-            left,
-            open: Vec::new(),
+            unvisited,
+            open_directories: Vec::new(),
             entries: 0,
             xattr_refused: false,
-            kept: HashSet::new(),
+            kept_inodes: HashSet::new(),
             subvolumes,
             disk,
             progress,
@@ -101,35 +106,40 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Reads the records of one tree.
-    fn all(mut self, input: &mut Reader) -> Result<(), Error> {
+    fn apply_all(mut self, input: &mut Reader) -> Result<(), Error> {
         loop {
             match self.stream_context(Record::read(input))? {
                 Record::End { entries } => return self.end(entries),
-                record => self.take(record, input)?,
+                record => self.apply_record(record, input)?,
             }
         }
     }
 
-    fn current(&self) -> &Tree {
-        self.open.last().map_or(self.root, |open| &open.tree)
+    fn current_directory(&self) -> &Tree {
+        self.open_directories.last().map_or(self.root, |open| &open.tree)
     }
 
     /// The path of an entry of the current directory.
     fn path(&self, name: &[u8]) -> PathBuf {
-        self.open.iter().map(|open| open.meta.name.as_slice()).chain([name]).map(OsStr::from_bytes).collect()
+        self.open_directories
+            .iter()
+            .map(|open| open.meta.name.as_slice())
+            .chain([name])
+            .map(OsStr::from_bytes)
+            .collect()
     }
 
-    fn take(&mut self, record: Record, input: &mut Reader) -> Result<(), Error> {
+    fn apply_record(&mut self, record: Record, input: &mut Reader) -> Result<(), Error> {
         self.entries += 1;
         match record {
-            Record::Dir(meta) => self.enter(meta),
+            Record::Dir(meta) => self.enter_directory(meta),
             Record::Up => {
                 self.entries -= 1;
-                self.leave()
+                self.leave_directory()
             }
             Record::File(meta, size) => {
                 let file = self.make(&meta.name, |tree, name| tree.create(name, 0o600))?;
-                self.file(&meta, Target { file: &file, size, is_new: true }, input)
+                self.write_file(&meta, Target { file: &file, size, is_new: true }, input)
             }
             Record::Symlink(meta, target) => {
                 self.make(&meta.name, |tree, name| tree.symlink(OsStr::from_bytes(&target), name))?;
@@ -139,11 +149,11 @@ impl<'a> Unpacker<'a> {
                 self.make(&meta.name, |tree, name| tree.mknod(name, kind, 0o600, device))?;
                 self.set_attributes(&meta, kind)
             }
-            Record::HardLink { name, existing } => self.link(&name, &existing),
-            Record::Keep(name) => self.keep(&name),
+            Record::HardLink { name, existing } => self.create_hard_link(&name, &existing),
+            Record::Keep(name) => self.keep_entry(&name),
             Record::Patch(meta, size) => {
-                let file = self.change(&meta.name)?;
-                self.file(&meta, Target { file: &file, size, is_new: false }, input)
+                let file = self.open_for_patch(&meta.name)?;
+                self.write_file(&meta, Target { file: &file, size, is_new: false }, input)
             }
             Record::Disk(size) => {
                 self.entries -= 1;
@@ -154,73 +164,75 @@ impl<'a> Unpacker<'a> {
                 self.progress.add(bytes);
                 Ok(())
             }
-            Record::Last | Record::End { .. } => self.stream_context(Err(bad("ends a tree too early"))),
+            Record::Last | Record::End { .. } => self.stream_context(Err(malformed_error("ends a tree too early"))),
         }
     }
 
     fn end(self, entries: u64) -> Result<(), Error> {
-        if !self.open.is_empty() || self.entries != entries {
-            return self.stream_context(Err(bad("is missing entries of a tree")));
+        if !self.open_directories.is_empty() || self.entries != entries {
+            return self.stream_context(Err(malformed_error("is missing entries of a tree")));
         }
-        self.progress.note_flattened(self.subvolumes.flattened);
-        self.remove_rest(self.root, &self.left)
+        self.progress.record_flattened(self.subvolumes.flattened);
+        self.remove_unvisited(self.root, &self.unvisited)
     }
 
     /// Removes what the new state of a directory does not have.
-    fn remove_rest(&self, directory: &Tree, left: &BTreeSet<OsString>) -> Result<(), Error> {
-        left.iter().try_for_each(|name| self.entry_context(name.as_bytes(), properties::remove_all(directory, name)))
+    fn remove_unvisited(&self, directory: &Tree, unvisited: &BTreeSet<OsString>) -> Result<(), Error> {
+        unvisited
+            .iter()
+            .try_for_each(|name| self.entry_context(name.as_bytes(), properties::remove_all(directory, name)))
     }
 
-    fn enter(&mut self, meta: Meta) -> Result<(), Error> {
-        if self.open.len() >= MAX_DEPTH {
-            return self.stream_context(Err(bad("contains directories that are nested too deeply")));
+    fn enter_directory(&mut self, meta: Meta) -> Result<(), Error> {
+        if self.open_directories.len() >= MAX_DEPTH {
+            return self.stream_context(Err(malformed_error("contains directories that are nested too deeply")));
         }
-        self.check(&meta.name)?;
-        let had = self.had(&meta.name);
+        self.check_not_stamp(&meta.name)?;
+        let has_existed = self.take_unvisited(&meta.name);
         let is_subvolume = self.subvolumes.admit(Properties::decode(&meta.xattrs));
-        let directory = self.current();
+        let directory = self.current_directory();
         let name = OsStr::from_bytes(&meta.name);
         let enter = || -> io::Result<(Tree, BTreeSet<OsString>)> {
-            let stays = had && directory.stat(name)?.kind == NodeKind::Dir;
-            if stays {
+            let is_reused = has_existed && directory.stat(name)?.kind == NodeKind::Dir;
+            if is_reused {
                 clear_attributes(&directory.node(name)?)?;
             } else {
-                if had {
+                if has_existed {
                     directory.remove(name)?;
                 }
                 directory.mkdir(name, 0o700)?;
             }
             if is_subvolume {
                 properties::make_subvolume(directory, Path::new(name))?;
-            } else if stays {
+            } else if is_reused {
                 properties::flatten_subvolume(directory, Path::new(name))?;
             }
             let tree = directory.subtree(name)?;
-            let left = if stays { names(&tree)? } else { BTreeSet::new() };
-            Ok((tree, left))
+            let unvisited = if is_reused { entry_names(&tree)? } else { BTreeSet::new() };
+            Ok((tree, unvisited))
         };
-        let (tree, left) = self.entry_context(&meta.name, enter())?;
-        self.open.push(OpenDirectory { tree, meta, left });
+        let (tree, unvisited) = self.entry_context(&meta.name, enter())?;
+        self.open_directories.push(OpenDirectory { tree, meta, unvisited });
         Ok(())
     }
 
-    fn leave(&mut self) -> Result<(), Error> {
-        let Some(OpenDirectory { tree, meta, left }) = self.open.pop() else {
-            return self.stream_context(Err(bad("leaves its tree")));
+    fn leave_directory(&mut self) -> Result<(), Error> {
+        let Some(OpenDirectory { tree, meta, unvisited }) = self.open_directories.pop() else {
+            return self.stream_context(Err(malformed_error("leaves its tree")));
         };
-        self.remove_rest(&tree, &left)?;
+        self.remove_unvisited(&tree, &unvisited)?;
         self.set_attributes(&meta, NodeKind::Dir)
     }
 
-    fn link(&mut self, name: &[u8], existing: &[u8]) -> Result<(), Error> {
+    fn create_hard_link(&mut self, name: &[u8], existing: &[u8]) -> Result<(), Error> {
         let new = self.path(name);
-        self.check(name)?;
+        self.check_not_stamp(name)?;
         let existing = Path::new(OsStr::from_bytes(existing));
         // The state contains this host's stamp files, and a hard link would expose one to the guest.
         if STAMPS.iter().any(|stamp| existing == Path::new(stamp)) {
-            return self.stream_context(Err(bad("contains a hard link to a stamp")));
+            return self.stream_context(Err(malformed_error("contains a hard link to a stamp")));
         }
-        if self.had(name) {
+        if self.take_unvisited(name) {
             let identity = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.identity);
             if self.entry_context(name, identity(&new))? == self.entry_context(name, identity(existing))? {
                 return Ok(());
@@ -229,28 +241,30 @@ impl<'a> Unpacker<'a> {
         }
         self.entry_context(
             name,
-            self.root.node(existing).and_then(|node| node.despite_protection(|| self.root.hard_link(existing, &new))),
+            self.root
+                .node(existing)
+                .and_then(|node| node.with_protection_suspended(|| self.root.hard_link(existing, &new))),
         )
     }
 
     fn make<T>(&mut self, name: &[u8], make: impl FnOnce(&Tree, &OsStr) -> io::Result<T>) -> Result<T, Error> {
-        self.check(name)?;
-        let had = self.had(name);
-        let directory = self.current();
+        self.check_not_stamp(name)?;
+        let has_existed = self.take_unvisited(name);
+        let directory = self.current_directory();
         let new = OsStr::from_bytes(name);
-        let removed = if had { properties::remove_all(directory, new) } else { Ok(()) };
+        let removed = if has_existed { properties::remove_all(directory, new) } else { Ok(()) };
         self.entry_context(name, removed.and_then(|()| make(directory, new)))
     }
 
     /// Refuses the name of a stamp file, which a stream must not contain.
-    fn check(&self, name: &[u8]) -> Result<(), Error> {
-        let ours = self.open.is_empty() && STAMPS.iter().any(|stamp| stamp.as_bytes() == name);
-        if ours { self.stream_context(Err(bad("contains a stamp"))) } else { Ok(()) }
+    fn check_not_stamp(&self, name: &[u8]) -> Result<(), Error> {
+        let is_stamp = self.open_directories.is_empty() && STAMPS.iter().any(|stamp| stamp.as_bytes() == name);
+        if is_stamp { self.stream_context(Err(malformed_error("contains a stamp"))) } else { Ok(()) }
     }
 
     /// Sets the attributes of a new entry. The owner first: changing it clears set-uid bits and capabilities.
     fn set_attributes(&mut self, meta: &Meta, kind: NodeKind) -> Result<(), Error> {
-        let node = self.current().node(OsStr::from_bytes(&meta.name));
+        let node = self.current_directory().node(OsStr::from_bytes(&meta.name));
         let node = self.entry_context(&meta.name, node)?;
         self.entry_context(&meta.name, node.chown(meta.uid, meta.gid))?;
         let mode = self.set_xattrs(meta, &mut |name, value| node.set_xattr(name, value))?;
@@ -269,10 +283,10 @@ impl<'a> Unpacker<'a> {
     /// Accepts that the pool cannot store an attribute of an entry, unless its original is about to be deleted.
     fn handle_loss(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
         if self.progress.is_move() {
-            return Err(loss.refusal(self.place, &self.path(&meta.name)));
+            return Err(loss.move_error(self.error_context, &self.path(&meta.name)));
         }
         if !std::mem::replace(&mut self.xattr_refused, true) {
-            tracing::warn!(pool = self.place, %loss, "the file system does not support such attributes");
+            tracing::warn!(pool = self.error_context, %loss, "the file system does not support such attributes");
         }
         Ok(())
     }
@@ -297,7 +311,7 @@ impl<'a> Unpacker<'a> {
         result.map_err(|error| {
             let error = error.into();
             let shown: String = String::from_utf8_lossy(name).chars().take(100).collect();
-            let wrong = [
+            let stream_errors = [
                 Errno::EXIST,
                 Errno::INVAL,
                 Errno::NOENT,
@@ -311,18 +325,18 @@ impl<'a> Unpacker<'a> {
                 Errno::OVERFLOW,
             ];
             match Errno::from_io_error(&error) {
-                Some(errno) if wrong.contains(&errno) => {
+                Some(errno) if stream_errors.contains(&errno) => {
                     Error::invalid("volume refused", format!("the stream's entry {shown:?} cannot be made: {error}"))
                 }
                 None if error.kind() == io::ErrorKind::InvalidInput => {
                     Error::invalid("volume refused", format!("the stream's entry {shown:?}: {error}"))
                 }
-                Some(_) | None => Error::io(self.place, format!("unpack {shown:?}"), error),
+                Some(_) | None => Error::io(self.error_context, format!("unpack {shown:?}"), error),
             }
         })
     }
 
     fn stream_context<T>(&self, result: io::Result<T>) -> Result<T, Error> {
-        result.map_err(|error| broken(self.place, error))
+        result.map_err(|error| stream_read_error(self.error_context, error))
     }
 }

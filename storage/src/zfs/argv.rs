@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_runtime::{Invocation, fs};
 
-use super::names::{Dataset, text};
+use super::names::{Dataset, path_text};
 
 const QUICK_DEADLINE: Duration = Duration::from_secs(60);
 /// Deadline for `zpool` commands, which scan devices, write labels and replay logs.
@@ -26,7 +26,7 @@ fn zpool(verb: &str) -> Invocation {
     Invocation::new("zpool").arg(verb).deadline(POOL_DEADLINE)
 }
 
-fn options(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> Invocation {
+fn with_properties(invocation: Invocation, flag: &str, properties: &[Property<'_>]) -> Invocation {
     properties.iter().fold(invocation, |all, (name, value)| all.arg(flag).arg(format!("{name}={value}")))
 }
 
@@ -49,23 +49,24 @@ pub(super) fn health(pool: &str) -> Invocation {
 pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[Property<'_>]) -> Invocation {
     let mut command = zpool("create").args(["-o", "cachefile=none"]);
     let common = [("canmount", "off"), ("mountpoint", "none"), ("devices", "off"), ("atime", "off")];
-    let own: &[Property<'_>] = match flavour {
+    let flavour_properties: &[Property<'_>] = match flavour {
         Flavour::Kernel => {
             command = command.args(["-o", "ashift=12", "-o", "autotrim=on"]);
             &[("xattr", "sa"), ("acltype", "posixacl"), ("compression", "on")]
         }
         Flavour::Fuse => &[("xattr", "on")],
     };
-    for properties in [&common[..], own, stamps] {
-        command = options(command, "-O", properties);
+    for properties in [&common[..], flavour_properties, stamps] {
+        command = with_properties(command, "-O", properties);
     }
-    command.arg(pool).arg(text(vdev))
+    command.arg(pool).arg(path_text(vdev))
 }
 
 /// `directory` holds the pool's file or device, or links to it. Without `force`, ZFS refuses a zpool that a host with
 /// another ID has not exported.
 pub(super) fn import_pool(flavour: Flavour, pool: &str, directory: &Path, force: bool) -> Invocation {
-    let command = zpool("import").args(force.then_some("-f")).args(["-o", "cachefile=none", "-d"]).arg(text(directory));
+    let command =
+        zpool("import").args(force.then_some("-f")).args(["-o", "cachefile=none", "-d"]).arg(path_text(directory));
     match flavour {
         Flavour::Kernel => command.args(["-N", pool]),
         // zfs-fuse has no `-N`, but mounts none of our datasets by itself, because all are `noauto`.
@@ -83,7 +84,7 @@ pub(super) fn destroy_pool(pool: &str) -> Invocation {
 
 /// Lets a pool use all of a file that was enlarged.
 pub(super) fn expand_pool(pool: &str, vdev: &Path) -> Invocation {
-    zpool("online").args(["-e", pool]).arg(text(vdev))
+    zpool("online").args(["-e", pool]).arg(path_text(vdev))
 }
 
 /// Datasets whose properties are read.
@@ -110,21 +111,21 @@ pub(super) fn get(dataset: &str, scope: Scope, properties: &[&str]) -> Invocatio
 
 /// A dataset that only contains others.
 pub(super) fn create_directory(dataset: &str, properties: &[Property<'_>]) -> Invocation {
-    options(zfs("create").args(["-o", "canmount=off", "-o", "mountpoint=none"]), "-o", properties).arg(dataset)
+    with_properties(zfs("create").args(["-o", "canmount=off", "-o", "mountpoint=none"]), "-o", properties).arg(dataset)
 }
 
 pub(super) fn create(dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
-    mounted(zfs("create"), dataset, properties).arg(&dataset.name)
+    with_mount_point(zfs("create"), dataset, properties).arg(&dataset.name)
 }
 
 pub(super) fn clone(snapshot: &str, dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
-    mounted(zfs("clone"), dataset, properties).arg(snapshot).arg(&dataset.name)
+    with_mount_point(zfs("clone"), dataset, properties).arg(snapshot).arg(&dataset.name)
 }
 
 /// A clone that is not mounted while it has this name.
 pub(super) fn clone_unmounted(snapshot: &str, dataset: &str, properties: &[Property<'_>]) -> Invocation {
     let command = zfs("clone").args(["-o", "canmount=noauto", "-o", "mountpoint=none"]);
-    options(command, "-o", properties).args([snapshot, dataset])
+    with_properties(command, "-o", properties).args([snapshot, dataset])
 }
 
 /// Creates a sparse zvol. `volmode=dev` hides the guest's partitions from the host.
@@ -141,10 +142,10 @@ pub(super) fn clone_disk(snapshot: &str, name: &str) -> Invocation {
     zfs("clone").args(["-o", "volmode=dev", snapshot, name])
 }
 
-fn mounted(command: Invocation, dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
-    let mount = text(&dataset.mount);
-    let command = options(command, "-o", &[("canmount", "noauto"), ("mountpoint", &mount)]);
-    options(command, "-o", properties)
+fn with_mount_point(command: Invocation, dataset: &Dataset, properties: &[Property<'_>]) -> Invocation {
+    let mount = path_text(&dataset.mount);
+    let command = with_properties(command, "-o", &[("canmount", "noauto"), ("mountpoint", &mount)]);
+    with_properties(command, "-o", properties)
 }
 
 pub(super) fn set(dataset: &str, property: Property<'_>) -> Invocation {
@@ -161,7 +162,7 @@ pub(super) fn snapshot(snapshot: &str) -> Invocation {
 }
 
 pub(super) fn snapshot_with(snapshot: &str, property: Property<'_>) -> Invocation {
-    options(zfs("snapshot").arg("-r"), "-o", &[property]).arg(snapshot)
+    with_properties(zfs("snapshot").arg("-r"), "-o", &[property]).arg(snapshot)
 }
 
 /// Rolls the dataset back to its newest snapshot.
@@ -204,25 +205,25 @@ pub(super) fn send_plain(base: &str, point: &str) -> Invocation {
 }
 
 /// Sends the rest of a stream that was cut off.
-pub(super) fn send_rest(token: &str) -> Invocation {
+pub(super) fn resume_send(token: &str) -> Invocation {
     zfs("send").args(["-t", token]).deadline(STREAM_DEADLINE)
 }
 
 /// Prints the contents of a resume token.
-pub(super) fn explain(token: &str) -> Invocation {
+pub(super) fn describe_token(token: &str) -> Invocation {
     zfs("send").args(["-n", "-v", "-t", token])
 }
 
 /// Receives a stream as this snapshot, and keeps the partial state if the stream is cut off. With an origin, the
-/// dataset is created as a clone of it. The properties in `refused` are not taken from the stream.
+/// dataset is created as a clone of it. The properties in `excluded` are not taken from the stream.
 pub(super) fn receive(
     snapshot: &str,
     origin: Option<&str>,
     properties: &[Property<'_>],
-    refused: &[&str],
+    excluded: &[&str],
 ) -> Invocation {
-    let command = options(zfs("receive").args(["-s", "-u"]), "-o", properties).deadline(STREAM_DEADLINE);
-    let command = refused.iter().fold(command, |command, property| command.args(["-x", property]));
+    let command = with_properties(zfs("receive").args(["-s", "-u"]), "-o", properties).deadline(STREAM_DEADLINE);
+    let command = excluded.iter().fold(command, |command, property| command.args(["-x", property]));
     match origin {
         Some(origin) => command.arg("-o").arg(format!("origin={origin}")),
         None => command,
@@ -231,7 +232,7 @@ pub(super) fn receive(
 }
 
 /// Discards the partial state of an interrupted receive.
-pub(super) fn abandon(dataset: &str) -> Invocation {
+pub(super) fn abort_receive(dataset: &str) -> Invocation {
     zfs("receive").args(["-A", dataset])
 }
 
@@ -294,11 +295,11 @@ mod tests {
             send(None, "p/instances/i@snap-s"),
             send(Some("p/instances/i@snap-s"), "p/instances/i@snap-t"),
             send_plain("p/instances/i@kept-k", "p/instances/i@snap-t"),
-            send_rest("1-a"),
-            explain("1-a"),
+            resume_send("1-a"),
+            describe_token("1-a"),
             receive("p/views/v@snap-s", None, &[("canmount", "noauto")], &["sharenfs"]),
             receive("p/views/v@snap-t", Some("p/instances/i@snap-s"), &[], &[]),
-            abandon("p/instances/i"),
+            abort_receive("p/instances/i"),
         ];
         let found: String = all.iter().map(|command| format!("{} {:?}\n", command, command.deadline)).collect();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/zfs/argv.golden");

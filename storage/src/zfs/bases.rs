@@ -16,12 +16,12 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::{chain, spawn_blocking};
 
 use super::branches::UserSnapshot;
-use super::cut::Part;
+use super::cut::StreamPart;
 use super::increment::Increment;
 use super::names::{self, BASE};
 use super::run::is_missing;
 use super::{ZfsStore, argv};
-use crate::changed_blocks::{ChangedBlocks, Touched};
+use crate::changed_blocks::{ChangedBlocks, ChangedPieces};
 use crate::{Error, Space, TreeView, disk};
 
 /// The number of the ZFS object that holds a zvol's data. For a file, it is the inode number.
@@ -30,37 +30,48 @@ const ZVOL_OBJECT: u64 = 1;
 const MIN_FREE_DIVISOR: u64 = 10;
 
 #[derive(Debug)]
-struct Base {
+struct BackupBase {
     name: String,
     series: Option<VolumeId>,
     /// Creation time, as a transaction number of the pool.
-    at: u64,
+    transaction: u64,
     /// Bytes that only this snapshot references.
     used: u64,
 }
 
 impl ZfsStore {
     /// The bases of a dataset and of all below it.
-    async fn bases(&self, dataset: &str) -> Result<Vec<Base>, Error> {
+    async fn list_bases(&self, dataset: &str) -> Result<Vec<BackupBase>, Error> {
         let all = self.zfs.get_all(dataset, &[BASE, "createtxg", "used"]).await?;
-        let used = |name: &str| all.get(name).and_then(|found| found.bytes("used")).unwrap_or(0);
+        let used = |name: &str| all.get(name).and_then(|properties| properties.number("used")).unwrap_or(0);
         let snapshots = all.iter().filter(|(name, _)| name.contains('@'));
-        let bases = snapshots.filter_map(|(name, found)| {
-            let series = found.local(BASE)?.parse().ok();
-            let at = found.bytes("createtxg")?;
-            Some(Base { name: name.clone(), series, at, used: used(name) + used(&names::disk(name)) })
+        let bases = snapshots.filter_map(|(name, properties)| {
+            let series = properties.local(BASE)?.parse().ok();
+            let at = properties.number("createtxg")?;
+            Some(BackupBase {
+                name: name.clone(),
+                series,
+                transaction: at,
+                used: used(name) + used(&names::disk(name)),
+            })
         });
         Ok(bases.collect())
     }
 
-    async fn bases_of(&self, id: VolumeId) -> Result<Vec<Base>, Error> {
+    async fn list_volume_bases(&self, id: VolumeId) -> Result<Vec<BackupBase>, Error> {
         let lacks_bases = self.lacks_bases.try_lock().is_ok_and(|lacks| *lacks);
-        if lacks_bases { Ok(Vec::new()) } else { self.bases(&self.names.volume(id).name).await }
+        if lacks_bases { Ok(Vec::new()) } else { self.list_bases(&self.names.volume(id).name).await }
     }
 
     /// Returns the bytes that a volume's hidden bases use, which do not count as the volume's usage.
     pub(super) async fn used_by_bases(&self, id: VolumeId) -> Result<u64, Error> {
-        Ok(self.bases_of(id).await?.iter().filter(|base| names::is_hidden(&base.name)).map(|base| base.used).sum())
+        Ok(self
+            .list_volume_bases(id)
+            .await?
+            .iter()
+            .filter(|base| names::is_hidden(&base.name))
+            .map(|base| base.used)
+            .sum())
     }
 
     pub(super) async fn compare_with_base(
@@ -71,16 +82,18 @@ impl ZfsStore {
         series: VolumeId,
     ) -> Result<Option<ChangedBlocks>, Error> {
         let Some((object, size)) = self.disk_object(view).await? else { return Ok(None) };
-        let taken = self.find_snapshot(id, snapshot).await?;
-        let part = if view.device().is_some() { Part::Disk } else { Part::Volume };
-        let point = part.of(&taken.name());
+        let user_snapshot = self.find_snapshot(id, snapshot).await?;
+        let part = if view.device().is_some() { StreamPart::Disk } else { StreamPart::Volume };
+        let point = part.dataset_name(&user_snapshot.name());
         let to = self.zfs_guid(&point).await?;
-        let bases = self.bases(&taken.dataset).await?.into_iter();
-        let base = bases.filter(|base| base.series == Some(series) && base.at < taken.at).max_by_key(|base| base.at);
+        let bases = self.list_bases(&user_snapshot.dataset).await?.into_iter();
+        let base = bases
+            .filter(|base| base.series == Some(series) && base.transaction < user_snapshot.transaction)
+            .max_by_key(|base| base.transaction);
         let compare = async {
-            let Some(base) = base.map(|base| part.of(&base.name)) else { return Ok(None) };
+            let Some(base) = base.map(|base| part.dataset_name(&base.name)) else { return Ok(None) };
             let from = self.zfs_guid(&base).await?;
-            let touched = self.touched(&base, &point, Increment { from, to, object }).await?;
+            let touched = self.read_changed_pieces(&base, &point, Increment { from, to, object }).await?;
             // The map of the base matches only if its disk was the same object, and had the same size.
             Ok::<_, Error>(Some(([from, object, size], touched)))
         };
@@ -94,25 +107,25 @@ impl ZfsStore {
     /// The object number and the size of the disk in a view.
     async fn disk_object(&self, view: &TreeView) -> Result<Option<(u64, u64)>, Error> {
         let device = view.device().map(Path::to_owned);
-        let file = view.volume().join(disk::DISK);
-        let look = move || match device {
+        let file = view.volume().join(disk::DISK_FILE);
+        let inspect = move || match device {
             Some(device) => disk::length(&device).map(|size| Some((ZVOL_OBJECT, size))),
             None => match file.symlink_metadata() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 found => found.map(|found| found.is_file().then(|| (found.ino(), found.len()))),
             },
         };
-        spawn_blocking("look for disk", look).await?.map_err(|error| self.io("look for disk", error))
+        spawn_blocking("look for disk", inspect).await?.map_err(|error| self.io_error("look for disk", error))
     }
 
     /// Returns ZFS's own `guid` property of a snapshot.
     async fn zfs_guid(&self, snapshot: &str) -> Result<u64, Error> {
-        let found = self.zfs.get(snapshot, &["guid"]).await?.and_then(|found| found.bytes("guid"));
+        let found = self.zfs.get(snapshot, &["guid"]).await?.and_then(|found| found.number("guid"));
         found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
-    async fn touched(&self, base: &str, point: &str, increment: Increment) -> Result<Touched, Error> {
-        let failed = |error| self.zfs.failed("list changes", error);
+    async fn read_changed_pieces(&self, base: &str, point: &str, increment: Increment) -> Result<ChangedPieces, Error> {
+        let failed = |error| self.zfs.command_error("list changes", error);
         let mut running = self.zfs.runner.stream(argv::send_plain(base, point)).await.map_err(failed)?;
         let touched = match running.stdout.take() {
             Some(pipe) => increment.read(pipe).await,
@@ -120,18 +133,20 @@ impl ZfsStore {
         };
         match (touched, running.wait().await) {
             // A stream that is refused makes the command fail, too: report the cause.
-            (Err(error), _) if error.kind() == io::ErrorKind::InvalidData => Err(self.io("list changes", error)),
-            (touched, ended) => ended.map_err(failed).and(touched.map_err(|error| self.io("list changes", error))),
+            (Err(error), _) if error.kind() == io::ErrorKind::InvalidData => Err(self.io_error("list changes", error)),
+            (touched, ended) => {
+                ended.map_err(failed).and(touched.map_err(|error| self.io_error("list changes", error)))
+            }
         }
     }
 
-    pub(super) async fn replace_base(&self, taken: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
-        let name = taken.name();
+    pub(super) async fn replace_base(&self, snapshot: &UserSnapshot, series: VolumeId) -> Result<(), Error> {
+        let name = snapshot.name();
         let mut lacks_bases = self.lacks_bases.lock().await;
         *lacks_bases = false;
         self.zfs.run("keep base", argv::set(&name, (BASE, &series.to_string()))).await?;
         drop(lacks_bases);
-        for base in self.bases(&taken.dataset).await? {
+        for base in self.list_bases(&snapshot.dataset).await? {
             if base.series == Some(series) && base.name != name {
                 self.release_base(&base).await?;
             }
@@ -144,12 +159,12 @@ impl ZfsStore {
         if *lacks_bases {
             return Ok(());
         }
-        let is_wanted = |base: &Base| {
+        let is_wanted = |base: &BackupBase| {
             let dataset = base.name.split('@').next();
             let volume: Option<VolumeId> = dataset.and_then(|dataset| dataset.rsplit('/').next()?.parse().ok());
             volume.zip(base.series).is_some_and(|key| except.contains(&key))
         };
-        let all = self.bases(&self.names.directory("instances")).await?;
+        let all = self.list_bases(&self.names.directory("instances")).await?;
         for base in all.iter().filter(|base| !is_wanted(base)) {
             self.release_base(base).await?;
         }
@@ -161,7 +176,7 @@ impl ZfsStore {
         if total - used < total / MIN_FREE_DIVISOR
             && let Err(error) = self.release_other_bases(&BTreeSet::new()).await
         {
-            tracing::warn!(pool = self.zfs.place, %error, "cannot release the bases of backups");
+            tracing::warn!(pool = self.zfs.error_context, %error, "cannot release the bases of backups");
         }
     }
 
@@ -169,7 +184,7 @@ impl ZfsStore {
     /// space.
     pub(super) async fn release_bases_of(&self, id: VolumeId) {
         let release = async {
-            for base in self.bases_of(id).await? {
+            for base in self.list_volume_bases(id).await? {
                 self.release_base(&base).await?;
             }
             Ok::<_, Error>(())
@@ -179,12 +194,12 @@ impl ZfsStore {
         }
     }
 
-    async fn release_base(&self, base: &Base) -> Result<(), Error> {
+    async fn release_base(&self, base: &BackupBase) -> Result<(), Error> {
         if names::is_hidden(&base.name) && self.destroy_unless_cloned(&base.name).await? {
             return Ok(());
         }
         match self.zfs.try_run(argv::inherit(&base.name, BASE)).await {
-            Err(error) if !is_missing(&error) => Err(self.zfs.failed("release base", error)),
+            Err(error) if !is_missing(&error) => Err(self.zfs.command_error("release base", error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }

@@ -17,10 +17,10 @@ pub(super) struct UserSnapshot {
     pub(super) id: SnapshotId,
     pub(super) dataset: String,
     /// Creation time, as a transaction number of the pool.
-    pub(super) at: u64,
+    pub(super) transaction: u64,
     pub(super) used: u64,
     /// Whether this is the newest snapshot of the volume's current dataset.
-    pub(super) newest: bool,
+    pub(super) is_newest: bool,
     /// Whether the snapshot includes a zvol.
     pub(super) has_zvol: bool,
     /// Whether the snapshot is kept as a [backup base](super::bases) when it is removed.
@@ -45,59 +45,59 @@ pub(super) struct UnfinishedChange<'a> {
 
 impl UnfinishedChange<'_> {
     pub(super) fn finish(self) {
-        self.store.unfinished.lock().remove(&self.id);
+        self.store.unfinished_volumes.lock().remove(&self.id);
     }
 }
 
 impl ZfsStore {
     pub(super) fn begin_change(&self, id: VolumeId) -> UnfinishedChange<'_> {
-        self.unfinished.lock().insert(id);
+        self.unfinished_volumes.lock().insert(id);
         UnfinishedChange { store: self, id, _guard: None }
     }
 
     /// Like [`begin_change`](Self::begin_change), for a change that makes another dataset the volume.
     pub(super) async fn begin_exchange(&self, id: VolumeId) -> UnfinishedChange<'_> {
-        let lock = self.exchanging.lock().await;
+        let lock = self.exchange_lock.lock().await;
         UnfinishedChange { _guard: Some(lock), ..self.begin_change(id) }
     }
 
     /// Completes or reverts a change that an earlier call has left unfinished.
-    pub(super) async fn recover(&self, id: VolumeId) -> Result<(), Error> {
-        let is_unfinished = || self.unfinished.lock().contains(&id);
+    pub(super) async fn recover_unfinished_change(&self, id: VolumeId) -> Result<(), Error> {
+        let is_unfinished = || self.unfinished_volumes.lock().contains(&id);
         if !is_unfinished() {
             return Ok(());
         }
         // Wait for a running exchange: users may read files at any time, which must not revert a change in progress.
-        let _guard = self.exchanging.lock().await;
+        let _guard = self.exchange_lock.lock().await;
         if !is_unfinished() {
             return Ok(());
         }
-        let there = self.zfs.exists(&self.names.volume(id).name).await?;
-        let next = self.zfs.exists(&self.names.next(id).name).await?;
-        match (there, next) {
+        let has_volume = self.zfs.exists(&self.names.volume(id).name).await?;
+        let next = self.zfs.exists(&self.names.next_branch(id).name).await?;
+        match (has_volume, next) {
             // The old volume was moved away, and the new one has not taken its place yet.
-            (false, true) => self.promote_next(id).await?,
-            (true, true) => self.remove(&self.names.next(id)).await?,
+            (false, true) => self.promote_next_branch(id).await?,
+            (true, true) => self.remove(&self.names.next_branch(id)).await?,
             (true | false, false) => {}
         }
-        if there || next {
-            self.unfinished.lock().remove(&id);
+        if has_volume || next {
+            self.unfinished_volumes.lock().remove(&id);
         }
         Ok(())
     }
 
     /// Turns the next branch into the volume.
-    pub(super) async fn promote_next(&self, id: VolumeId) -> Result<(), Error> {
-        self.move_into_place(&self.names.next(id), &self.names.volume(id)).await
+    pub(super) async fn promote_next_branch(&self, id: VolumeId) -> Result<(), Error> {
+        self.move_into_place(&self.names.next_branch(id), &self.names.volume(id)).await
     }
 
-    /// Gives an unmounted dataset the name and the mount point of `place`, which must not exist.
-    pub(super) async fn move_into_place(&self, dataset: &Dataset, place: &Dataset) -> Result<(), Error> {
-        let mount = names::text(&place.mount);
+    /// Gives an unmounted dataset the name and the mount point of `target`, which must not exist.
+    pub(super) async fn move_into_place(&self, dataset: &Dataset, target: &Dataset) -> Result<(), Error> {
+        let mount = names::path_text(&target.mount);
         self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await?;
         // zfs-fuse may have mounted it.
         self.zfs.unmount_only(&dataset.name).await?;
-        self.zfs.rename("put volume into place", &dataset.name, &place.name).await
+        self.zfs.rename("put volume into place", &dataset.name, &target.name).await
     }
 
     /// Completes the restores of an earlier run. Only call this while no restore is running.
@@ -105,12 +105,12 @@ impl ZfsStore {
         for (id, number) in self.all_branches().await? {
             match number {
                 None => {
-                    self.unfinished.lock().insert(id);
-                    self.recover(id).await?;
+                    self.unfinished_volumes.lock().insert(id);
+                    self.recover_unfinished_change(id).await?;
                 }
                 // A failure only wastes space, so it does not keep the pool from opening.
                 Some(number) => {
-                    if let Err(error) = self.shrink(id, &self.names.branch(id, number)).await {
+                    if let Err(error) = self.shrink_branch(id, &self.names.branch(id, number)).await {
                         tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
                     }
                 }
@@ -130,11 +130,11 @@ impl ZfsStore {
     }
 
     /// Branches of a volume, newest first: each may be a clone of an earlier one.
-    pub(super) async fn branches(&self, id: VolumeId) -> Result<Vec<Dataset>, Error> {
+    pub(super) async fn list_branches(&self, id: VolumeId) -> Result<Vec<Dataset>, Error> {
         let own = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
         let dataset = |(_, number): (VolumeId, Option<u64>)| match number {
             Some(number) => self.names.branch(id, number),
-            None => self.names.next(id),
+            None => self.names.next_branch(id),
         };
         Ok(own.map(dataset).collect())
     }
@@ -150,66 +150,73 @@ impl ZfsStore {
         const PROPERTIES: [&str; 5] = ["createtxg", "used", EPOCH, GUID, BASE];
         let volume = self.names.volume(id).name;
         let mut all = self.zfs.get_all(&volume, &PROPERTIES).await?;
-        let at = |found: &Properties| found.bytes("createtxg").unwrap_or(0);
-        let last = all.iter().filter(|(name, _)| name.contains('@')).map(|(_, found)| at(found)).max();
+        let at = |properties: &Properties| properties.number("createtxg").unwrap_or(0);
+        let last = all.iter().filter(|(name, _)| name.contains('@')).map(|(_, properties)| at(properties)).max();
         all.extend(self.zfs.get_all(&self.names.directory("branches"), &PROPERTIES).await?);
         let branch = format!("{}/{id}.", self.names.directory("branches"));
-        let epoch = |dataset: &str| all.get(dataset).and_then(|found| found.local(EPOCH));
-        let mut taken: Vec<_> = all
+        let epoch = |dataset: &str| all.get(dataset).and_then(|properties| properties.local(EPOCH));
+        let mut snapshots: Vec<_> = all
             .iter()
-            .filter_map(|(name, found)| {
+            .filter_map(|(name, properties)| {
                 let dataset = name.split('@').next()?.to_owned();
-                let own = name.starts_with(&format!("{volume}@"));
-                let newest = own && Some(at(found)) == last;
+                let is_on_volume = name.starts_with(&format!("{volume}@"));
+                let newest = is_on_volume && Some(at(properties)) == last;
                 let disk = all.get(&names::disk(name));
-                let used: u64 = [Some(found), disk].into_iter().flatten().filter_map(|found| found.bytes("used")).sum();
+                let used: u64 = [Some(properties), disk]
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|properties| properties.number("used"))
+                    .sum();
                 // Branches with another epoch belong to a volume that replaces this one, or was replaced by it.
-                let valid = own || (name.starts_with(&branch) && epoch(&dataset) == epoch(&volume));
+                let valid = is_on_volume || (name.starts_with(&branch) && epoch(&dataset) == epoch(&volume));
                 let id = names::parse_user_snapshot(name)?;
                 if names::is_disk(name) {
                     return None;
                 }
-                let guid: Guid = found.local(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
+                let guid: Guid = properties.local(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
                 valid.then_some(UserSnapshot {
                     id,
                     dataset,
-                    at: at(found),
+                    transaction: at(properties),
                     used,
-                    newest,
+                    is_newest: newest,
                     has_zvol: disk.is_some(),
-                    is_base: own && found.local(BASE).is_some(),
+                    is_base: is_on_volume && properties.local(BASE).is_some(),
                     guid,
                 })
             })
             .collect();
-        taken.sort_by_key(|taken| (taken.at, taken.id));
-        Ok(taken)
+        snapshots.sort_by_key(|snapshots| (snapshots.transaction, snapshots.id));
+        Ok(snapshots)
     }
 
     pub(super) async fn find_snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<UserSnapshot, Error> {
         let found = self.user_snapshots(id).await?.into_iter().find(|taken| taken.id == snapshot);
-        found.ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id} in {}", self.zfs.place)))
+        found.ok_or_else(|| {
+            Error::not_found(format!("snapshot {snapshot} of volume {id} in {}", self.zfs.error_context))
+        })
     }
 
     /// Removes the volume's dataset and its branches. Those that clones of other volumes need are moved to `deleted`;
     /// returns whether there were any, for a sweep to remove later.
     pub(super) async fn remove_datasets(&self, id: VolumeId) -> Result<bool, Error> {
         let volume = self.names.volume(id);
-        let mut left = false;
+        let mut has_deferred = false;
         self.zfs.unmount(&volume).await?;
-        let branches = self.branches(id).await?;
-        let (next, old): (Vec<_>, Vec<_>) = branches.into_iter().partition(|branch| *branch == self.names.next(id));
+        let branches = self.list_branches(id).await?;
+        let (next, old): (Vec<_>, Vec<_>) =
+            branches.into_iter().partition(|branch| *branch == self.names.next_branch(id));
         for dataset in &next {
             self.zfs.unmount(dataset).await?;
         }
         for dataset in next.iter().chain([&volume]).chain(&old) {
-            left |= self.discard(dataset).await?;
+            has_deferred |= self.destroy_or_defer(dataset).await?;
         }
-        Ok(left)
+        Ok(has_deferred)
     }
 
     /// Destroys one dataset, or moves it to `deleted` if it has clones.
-    async fn discard(&self, dataset: &Dataset) -> Result<bool, Error> {
+    async fn destroy_or_defer(&self, dataset: &Dataset) -> Result<bool, Error> {
         match self.zfs.try_destroy(&dataset.name).await {
             Ok(()) => Ok(false),
             Err(error) if is_missing(&error) => Ok(false),
@@ -218,27 +225,27 @@ impl ZfsStore {
                 self.zfs.rename("move volume to deleted", &dataset.name, &self.names.new_deleted()).await?;
                 Ok(true)
             }
-            Err(error) => Err(self.zfs.failed("destroy", error)),
+            Err(error) => Err(self.zfs.command_error("destroy", error)),
         }
     }
 
     /// Removes everything that was only needed by clones which no longer exist: deleted images and volumes, branches
     /// without snapshots, hidden snapshots. Branches without a volume of their epoch are removed too: a copy that
     /// failed has left them, or a volume that was replaced.
-    pub(super) async fn sweep(&self) -> Result<(), Error> {
-        let _writing = self.origins.write().await;
+    pub(super) async fn collect_garbage(&self) -> Result<(), Error> {
+        let _writing = self.origins_lock.write().await;
         loop {
             let mut all = self.zfs.get_all(&self.names.root, &["origin", EPOCH, BASE]).await?;
             // Ignore zvols, which are cloned and destroyed together with their volumes.
             all.retain(|name, _| !names::is_disk(name));
-            let gone = Garbage::of(&all, &self.names.root);
-            if gone.datasets.is_empty() && gone.snapshots.is_empty() {
+            let garbage = Garbage::find(&all, &self.names.root);
+            if garbage.datasets.is_empty() && garbage.snapshots.is_empty() {
                 return Ok(());
             }
-            for snapshot in &gone.snapshots {
+            for snapshot in &garbage.snapshots {
                 self.zfs.destroy("destroy hidden snapshot", snapshot).await?;
             }
-            for dataset in &gone.datasets {
+            for dataset in &garbage.datasets {
                 self.zfs.destroy("destroy deleted dataset", dataset).await?;
             }
         }
@@ -258,7 +265,7 @@ struct Garbage {
 }
 
 impl Garbage {
-    fn of(all: &BTreeMap<String, Properties>, root: &str) -> Self {
+    fn find(all: &BTreeMap<String, Properties>, root: &str) -> Self {
         let origins: BTreeSet<&str> = all.values().filter_map(|found| found.get("origin")).collect();
         let cloned: BTreeSet<&str> = origins.iter().filter_map(|origin| origin.split('@').next()).collect();
         let with_snapshots: BTreeSet<&str> = all
@@ -286,12 +293,13 @@ impl Garbage {
             .map(|(name, _)| name);
         let datasets: Vec<_> = aside.chain(branches).filter(|name| !cloned.contains(name.as_str())).collect();
         let hidden = |name: &&String| {
-            let within = name.split('@').next().unwrap_or(name);
-            let aside = within.starts_with(&format!("{deleted}/")) && !name.ends_with(&names::snapshot(""));
+            let parent_dataset = name.split('@').next().unwrap_or(name);
+            let aside =
+                parent_dataset.starts_with(&format!("{deleted}/")) && !name.ends_with(&names::image_snapshot(""));
             let cloned = origins.contains(name.as_str());
-            let going = datasets.iter().any(|dataset| dataset == within);
+            let is_in_garbage = datasets.iter().any(|dataset| dataset == parent_dataset);
             let is_base = name.starts_with(&format!("{root}/instances/")) && all[*name].local(BASE).is_some();
-            name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !going && !is_base
+            name.contains('@') && (names::is_hidden(name) || aside) && !cloned && !is_in_garbage && !is_base
         };
         let snapshots = all.keys().filter(hidden).cloned().collect();
         Garbage { datasets, snapshots }
@@ -310,7 +318,7 @@ mod tests {
         let line = |(name, origin): &(&str, &str)| format!("{name}\torigin\t{origin}\t-\n");
         let text: String = datasets.iter().map(line).collect();
         let text = text.replace("SNAP", &format!("snap-{C}")).replace('A', A).replace('B', B);
-        let found = Garbage::of(&parse::properties(&text).unwrap(), "p");
+        let found = Garbage::find(&parse::properties(&text).unwrap(), "p");
         found.datasets.into_iter().chain(found.snapshots).map(|name| name.replace(A, "A").replace(C, "c")).collect()
     }
 
@@ -338,7 +346,7 @@ mod tests {
             let text: String = [old].iter().chain(&branches).chain(next).copied().map(line).collect();
             let snapshots = ["p/branches/A.1@SNAP", "p/branches/A.2@SNAP"].map(|name| line((name, "-")));
             let text = (text + &snapshots.concat()).replace("SNAP", &format!("snap-{C}")).replace('A', A);
-            Garbage::of(&parse::properties(&text).unwrap(), "p").datasets
+            Garbage::find(&parse::properties(&text).unwrap(), "p").datasets
         };
         assert!(found(&[("p/branches/A.next", "2")]).is_empty(), "it is about to replace the volume");
         assert_eq!(found(&[]), [format!("p/branches/{A}.2")], "it never came");

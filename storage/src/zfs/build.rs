@@ -7,110 +7,128 @@ use basalt_model::SnapshotId;
 use basalt_runtime::spawn_blocking;
 
 use super::branches::UserSnapshot;
-use super::cut::Cut;
+use super::cut::Interruption;
 use super::names::{self, Dataset, GUID};
-use super::place::Place;
+use super::place::Destination;
 use super::quotas::Quotas;
 use super::snapshots::Lease;
 use super::{ZfsStore, argv};
 use crate::confined::Tree;
 use crate::dir::make_empty;
-use crate::{Accounting, Attached, Build, Built, Content, Error, Guid, NewVolume, disk, shift};
+use crate::{Accounting, Attached, Build, BuildStart, Content, Error, Guid, NewVolume, disk, shift};
 
 /// Names the origin of a volume that is made from other content, in errors.
-pub(super) const ORIGIN: &str = "the volume's origin";
+pub(super) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 /// A volume under construction.
 #[derive(Debug)]
 pub(super) struct ZfsBuild {
     pub(super) store: ZfsStore,
-    pub(super) to: NewVolume,
+    pub(super) new_volume: NewVolume,
     pub(super) dataset: Dataset,
     /// For a refresh of an existing volume: the snapshot that the build starts from.
     pub(super) base: Option<UserSnapshot>,
     /// Whether the dataset exists.
-    pub(super) begun: bool,
+    pub(super) has_dataset: bool,
     /// Whether the volume's disk will be a zvol.
     pub(super) makes_zvol: bool,
     /// Whether the size limit is already set on the dataset.
     pub(super) is_limited: bool,
     /// Where the last native stream was interrupted, if it was.
-    pub(super) cut: Option<Cut>,
+    pub(super) interruption: Option<Interruption>,
     /// Destroys the dataset on drop, unless it has become the volume.
     pub(super) lease: Lease,
 }
 
 impl ZfsStore {
-    pub(super) async fn begin_build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
-        match self.prepare_build(to, base).await? {
-            Prepared::Already(attached) => Ok(Built::Already(attached)),
-            Prepared::New(mut build) => {
-                build.begin().await?;
-                Ok(Built::New(build))
+    pub(super) async fn begin_build(
+        &self,
+        new_volume: &NewVolume,
+        base: Option<SnapshotId>,
+    ) -> Result<BuildStart, Error> {
+        match self.prepare_build(new_volume, base).await? {
+            PreparedBuild::Already(attached) => Ok(BuildStart::Already(attached)),
+            PreparedBuild::New(mut build) => {
+                build.ensure_dataset().await?;
+                Ok(BuildStart::New(build))
             }
         }
     }
 
     /// Makes sure that the volume may be built. Its dataset does not exist yet, unless the volume follows another one.
-    pub(super) async fn prepare_build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Prepared, Error> {
+    pub(super) async fn prepare_build(
+        &self,
+        new_volume: &NewVolume,
+        base: Option<SnapshotId>,
+    ) -> Result<PreparedBuild, Error> {
         self.destroy_released_views().await;
         let base = match base {
             Some(base) => {
-                let found = self.require(to.id).await?.epoch;
-                if found != to.epoch {
-                    return Err(Error::Epoch { id: to.id, found, wanted: to.epoch });
+                let found = self.require_volume(new_volume.id).await?.epoch;
+                if found != new_volume.epoch {
+                    return Err(Error::Epoch { id: new_volume.id, found, wanted: new_volume.epoch });
                 }
-                Some(self.find_snapshot(to.id, base).await?)
+                Some(self.find_snapshot(new_volume.id, base).await?)
             }
-            None => match self.place(to).await? {
-                Place::Taken(attached) => return Ok(Prepared::Already(attached)),
-                Place::Free(_) => None,
+            None => match self.prepare_destination(new_volume).await? {
+                Destination::Taken(attached) => return Ok(PreparedBuild::Already(attached)),
+                Destination::Free(_) => None,
             },
         };
         let dataset = self.names.new_view();
         let lease = self.lease(dataset.clone());
         // A disk that is a file stays one.
-        let makes_zvol = self.makes_zvol(to.content) && base.as_ref().is_none_or(|base| base.has_zvol);
+        let makes_zvol = self.makes_zvol(new_volume.content) && base.as_ref().is_none_or(|base| base.has_zvol);
         let store = self.clone();
-        let mut to = *to;
+        let mut new_volume = *new_volume;
         let begun = false;
         let is_limited = true;
         let cut = None;
         // A refreshed volume keeps its existing reservation.
-        to.accounting.reserves &= base.is_none();
-        let build = ZfsBuild { store, to, dataset, base, begun, makes_zvol, is_limited, cut, lease };
-        Ok(Prepared::New(Box::new(build).follow().await?))
+        new_volume.accounting.reserves_space &= base.is_none();
+        let build = ZfsBuild {
+            store,
+            new_volume,
+            dataset,
+            base,
+            has_dataset: begun,
+            makes_zvol,
+            is_limited,
+            interruption: cut,
+            lease,
+        };
+        Ok(PreparedBuild::New(Box::new(build).in_place_if_replica().await?))
     }
 }
 
 /// See [`ZfsStore::prepare_build`].
-pub(super) enum Prepared {
+pub(super) enum PreparedBuild {
     Already(Attached),
     New(Box<ZfsBuild>),
 }
 
 impl ZfsBuild {
     /// Makes the dataset unless it exists: empty, or a clone of the base.
-    async fn begin(&mut self) -> Result<(), Error> {
-        if self.begun {
+    async fn ensure_dataset(&mut self) -> Result<(), Error> {
+        if self.has_dataset {
             return Ok(());
         }
         match self.base.clone() {
             Some(base) => self.clone_base(&base).await?,
-            None => self.store.create(&self.to, &self.dataset).await?,
+            None => self.store.create_empty(&self.new_volume, &self.dataset).await?,
         }
-        self.begun = true;
+        self.has_dataset = true;
         Ok(())
     }
 
     async fn clone_base(&self, base: &UserSnapshot) -> Result<(), Error> {
         let zfs = &self.store.zfs;
-        let stamps = self.store.stamps(&self.to);
+        let stamps = self.store.new_stamps(&self.new_volume);
         let base = base.name();
         let properties = stamps.properties();
-        let reading = self.store.origins.read().await;
+        let reading = self.store.origins_lock.read().await;
         if let Err(error) = zfs.try_run(argv::clone(&base, &self.dataset, &properties)).await {
-            return Err(zfs.clone_failed(error, &base, &properties).await);
+            return Err(zfs.clone_error(error, &base, &properties).await);
         }
         if self.makes_zvol {
             self.store.clone_zvol(&base, &self.dataset.name).await?;
@@ -122,7 +140,7 @@ impl ZfsBuild {
     /// Refuses a snapshot id that the volume or the build already has.
     pub(super) async fn check_snapshot_unused(&self, id: SnapshotId) -> Result<(), Error> {
         let name = names::user_snapshot(&self.dataset.name, id);
-        let taken = if self.base.is_some() { self.store.user_snapshots(self.to.id).await? } else { Vec::new() };
+        let taken = if self.base.is_some() { self.store.user_snapshots(self.new_volume.id).await? } else { Vec::new() };
         if taken.iter().any(|taken| taken.id == id) || self.store.zfs.exists(&name).await? {
             Err(Error::invalid(format!("snapshot {id}"), "exists already"))
         } else {
@@ -134,43 +152,46 @@ impl ZfsBuild {
     async fn validate_state(&self) -> Result<(), Error> {
         self.store.zfs.mount(&self.dataset).await?;
         let directory = self.dataset.mount.clone();
-        spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN)).await??;
+        spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN_IN_ERRORS)).await??;
         if self.makes_zvol {
-            self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?;
+            self.store.move_to_zvol(&self.dataset, None, self.new_volume.block_size).await?;
         }
         if !self.store.has_zvol(&self.dataset).await? {
-            let content = self.to.content;
+            let content = self.new_volume.content;
             let directory = self.dataset.mount.clone();
-            return spawn_blocking("check state", move || disk::check(&directory, content, ORIGIN)).await?.map(drop);
+            return spawn_blocking("check state", move || disk::check_directory(&directory, content, ORIGIN_IN_ERRORS))
+                .await?
+                .map(drop);
         }
-        disk::check_content(Content::Block, self.to.content, ORIGIN)
+        disk::check_content(Content::Block, self.new_volume.content, ORIGIN_IN_ERRORS)
     }
 
     /// Makes the complete dataset the volume.
     async fn install(&mut self) -> Result<Attached, Error> {
-        self.begin().await?;
+        self.ensure_dataset().await?;
         self.validate_state().await?;
         let store = &self.store;
-        let to = &self.to;
-        store.fit(&self.dataset, to, 0, ORIGIN).await?;
-        if !self.is_limited && to.content == Content::Files {
-            let limits = Quotas::of_files(to.size, Accounting { reserves: false, ..to.accounting });
+        let new_volume = &self.new_volume;
+        store.check_and_resize(&self.dataset, new_volume, 0, ORIGIN_IN_ERRORS).await?;
+        if !self.is_limited && new_volume.content == Content::Files {
+            let limits =
+                Quotas::of_files(new_volume.size, Accounting { reserves_space: false, ..new_volume.accounting });
             store.set_quotas(&self.dataset.name, Quotas::default(), limits).await?;
         }
         store.sync(&self.dataset).await?;
-        store.complete(to, &self.dataset).await?;
-        store.release(&self.dataset).await?;
+        store.mark_complete(new_volume, &self.dataset).await?;
+        store.unmount_when_idle(&self.dataset).await?;
         if self.base.is_some() {
-            store.refresh(to.id, &self.dataset).await?;
-            self.lease.end();
-            return store.attach(&store.names.volume(to.id)).await;
+            store.refresh(new_volume.id, &self.dataset).await?;
+            self.lease.keep_dataset();
+            return store.attach(&store.names.volume(new_volume.id)).await;
         }
-        match store.place(to).await? {
-            Place::Taken(attached) => Ok(attached),
-            Place::Free(place) => {
-                store.move_into_place(&self.dataset, &place).await?;
-                self.lease.end();
-                store.put(to, &place).await
+        match store.prepare_destination(new_volume).await? {
+            Destination::Taken(attached) => Ok(attached),
+            Destination::Free(target) => {
+                store.move_into_place(&self.dataset, &target).await?;
+                self.lease.keep_dataset();
+                store.activate(new_volume, &target).await
             }
         }
     }
@@ -178,20 +199,20 @@ impl ZfsBuild {
 
 #[async_trait]
 impl Build for ZfsBuild {
-    async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
-        self.begin().await?;
+    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+        self.ensure_dataset().await?;
         self.store.zfs.mount(&self.dataset).await?;
-        let to = self.to;
+        let new_volume = self.new_volume;
         let directory = self.dataset.mount.clone();
-        let place = self.store.zfs.place.clone();
+        let error_context = self.store.zfs.error_context.clone();
         let begin = move || -> Result<(), Error> {
             if keep {
-                disk::refuse_links(&directory, ORIGIN)?;
+                disk::refuse_links(&directory, ORIGIN_IN_ERRORS)?;
             } else {
                 let emptied = Tree::open(&directory)
-                    .and_then(|tree| tree.forced().clear())
-                    .and_then(|()| make_empty(&directory, &to));
-                emptied.map_err(|error| Error::io(place, "make empty state", error))?;
+                    .and_then(|tree| tree.clearing_protection().clear())
+                    .and_then(|()| make_empty(&directory, &new_volume));
+                emptied.map_err(|error| Error::io(error_context, "make empty state", error))?;
             }
             disk::set_size(&directory, size)
         };
@@ -203,7 +224,7 @@ impl Build for ZfsBuild {
             if self.store.has_zvol(&self.dataset).await? {
                 self.store.set_zvol_size(&self.dataset, size).await?
             } else {
-                self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?
+                self.store.move_to_zvol(&self.dataset, None, self.new_volume.block_size).await?
             }
         }
         let attached = self.store.attach(&self.dataset).await?;
@@ -214,7 +235,7 @@ impl Build for ZfsBuild {
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
-        self.begin().await?;
+        self.ensure_dataset().await?;
         self.check_snapshot_unused(id).await?;
         self.validate_state().await?;
         self.store.sync(&self.dataset).await?;

@@ -5,31 +5,31 @@ use basalt_model::SnapshotId;
 
 /// A stream that was cut off while this part of snapshot `point` was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Cut {
+pub(super) struct Interruption {
     pub(super) point: SnapshotId,
-    pub(super) part: Part,
+    pub(super) part: StreamPart,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum StreamPart {
     Volume,
     Disk,
 }
 
-impl Part {
+impl StreamPart {
     /// The prefix of resume tokens for this part.
-    pub(super) fn letter(self) -> char {
+    pub(super) fn token_prefix(self) -> char {
         match self {
-            Part::Volume => 'v',
-            Part::Disk => 'd',
+            StreamPart::Volume => 'v',
+            StreamPart::Disk => 'd',
         }
     }
 
     /// The dataset or snapshot that has this part of a volume.
-    pub(super) fn of(self, name: &str) -> String {
+    pub(super) fn dataset_name(self, name: &str) -> String {
         match self {
-            Part::Volume => name.to_owned(),
-            Part::Disk => names::disk(name),
+            StreamPart::Volume => name.to_owned(),
+            StreamPart::Disk => names::disk(name),
         }
     }
 }

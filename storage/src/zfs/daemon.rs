@@ -15,7 +15,7 @@ use crate::Error;
 
 const DAEMON: &str = "zfs-fuse";
 const PID_FILE: &str = "/run/zfs-fuse.pid";
-const LOCK: &str = "/run/basalt-zfs-fuse.lock";
+const LOCK_FILE: &str = "/run/basalt-zfs-fuse.lock";
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Held while a command of zfs-fuse runs. The daemon notifies its threads of a new mount through a pipe, in two writes.
@@ -27,7 +27,7 @@ pub(super) struct Lock(#[allow(dead_code, reason = "the lock ends when this is d
 /// Waits until no other command on this host holds the lock exclusively, or at all if `exclusive` is set.
 pub(super) async fn lock(exclusive: bool) -> io::Result<Lock> {
     let lock = move || {
-        let file = File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(LOCK)?;
+        let file = File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(LOCK_FILE)?;
         rustix::fs::flock(&file, if exclusive { FlockOperation::LockExclusive } else { FlockOperation::LockShared })?;
         Ok(Lock(file))
     };
@@ -65,18 +65,22 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 
 /// Ensures that ZFS answers, and starts zfs-fuse if that is the implementation. Several agents may do so at once: the
 /// daemon takes a lock, the losers exit, and all retry until one answers.
-pub(super) async fn ensure(runner: &dyn CommandRunner, flavour: Flavour, place: &str) -> Result<(), Error> {
-    let first = match runner.run(argv::ping()).await {
+pub(super) async fn ensure_running(
+    runner: &dyn CommandRunner,
+    flavour: Flavour,
+    error_context: &str,
+) -> Result<(), Error> {
+    let first_error = match runner.run(argv::ping()).await {
         Ok(_) => return Ok(()),
-        Err(error @ ExecError::NotFound { .. }) => return Err(Error::exec(place, "look for ZFS", error)),
+        Err(error @ ExecError::NotFound { .. }) => return Err(Error::exec(error_context, "look for ZFS", error)),
         Err(error) => error,
     };
     if flavour == Flavour::Kernel {
-        return Err(Error::exec(place, "look for ZFS", first));
+        return Err(Error::exec(error_context, "look for ZFS", first_error));
     }
     tracing::info!("starting {DAEMON}");
-    remove_stale(Path::new(PID_FILE))
-        .map_err(|error| Error::io(place, "remove the pid file of a dead zfs-fuse", error))?;
+    remove_stale_pid_file(Path::new(PID_FILE))
+        .map_err(|error| Error::io(error_context, "remove the pid file of a dead zfs-fuse", error))?;
     let started =
         runner.run(Invocation::new(DAEMON).args(["--no-kstat-mount", "-p", PID_FILE]).deadline(START_TIMEOUT)).await;
     let since = Instant::now();
@@ -86,14 +90,14 @@ pub(super) async fn ensure(runner: &dyn CommandRunner, flavour: Flavour, place: 
             Err(_) if since.elapsed() < START_TIMEOUT => tokio::time::sleep(Duration::from_millis(100)).await,
             Err(error) => {
                 let error = started.err().unwrap_or(error);
-                return Err(Error::exec(place, format!("start {DAEMON}"), error));
+                return Err(Error::exec(error_context, format!("start {DAEMON}"), error));
             }
         }
     }
 }
 
 /// Removes the pid file of a daemon that was killed. Otherwise the next daemon would silently refuse to start.
-fn remove_stale(pid_file: &Path) -> io::Result<()> {
+fn remove_stale_pid_file(pid_file: &Path) -> io::Result<()> {
     let Ok(pid) = fs::read_to_string(pid_file) else { return Ok(()) };
     let name = fs::read_to_string(format!("/proc/{}/comm", pid.trim())).unwrap_or_default();
     if name.trim() == DAEMON {
@@ -115,18 +119,18 @@ mod tests {
     fn pid_files_of_dead_daemons_are_removed() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("pid");
-        remove_stale(&file).unwrap();
+        remove_stale_pid_file(&file).unwrap();
         // Ids of processes stay below 2^22.
         for stale in ["4194304\n".to_owned(), std::process::id().to_string(), String::new()] {
             std::fs::write(&file, &stale).unwrap();
-            remove_stale(&file).unwrap();
+            remove_stale_pid_file(&file).unwrap();
             assert!(!file.exists(), "{stale:?}");
         }
         let program = directory.path().join(DAEMON);
         std::fs::copy("/bin/sleep", &program).unwrap();
         let mut daemon = std::process::Command::new(&program).arg("60").spawn().unwrap();
         std::fs::write(&file, daemon.id().to_string()).unwrap();
-        remove_stale(&file).unwrap();
+        remove_stale_pid_file(&file).unwrap();
         let kept = file.exists();
         daemon.kill().unwrap();
         daemon.wait().unwrap();

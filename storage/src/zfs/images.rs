@@ -13,44 +13,44 @@ use crate::{Content, Error, Images, Progress};
 
 #[async_trait]
 impl Images for ZfsStore {
-    async fn has(&self, fp: &Fingerprint) -> Result<bool, Error> {
-        self.zfs.exists(&self.names.image(fp).snapshot()).await
+    async fn has(&self, fingerprint: &Fingerprint) -> Result<bool, Error> {
+        self.zfs.exists(&self.names.image(fingerprint).image_snapshot()).await
     }
 
-    async fn ensure(&self, fp: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
-        let _guard = self.unpacking.lock().await;
-        if self.has(fp).await? {
+    async fn ensure(&self, fingerprint: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
+        let _guard = self.unpack_lock.lock().await;
+        if self.has(fingerprint).await? {
             return Ok(());
         }
-        let image = self.names.image(fp);
-        let deleted = self.names.deleted(fp);
+        let image = self.names.image(fingerprint);
+        let deleted = self.names.deleted_image(fingerprint);
         self.remove(&image).await?;
-        if self.zfs.exists(&names::snapshot(&deleted)).await? {
-            let _writing = self.origins.write().await;
+        if self.zfs.exists(&names::image_snapshot(&deleted)).await? {
+            let _writing = self.origins_lock.write().await;
             return self.zfs.rename("restore deleted image", &deleted, &image.name).await;
         }
-        let made = self.unpack_image(fp, files, progress).await;
-        if made.is_err()
+        let unpacked = self.unpack_image(fingerprint, files, progress).await;
+        if unpacked.is_err()
             && let Err(error) = self.remove(&image).await
         {
             // The first error is returned; leftovers are removed when the pool is opened or the image is requested
             // again.
-            tracing::warn!(image = %fp, %error, "cannot remove an incomplete image");
+            tracing::warn!(image = %fingerprint, %error, "cannot remove an incomplete image");
         }
-        made
+        unpacked
     }
 
-    async fn destroy(&self, fp: &Fingerprint) -> Result<(), Error> {
-        let _guard = self.unpacking.lock().await;
-        let _writing = self.origins.write().await;
-        let image = self.names.image(fp);
+    async fn destroy(&self, fingerprint: &Fingerprint) -> Result<(), Error> {
+        let _guard = self.unpack_lock.lock().await;
+        let _writing = self.origins_lock.write().await;
+        let image = self.names.image(fingerprint);
         if !self.zfs.exists(&image.name).await? {
             return Ok(());
         }
         let all = self.zfs.get_all(&self.names.root, &["origin"]).await?;
-        let snapshot = image.snapshot();
+        let snapshot = image.image_snapshot();
         if all.values().any(|found| found.get("origin") == Some(&snapshot)) {
-            return self.zfs.rename("move image to deleted", &image.name, &self.names.deleted(fp)).await;
+            return self.zfs.rename("move image to deleted", &image.name, &self.names.deleted_image(fingerprint)).await;
         }
         self.remove(&image).await
     }
@@ -58,9 +58,9 @@ impl Images for ZfsStore {
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
         let directory = self.names.directory("images");
         let all = self.zfs.get_all(&directory, &["used"]).await?;
-        let whole = parse::children(&all, &directory)
-            .filter(|(name, _)| all.contains_key(&names::snapshot(&format!("{directory}/{name}"))));
-        Ok(whole.filter_map(|(name, _)| Fingerprint::new(name).ok()).collect())
+        let complete = parse::children(&all, &directory)
+            .filter(|(name, _)| all.contains_key(&names::image_snapshot(&format!("{directory}/{name}"))));
+        Ok(complete.filter_map(|(name, _)| Fingerprint::new(name).ok()).collect())
     }
 }
 
@@ -68,41 +68,49 @@ impl ZfsStore {
     /// Creates a volume's dataset as a clone of an image.
     pub(super) async fn clone_image(
         &self,
-        fp: &Fingerprint,
+        fingerprint: &Fingerprint,
         dataset: &Dataset,
         properties: &[argv::Property<'_>],
         content: Content,
     ) -> Result<(), Error> {
-        let _reading = self.origins.read().await;
-        let snapshot = self.names.image(fp).snapshot();
+        let _reading = self.origins_lock.read().await;
+        let snapshot = self.names.image(fingerprint).image_snapshot();
         match self.zfs.try_run(argv::clone(&snapshot, dataset, properties)).await {
-            Err(error) if is_missing(&error) => Err(Error::not_found(format!("image {fp} in {}", self.zfs.place))),
-            Err(error) => Err(self.zfs.clone_failed(error, &snapshot, properties).await),
+            Err(error) if is_missing(&error) => {
+                Err(Error::not_found(format!("image {fingerprint} in {}", self.zfs.error_context)))
+            }
+            Err(error) => Err(self.zfs.clone_error(error, &snapshot, properties).await),
             Ok(()) if content == Content::Block => self.clone_zvol(&snapshot, &dataset.name).await,
             Ok(()) => Ok(()),
         }
     }
 
-    async fn unpack_image(&self, fp: &Fingerprint, files: &ImageFiles, progress: &Progress) -> Result<(), Error> {
-        let image = self.names.image(fp);
+    async fn unpack_image(
+        &self,
+        fingerprint: &Fingerprint,
+        files: &ImageFiles,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let image = self.names.image(fingerprint);
         self.zfs.run("create image", argv::create(&image, &[])).await?;
         self.zfs.mount(&image).await?;
         let mount = image.mount.clone();
         let prepared = spawn_blocking("prepare image", move || make_private(&mount)).await?;
-        prepared.map_err(|error| self.io("prepare image", error))?;
+        prepared.map_err(|error| self.io_error("prepare image", error))?;
         // Use the pool's space: a dataset reports little more than the free space as its size, so its reserve would
         // shrink as the pool fills.
-        let limits = Limits { bytes: crate::Volumes::space(self).await?.spare(), ..Limits::default() };
-        let job = image::Job { place: &self.zfs.place, files, into: &image.mount, limits, progress };
+        let limits = Limits { bytes: crate::Volumes::space(self).await?.spare_bytes(), ..Limits::default() };
+        let job =
+            image::UnpackJob { error_context: &self.zfs.error_context, files, target: &image.mount, limits, progress };
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
             self.move_to_zvol(&image, None, None).await?;
         }
         self.sync(&image).await?;
         // ZFS counts data only once it is on disk.
-        crate::Volumes::space(self).await?.check(&self.zfs.place, 0)?;
+        crate::Volumes::space(self).await?.check_reserve(&self.zfs.error_context, 0)?;
         self.zfs.unmount(&image).await?;
-        self.zfs.run("snapshot image", argv::snapshot(&image.snapshot())).await
+        self.zfs.run("snapshot image", argv::snapshot(&image.image_snapshot())).await
     }
 
     /// Removes images that a crash left incomplete. Only call this while no image is being unpacked.
@@ -112,7 +120,7 @@ impl ZfsStore {
         for (name, _) in parse::children(&all, &directory) {
             let dataset =
                 Dataset { name: format!("{directory}/{name}"), mount: self.names.mounts.join("images").join(name) };
-            if !all.contains_key(&dataset.snapshot()) {
+            if !all.contains_key(&dataset.image_snapshot()) {
                 tracing::info!(dataset = dataset.name, "removing an incomplete image");
                 self.remove(&dataset).await?;
             }

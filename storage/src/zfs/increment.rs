@@ -8,16 +8,16 @@ use std::io;
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 
-use crate::changed_blocks::Touched;
+use crate::changed_blocks::ChangedPieces;
 
-const RECORD: usize = 312;
+const RECORD_BYTES: usize = 312;
 const MAGIC: u64 = 0x2_f5ba_cbac;
 /// The version of a stream of one snapshot.
-const SINGLE: u64 = 1;
+const SINGLE_STREAM_VERSION: u64 = 1;
 /// Features that only concern attributes: spill blocks and large dnodes. They follow the two bits of the version.
-const FEATURES: u64 = ((1 << 2) | (1 << 23)) << 2;
+const KNOWN_FEATURES: u64 = ((1 << 2) | (1 << 23)) << 2;
 /// Flags that say that a stream is complete: it has all records of freed ranges, and marks spill blocks.
-const FLAGS: u32 = (1 << 2) | (1 << 3);
+const KNOWN_FLAGS: u32 = (1 << 2) | (1 << 3);
 
 /// Kinds of records.
 const BEGIN: u32 = 0;
@@ -28,14 +28,14 @@ const FREE: u32 = 4;
 const END: u32 = 5;
 const SPILL: u32 = 7;
 
-struct Record([u8; RECORD]);
+struct Record([u8; RECORD_BYTES]);
 
 impl Record {
-    fn u32(&self, at: usize) -> u32 {
+    fn u32_at(&self, at: usize) -> u32 {
         u32::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
     }
 
-    fn u64(&self, at: usize) -> u64 {
+    fn u64_at(&self, at: usize) -> u64 {
         u64::from_ne_bytes(std::array::from_fn(|byte| self.0[at + byte]))
     }
 }
@@ -50,67 +50,71 @@ pub(super) struct Increment {
 
 impl Increment {
     /// Reads a stream to its end.
-    pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<Touched> {
+    pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<ChangedPieces> {
         let mut input = BufReader::with_capacity(256 << 10, input);
-        let mut record = Record([0; RECORD]);
-        let mut touched = Touched::default();
+        let mut record = Record([0; RECORD_BYTES]);
+        let mut touched = ChangedPieces::default();
         input.read_exact(&mut record.0).await?;
-        self.begin(&record)?;
-        while record.u32(0) != END {
+        self.check_begin_record(&record)?;
+        while record.u32_at(0) != END {
             input.read_exact(&mut record.0).await?;
             let data = self.apply(&record, &mut touched)?;
             // If the data ends early, the next record is missing.
             tokio::io::copy_buf(&mut (&mut input).take(data), &mut tokio::io::sink()).await?;
         }
-        if input.fill_buf().await?.is_empty() { Ok(touched) } else { Err(refused("continues after its end")) }
+        if input.fill_buf().await?.is_empty() {
+            Ok(touched)
+        } else {
+            Err(invalid_stream_error("continues after its end"))
+        }
     }
 
-    fn begin(self, record: &Record) -> io::Result<()> {
-        let version = record.u64(16);
-        let flags = record.u32(36);
-        if (record.u32(0), record.u32(4), record.u64(8)) != (BEGIN, 0, MAGIC) {
-            Err(refused("has an unknown header"))
-        } else if version & !FEATURES != SINGLE || flags & !FLAGS != 0 {
-            Err(refused(&format!("has unknown features ({version:#x}) or flags ({flags:#x})")))
-        } else if (record.u64(40), record.u64(48)) == (self.to, self.from) {
+    fn check_begin_record(self, record: &Record) -> io::Result<()> {
+        let version = record.u64_at(16);
+        let flags = record.u32_at(36);
+        if (record.u32_at(0), record.u32_at(4), record.u64_at(8)) != (BEGIN, 0, MAGIC) {
+            Err(invalid_stream_error("has an unknown header"))
+        } else if version & !KNOWN_FEATURES != SINGLE_STREAM_VERSION || flags & !KNOWN_FLAGS != 0 {
+            Err(invalid_stream_error(&format!("has unknown features ({version:#x}) or flags ({flags:#x})")))
+        } else if (record.u64_at(40), record.u64_at(48)) == (self.to, self.from) {
             Ok(())
         } else {
-            Err(refused("is of other snapshots"))
+            Err(invalid_stream_error("is of other snapshots"))
         }
     }
 
     /// Notes what a record changes, and returns the length of the data after it.
-    fn apply(self, record: &Record, touched: &mut Touched) -> io::Result<u64> {
-        let kind = record.u32(0);
-        let object = record.u64(8);
+    fn apply(self, record: &Record, touched: &mut ChangedPieces) -> io::Result<u64> {
+        let kind = record.u32_at(0);
+        let object = record.u64_at(8);
         // Each record repeats the GUID of the snapshot, which verifies that the preceding lengths were parsed
         // correctly.
         let (guid_at, data) = match kind {
-            OBJECT => (40, u64::from(record.u32(28)).next_multiple_of(8)),
-            FREE_OBJECTS if (object..object.saturating_add(record.u64(16))).contains(&self.object) => {
-                return Err(refused("removes the disk"));
+            OBJECT => (40, u64::from(record.u32_at(28)).next_multiple_of(8)),
+            FREE_OBJECTS if (object..object.saturating_add(record.u64_at(16))).contains(&self.object) => {
+                return Err(invalid_stream_error("removes the disk"));
             }
             FREE_OBJECTS => (24, 0),
             // Byte 50 is the compression type.
-            WRITE if record.0[50] == 0 => (40, record.u64(32)),
+            WRITE if record.0[50] == 0 => (40, record.u64_at(32)),
             FREE => (32, 0),
             END => (40, 0),
-            SPILL => (24, record.u64(16)),
-            _ => return Err(refused(&format!("has an unknown record of type {kind}"))),
+            SPILL => (24, record.u64_at(16)),
+            _ => return Err(invalid_stream_error(&format!("has an unknown record of type {kind}"))),
         };
-        if record.u64(guid_at) != self.to {
-            return Err(refused("has a record of another snapshot"));
+        if record.u64_at(guid_at) != self.to {
+            return Err(invalid_stream_error("has a record of another snapshot"));
         }
         match kind {
-            WRITE if object == self.object => touched.written.add(record.u64(24), data),
-            FREE if object == self.object => touched.freed.add(record.u64(16), record.u64(24)),
+            WRITE if object == self.object => touched.written.add(record.u64_at(24), data),
+            FREE if object == self.object => touched.freed.add(record.u64_at(16), record.u64_at(24)),
             _ => {}
         }
         Ok(data)
     }
 }
 
-fn refused(why: &str) -> io::Error {
+fn invalid_stream_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
 }
 
@@ -124,7 +128,7 @@ mod tests {
     fn record(kind: u32, fields: &[u64], data: usize) -> Vec<u8> {
         let mut record = [kind, 0].map(u32::to_ne_bytes).concat();
         record.extend(fields.iter().flat_map(|field| field.to_ne_bytes()));
-        record.resize(RECORD + data, 0);
+        record.resize(RECORD_BYTES + data, 0);
         record
     }
 
@@ -150,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_and_holes_of_the_disk_are_found() {
-        let mut expected = Touched::default();
+        let mut expected = ChangedPieces::default();
         expected.written.add(MIB, 512);
         expected.freed.add(8 * MIB, u64::MAX);
         assert_eq!(INCREMENT.read(records().concat().as_slice()).await.unwrap(), expected);

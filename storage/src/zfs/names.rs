@@ -22,7 +22,7 @@ pub(super) const GUID: &str = "basalt:guid";
 pub(super) const BASE: &str = "basalt:base";
 
 /// The snapshot that marks an image as complete.
-pub(super) const SNAPSHOT: &str = "readonly";
+pub(super) const IMAGE_SNAPSHOT: &str = "readonly";
 /// The container datasets of a pool, in the order in which they can be destroyed once there are no views.
 pub(super) const DIRECTORIES: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
 
@@ -61,12 +61,12 @@ impl Names {
         self.dataset("instances", &id.to_string())
     }
 
-    pub(super) fn image(&self, fp: &Fingerprint) -> Dataset {
-        self.dataset("images", fp.as_str())
+    pub(super) fn image(&self, fingerprint: &Fingerprint) -> Dataset {
+        self.dataset("images", fingerprint.as_str())
     }
 
-    pub(super) fn deleted(&self, fp: &Fingerprint) -> String {
-        format!("{}/{fp}", self.directory("deleted"))
+    pub(super) fn deleted_image(&self, fingerprint: &Fingerprint) -> String {
+        format!("{}/{fingerprint}", self.directory("deleted"))
     }
 
     /// Former content of the volume. It has the volume's mount point, but is never mounted there.
@@ -75,7 +75,7 @@ impl Names {
     }
 
     /// The branch that is about to become the volume. While it is being filled, it is mounted beside the volume.
-    pub(super) fn next(&self, id: VolumeId) -> Dataset {
+    pub(super) fn next_branch(&self, id: VolumeId) -> Dataset {
         let mount = self.mounts.join("views").join(format!("{id}.{NEXT}"));
         Dataset { mount, ..self.branch_named(id, NEXT) }
     }
@@ -105,8 +105,8 @@ impl Names {
 }
 
 impl Dataset {
-    pub(super) fn snapshot(&self) -> String {
-        snapshot(&self.name)
+    pub(super) fn image_snapshot(&self) -> String {
+        image_snapshot(&self.name)
     }
 
     /// The directory inside that becomes `/`.
@@ -134,7 +134,7 @@ pub(super) fn user_snapshot(dataset: &str, snapshot: SnapshotId) -> String {
 }
 
 /// Name of the snapshot that a replica is receiving, until all its parts have arrived.
-pub(super) fn incoming(dataset: &str) -> String {
+pub(super) fn incoming_snapshot(dataset: &str) -> String {
     format!("{dataset}@{INCOMING}")
 }
 
@@ -160,8 +160,8 @@ pub(super) fn parse_branch(child: &str) -> Option<(VolumeId, Option<u64>)> {
     Some((id.parse().ok()?, number))
 }
 
-pub(super) fn snapshot(dataset: &str) -> String {
-    format!("{dataset}@{SNAPSHOT}")
+pub(super) fn image_snapshot(dataset: &str) -> String {
+    format!("{dataset}@{IMAGE_SNAPSHOT}")
 }
 
 /// Whether a text is a valid dataset name that is safe as a command argument.
@@ -174,7 +174,7 @@ pub(super) fn is_dataset(text: &str) -> bool {
 }
 
 /// A path as an argument or property; ours are UTF-8, and ZFS cannot be given any others.
-pub(super) fn text(path: &Path) -> String {
+pub(super) fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 

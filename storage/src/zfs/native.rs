@@ -11,7 +11,7 @@
 
 mod parts;
 
-use super::cut::{Cut, Part};
+use super::cut::{Interruption, StreamPart};
 use std::io;
 
 use async_trait::async_trait;
@@ -20,18 +20,18 @@ use basalt_runtime::{ExecError, Invocation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::branches::UserSnapshot;
-use super::build::{Prepared, ZfsBuild};
+use super::build::{PreparedBuild, ZfsBuild};
 use super::names::{self, GUID};
-use super::quotas::LIMITS;
+use super::quotas::LIMIT_PROPERTIES;
 use super::{ZfsStore, argv};
 use crate::{Error, Guid, Native, NativeBuild, NewVolume, Progress};
-use parts::{Input, Output, PIECE};
+use parts::{Input, MAX_PIECE_BYTES, Output};
 
 /// Begins the stream of a volume with a zvol. No output of `zfs send` begins so.
-const WITH_DISK: [u8; 8] = *b"zfs+disk";
-const TOKEN: &str = "receive_resume_token";
+const ZVOL_STREAM_MAGIC: [u8; 8] = *b"zfs+disk";
+const RESUME_TOKEN_PROPERTY: &str = "receive_resume_token";
 /// Properties that a stream may have and that would open the volume to the network.
-const SHARES: [&str; 2] = ["sharenfs", "sharesmb"];
+const SHARE_PROPERTIES: [&str; 2] = ["sharenfs", "sharesmb"];
 
 #[async_trait]
 impl Native for ZfsStore {
@@ -47,7 +47,7 @@ impl Native for ZfsStore {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let changes = self.changes(id, base, point).await?;
+        let changes = self.find_send_snapshots(id, base, point).await?;
         self.send_parts(&changes, None, Output { out, progress, in_pieces: changes.point.has_zvol }).await
     }
 
@@ -60,33 +60,39 @@ impl Native for ZfsStore {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let changes = self.changes(id, base, point).await?;
-        let part = [Part::Volume, Part::Disk].into_iter().find(|part| token.starts_with(part.letter()));
+        let changes = self.find_send_snapshots(id, base, point).await?;
+        let part =
+            [StreamPart::Volume, StreamPart::Disk].into_iter().find(|part| token.starts_with(part.token_prefix()));
         let plain = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         let (Some(part), true) = (part, plain) else { return Err(Error::invalid("token", "is not a ZFS token")) };
         let token = &token[1..];
-        self.check_token(token, &part.of(&changes.point.name())).await?;
+        self.check_token(token, &part.dataset_name(&changes.point.name())).await?;
         let out = Output { out, progress, in_pieces: changes.point.has_zvol };
         self.send_parts(&changes, Some((part, token)), out).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         match self.prepare_build(to, base).await? {
-            Prepared::New(build) => Ok(build),
-            Prepared::Already(_) => Err(Error::invalid(format!("volume {}", to.id), "exists already")),
+            PreparedBuild::New(build) => Ok(build),
+            PreparedBuild::Already(_) => Err(Error::invalid(format!("volume {}", to.id), "exists already")),
         }
     }
 }
 
 /// What is sent: a snapshot, or the changes to it.
-struct Changes {
+struct SendRequest {
     base: Option<UserSnapshot>,
     point: UserSnapshot,
 }
 
 impl ZfsStore {
-    async fn changes(&self, id: VolumeId, base: Option<SnapshotId>, point: SnapshotId) -> Result<Changes, Error> {
-        self.require(id).await?;
+    async fn find_send_snapshots(
+        &self,
+        id: VolumeId,
+        base: Option<SnapshotId>,
+        point: SnapshotId,
+    ) -> Result<SendRequest, Error> {
+        self.require_volume(id).await?;
         let point = self.find_snapshot(id, point).await?;
         let base = match base {
             Some(base) => Some(self.find_snapshot(id, base).await?),
@@ -98,49 +104,53 @@ impl ZfsStore {
                 "the disk was a file in one of the snapshots, and is a zvol in the other",
             ))
         } else {
-            Ok(Changes { base, point })
+            Ok(SendRequest { base, point })
         }
     }
 
-    /// Sends all parts. With `rest`, resumes that part from its token, and sends the parts after it.
+    /// Sends all parts. With `resume_at`, resumes that part from its token, and sends the parts after it.
     async fn send_parts(
         &self,
-        changes: &Changes,
-        rest: Option<(Part, &str)>,
+        changes: &SendRequest,
+        resume_at: Option<(StreamPart, &str)>,
         mut out: Output<'_>,
     ) -> Result<(), Error> {
-        let parts = if changes.point.has_zvol { &[Part::Volume, Part::Disk][..] } else { &[Part::Volume] };
+        let parts =
+            if changes.point.has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         let base = changes.base.as_ref().map(UserSnapshot::name);
         let point = changes.point.name();
         if changes.point.has_zvol {
-            out.write(&WITH_DISK).await.map_err(|error| self.io("write stream", error))?;
+            out.write(&ZVOL_STREAM_MAGIC).await.map_err(|error| self.io_error("write stream", error))?;
         }
         for part in parts {
-            let command = match rest {
-                Some((begin, token)) if begin == *part => Some(argv::send_rest(token)),
-                Some((Part::Disk, _)) if *part == Part::Volume => None,
-                Some(_) | None => {
-                    Some(argv::send(base.as_ref().map(|base| part.of(base)).as_deref(), &part.of(&point)))
-                }
+            let command = match resume_at {
+                Some((begin, token)) if begin == *part => Some(argv::resume_send(token)),
+                Some((StreamPart::Disk, _)) if *part == StreamPart::Volume => None,
+                Some(_) | None => Some(argv::send(
+                    base.as_ref().map(|base| part.dataset_name(base)).as_deref(),
+                    &part.dataset_name(&point),
+                )),
             };
             if let Some(command) = command {
                 self.send_output(command, &mut out).await?;
             }
-            out.end_part().await.map_err(|error| self.io("write stream", error))?;
+            out.end_part().await.map_err(|error| self.io_error("write stream", error))?;
         }
         Ok(())
     }
 
     async fn send_output(&self, command: Invocation, out: &mut Output<'_>) -> Result<(), Error> {
-        let failed = |error| self.zfs.failed("send snapshot", error);
+        let failed = |error| self.zfs.command_error("send snapshot", error);
         let mut running = self.zfs.runner.stream(command).await.map_err(failed)?;
         let pipe = running.stdout.take();
-        let mut piece = vec![0; PIECE];
+        let mut piece = vec![0; MAX_PIECE_BYTES];
         if let Some(mut pipe) = pipe {
             loop {
-                match pipe.read(&mut piece).await.map_err(|error| self.io("read snapshot", error))? {
+                match pipe.read(&mut piece).await.map_err(|error| self.io_error("read snapshot", error))? {
                     0 => break,
-                    length => out.piece(&piece[..length]).await.map_err(|error| self.io("write stream", error))?,
+                    length => {
+                        out.write_piece(&piece[..length]).await.map_err(|error| self.io_error("write stream", error))?
+                    }
                 }
             }
         }
@@ -150,11 +160,11 @@ impl ZfsStore {
     /// Refuses a token for anything but this snapshot, because the token alone determines what ZFS sends.
     async fn check_token(&self, token: &str, snapshot: &str) -> Result<(), Error> {
         let refused = |why: String| Error::invalid("token", why);
-        let explained = self.zfs.runner.run(argv::explain(token)).await;
+        let explained = self.zfs.runner.run(argv::describe_token(token)).await;
         let explained = explained.map_err(|error| refused(error.stderr().trim().to_owned()))?;
         let found = self.zfs.get(snapshot, &["guid"]).await?;
-        let wanted = found.and_then(|found| found.bytes("guid"));
-        if wanted.is_some() && wanted == target(&(explained.text() + &explained.stderr_tail)) {
+        let wanted = found.and_then(|found| found.number("guid"));
+        if wanted.is_some() && wanted == target_guid(&(explained.text() + &explained.stderr_tail)) {
             Ok(())
         } else {
             Err(refused("belongs to another snapshot".to_owned()))
@@ -163,7 +173,7 @@ impl ZfsStore {
 }
 
 /// Extracts the GUID of the target snapshot from the description of a token.
-fn target(explained: &str) -> Option<u64> {
+fn target_guid(explained: &str) -> Option<u64> {
     let line = explained.lines().find_map(|line| line.trim().strip_prefix("toguid = "))?;
     u64::from_str_radix(line.strip_prefix("0x")?, 16).ok()
 }
@@ -177,32 +187,32 @@ impl NativeBuild for ZfsBuild {
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let rest = self.cut.take().filter(|cut| cut.point == point).map(|cut| cut.part);
-        if rest.is_none() {
+        let resumed_part = self.interruption.take().filter(|cut| cut.point == point).map(|cut| cut.part);
+        if resumed_part.is_none() {
             self.check_snapshot_unused(point).await?;
         }
-        if self.begun {
-            self.store.release(&self.dataset).await?;
+        if self.has_dataset {
+            self.store.unmount_when_idle(&self.dataset).await?;
         }
-        let mut head = [0; WITH_DISK.len()];
-        input.read_exact(&mut head).await.map_err(|error| self.unreadable(error))?;
+        let mut head = [0; ZVOL_STREAM_MAGIC.len()];
+        input.read_exact(&mut head).await.map_err(|error| self.stream_read_error(error))?;
         progress.add(head.len() as u64);
-        let has_zvol = head == WITH_DISK;
-        let mut input = Input { from: input, progress, in_pieces: has_zvol, left: 0 };
+        let has_zvol = head == ZVOL_STREAM_MAGIC;
+        let mut input = Input { from: input, progress, in_pieces: has_zvol, remaining_in_piece: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
-        let incoming = if self.is_in_place() { names::incoming(&self.dataset.name) } else { name.clone() };
-        let parts = if has_zvol { &[Part::Volume, Part::Disk][..] } else { &[Part::Volume] };
+        let incoming = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
+        let parts = if has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         for part in parts {
             let head: &[u8] = if has_zvol { &[] } else { &head };
-            if rest == Some(Part::Disk) && *part == Part::Volume {
-                match input.read(&mut [0]).await.map_err(|error| self.unreadable(error))? {
+            if resumed_part == Some(StreamPart::Disk) && *part == StreamPart::Volume {
+                match input.read(&mut [0]).await.map_err(|error| self.stream_read_error(error))? {
                     0 => continue,
                     _ => return Err(Error::invalid("stream refused", "it repeats data already received")),
                 }
             }
-            let command = self.command(*part, &incoming, rest == Some(*part));
+            let command = self.receive_command(*part, &incoming, resumed_part == Some(*part));
             if let Err(error) = self.receive_part(command, head, &mut input).await {
-                self.cut = Some(Cut { point, part: *part });
+                self.interruption = Some(Interruption { point, part: *part });
                 return Err(error);
             }
         }
@@ -211,70 +221,70 @@ impl NativeBuild for ZfsBuild {
         }
         // The disk stays a zvol or a file, as on the sender.
         self.makes_zvol = has_zvol;
-        self.is_limited = self.begun && self.is_limited;
-        self.begun = true;
+        self.is_limited = self.has_dataset && self.is_limited;
+        self.has_dataset = true;
         let guid = guid.to_string();
         self.store.zfs.run("name state", argv::set(&name, (GUID, &guid))).await
     }
 
-    async fn token(&mut self) -> Result<Option<String>, Error> {
-        let Some(Cut { part, .. }) = self.cut else { return Ok(None) };
-        let found = self.store.zfs.get(&part.of(&self.dataset.name), &[TOKEN]).await?;
-        Ok(found.and_then(|found| Some(format!("{}{}", part.letter(), found.get(TOKEN)?))))
+    async fn resume_token(&mut self) -> Result<Option<String>, Error> {
+        let Some(Interruption { part, .. }) = self.interruption else { return Ok(None) };
+        let found = self.store.zfs.get(&part.dataset_name(&self.dataset.name), &[RESUME_TOKEN_PROPERTY]).await?;
+        Ok(found.and_then(|found| Some(format!("{}{}", part.token_prefix(), found.get(RESUME_TOKEN_PROPERTY)?))))
     }
 }
 
 impl ZfsBuild {
     /// The command that receives a part. The first state makes the dataset: from nothing, or as a clone of the base.
-    fn command(&self, part: Part, snapshot: &str, is_rest: bool) -> Invocation {
-        let name = part.of(snapshot);
-        let refused = if part == Part::Volume { &SHARES[..] } else { &[] };
-        if self.begun || is_rest {
+    fn receive_command(&self, part: StreamPart, snapshot: &str, is_resumed: bool) -> Invocation {
+        let name = part.dataset_name(snapshot);
+        let refused = if part == StreamPart::Volume { &SHARE_PROPERTIES[..] } else { &[] };
+        if self.has_dataset || is_resumed {
             return argv::receive(&name, None, &[], refused);
         }
-        let base = self.base.as_ref().map(|base| part.of(&base.name()));
-        let stamps = self.store.stamps(&self.to);
-        let mount = names::text(&self.dataset.mount);
+        let base = self.base.as_ref().map(|base| part.dataset_name(&base.name()));
+        let stamps = self.store.new_stamps(&self.new_volume);
+        let mount = names::path_text(&self.dataset.mount);
         let properties: Vec<argv::Property<'_>> = match part {
             // The limit is set when the volume is complete: an earlier state may have been larger.
-            Part::Volume => stamps
+            StreamPart::Volume => stamps
                 .properties()
                 .into_iter()
-                .filter(|(name, _)| !LIMITS.contains(name))
+                .filter(|(name, _)| !LIMIT_PROPERTIES.contains(name))
                 .chain([("canmount", "noauto"), ("mountpoint", mount.as_str())])
                 .collect(),
-            Part::Disk => vec![("volmode", "dev")],
+            StreamPart::Disk => vec![("volmode", "dev")],
         };
         argv::receive(&name, base.as_deref(), &properties, refused)
     }
 
     async fn receive_part(&self, command: Invocation, head: &[u8], input: &mut Input<'_>) -> Result<(), Error> {
         let zfs = &self.store.zfs;
-        let mut running = zfs.runner.stream(command).await.map_err(|error| self.refused(error))?;
-        let given = match running.stdin.take() {
-            Some(mut pipe) => input.give(head, &mut pipe).await,
+        let mut running = zfs.runner.stream(command).await.map_err(|error| self.receive_error(error))?;
+        let piped = match running.stdin.take() {
+            Some(mut pipe) => input.pipe_part_to(head, &mut pipe).await,
             None => Ok(true),
         };
         // Wait even after an interruption, so that ZFS saves the partial state.
         let received = running.wait().await;
-        match given.map_err(|error| self.unreadable(error))? {
-            _ if received.is_err() => received.map_err(|error| self.refused(error)),
+        match piped.map_err(|error| self.stream_read_error(error))? {
+            _ if received.is_err() => received.map_err(|error| self.receive_error(error)),
             true => Ok(()),
             false => Err(Error::invalid("stream refused", "it has trailing data")),
         }
     }
 
-    fn unreadable(&self, error: io::Error) -> Error {
+    fn stream_read_error(&self, error: io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => Error::invalid("stream refused", "it is truncated"),
-            _ => self.store.io("read stream", error),
+            _ => self.store.io_error("read stream", error),
         }
     }
 
     /// Classifies a failure to receive: unless the pool is at fault, the stream is.
-    fn refused(&self, error: ExecError) -> Error {
+    fn receive_error(&self, error: ExecError) -> Error {
         let stderr = error.stderr().trim().to_owned();
-        match self.store.zfs.failed("receive snapshot", error) {
+        match self.store.zfs.command_error("receive snapshot", error) {
             Error::Host { .. } if !stderr.is_empty() => Error::invalid("stream refused", stderr),
             other => other,
         }
@@ -288,7 +298,7 @@ mod tests {
     #[test]
     fn tokens_name_their_snapshot() {
         let text = "resume token contents:\nnvlist version: 0\n\tobject = 0x2\n\tbytes = 0x0\n\ttoguid = 0x6d5c\n\ttoname = p/a@b\n";
-        assert_eq!(target(text), Some(0x6d5c));
-        assert_eq!(target("cannot resume send"), None);
+        assert_eq!(target_guid(text), Some(0x6d5c));
+        assert_eq!(target_guid("cannot resume send"), None);
     }
 }

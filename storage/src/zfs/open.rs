@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use basalt_model::{MemberName, PoolName, keys};
 use basalt_runtime::fs;
 
-use super::names::{DIRECTORIES, MEMBER, Names, POOL, STATE_DIR, text};
+use super::names::{DIRECTORIES, MEMBER, Names, POOL, STATE_DIR, path_text};
 use super::run::{Zfs, is_missing};
 use super::vdev::{PoolStorage, Source, read_storage};
 use super::{Flavour, ZfsStore, argv, daemon, parse};
@@ -22,7 +22,7 @@ pub(crate) use take::take;
 
 /// Properties that all volumes inherit from the pool's container datasets, whatever their parent has. ZFS applies the
 /// `volmode` of a new zvol only after it has exposed the partitions, so that property must be inherited.
-const INHERITED: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
+const INHERITED_PROPERTIES: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
 
 /// Owner of a pool: the values of the three stamps.
 struct Owner {
@@ -61,9 +61,9 @@ pub(super) async fn open(
     config: &BTreeMap<String, String>,
 ) -> Result<ZfsStore, Error> {
     let setup = PoolSetup::start(host, name, config).await?;
-    if !setup.find().await? {
+    if !setup.find_or_import().await? {
         setup.location.check_not_lost()?;
-        setup.make().await?;
+        setup.create_zpool().await?;
     }
     setup.take_ownership().await?;
     if let Err(error) = setup.storage.remember_disk(Path::new("/dev/disk")) {
@@ -77,14 +77,14 @@ pub(super) async fn open(
     let own = [(below("instances"), 0o711), (below("images"), 0o700), (below("views"), 0o700)];
     let modes = [(above, 0o711), (mounts.clone(), 0o711)].into_iter().chain(own);
     for (directory, mode) in modes {
-        make_directory(&directory, mode).map_err(|error| setup.io("make directories", error))?;
+        make_directory(&directory, mode).map_err(|error| setup.io_error("make directories", error))?;
     }
     let store = ZfsStore::new(setup.zfs, keys::pool::VOLUME_ZFS_BLOCKSIZE.of(config));
     store.update_mount_points().await?;
     store.sweep_images().await?;
     store.sweep_views().await?;
     store.recover_restores().await?;
-    store.sweep().await?;
+    store.collect_garbage().await?;
     Ok(store)
 }
 
@@ -95,11 +95,11 @@ pub(crate) async fn remove(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
-    if setup.find().await? && setup.is_ours().await? {
+    if setup.find_or_import().await? && setup.is_ours().await? {
         setup.destroy().await?;
     }
     setup.location.forget()?;
-    setup.storage.remove().map_err(|error| setup.io("remove files", error))?;
+    setup.storage.remove().map_err(|error| setup.io_error("remove files", error))?;
     for directory in ["instances", "images", "views", ""] {
         setup.zfs.remove_directory(&host.pool_dir(name).join(directory)).await?;
     }
@@ -110,40 +110,45 @@ impl PoolSetup {
     async fn start(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Self, Error> {
         let storage = read_storage(host, name, config)?;
         let flavour = Flavour::detect();
-        let place = format!("pool {name}");
-        daemon::ensure(&*host.runner, flavour, &place).await?;
-        let owner = Owner { member: host.member.to_string(), state_dir: text(&host.state_dir), pool: name.to_string() };
-        let names = Names { root: storage.root().to_owned(), mounts: host.pool_dir(name) };
-        let location = LocationRecord::new(host, name, storage.vdev().unwrap_or(Path::new(storage.root())));
-        let zfs = Zfs { flavour, runner: host.runner.clone(), names, place };
+        let error_context = format!("pool {name}");
+        daemon::ensure_running(&*host.runner, flavour, &error_context).await?;
+        let owner =
+            Owner { member: host.member.to_string(), state_dir: path_text(&host.state_dir), pool: name.to_string() };
+        let names = Names { root: storage.root_dataset().to_owned(), mounts: host.pool_dir(name) };
+        let location = LocationRecord::new(host, name, storage.vdev().unwrap_or(Path::new(storage.root_dataset())));
+        let zfs = Zfs { flavour, runner: host.runner.clone(), names, error_context };
         Ok(PoolSetup { zfs, storage, owner, location })
     }
 
-    fn io(&self, step: &str, error: std::io::Error) -> Error {
-        Error::io(&self.zfs.place, step, error)
+    fn io_error(&self, step: &str, error: std::io::Error) -> Error {
+        Error::io(&self.zfs.error_context, step, error)
     }
 
-    fn refuse(&self, why: String) -> Error {
-        Error::invalid(&self.zfs.place, why)
+    fn invalid_error(&self, why: String) -> Error {
+        Error::invalid(&self.zfs.error_context, why)
     }
 
     /// Whether the pool exists; imports it if necessary.
-    async fn find(&self) -> Result<bool, Error> {
+    async fn find_or_import(&self) -> Result<bool, Error> {
         let Some(vdev) = self.storage.vdev() else {
-            let there = self.zfs.exists(self.storage.root()).await?;
-            return if there { Ok(true) } else { Err(Error::not_found(format!("dataset {}", self.storage.root()))) };
+            let exists = self.zfs.exists(self.storage.root_dataset()).await?;
+            return if exists {
+                Ok(true)
+            } else {
+                Err(Error::not_found(format!("dataset {}", self.storage.root_dataset())))
+            };
         };
         if self.is_imported().await? {
             return Ok(true);
         }
-        let vdev = &self.locate(vdev)?;
-        if !fs::try_exists(vdev).map_err(|error| self.io("look for source", error))? {
+        let vdev = &self.current_vdev_path(vdev)?;
+        if !fs::try_exists(vdev).map_err(|error| self.io_error("look for source", error))? {
             return match self.storage.source {
                 Source::File { .. } => Ok(false),
-                Source::Device(_) | Source::Existing(_) => Err(Error::not_found(text(vdev))),
+                Source::Device(_) | Source::Existing(_) => Err(Error::not_found(path_text(vdev))),
             };
         }
-        self.storage.link(vdev).map_err(|error| self.io("prepare import", error))?;
+        self.storage.prepare_import_directory(vdev).map_err(|error| self.io_error("prepare import", error))?;
         self.import(&self.storage.zpool, None).await
     }
 
@@ -153,27 +158,29 @@ impl PoolSetup {
     /// second host that uses the disk, where an import would destroy the zpool. So only the operator may force it,
     /// except for a file in our state directory.
     async fn import(&self, zpool: &str, new_name: Option<&str>) -> Result<bool, Error> {
-        let command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import, force);
-        let Err(error) = self.zfs.try_run(command(self.storage.is_own()).args(new_name)).await else { return Ok(true) };
+        let command = |force| argv::import_pool(self.zfs.flavour, zpool, &self.storage.import_directory, force);
+        let Err(error) = self.zfs.try_run(command(self.storage.is_in_state_dir()).args(new_name)).await else {
+            return Ok(true);
+        };
         let stderr = error.stderr();
         if stderr.contains("no such pool available") || stderr.contains("no pools available") {
             Ok(false)
         } else if stderr.contains("in use from another system") {
             Err(Error::Host {
-                place: self.zfs.place.clone(),
+                place: self.zfs.error_context.clone(),
                 step: format!("zpool {zpool} was last used by another system"),
                 source: format!("if no other host uses it now, run `{}` and try again", command(true)).into(),
             })
         } else {
-            Err(self.zfs.failed("import pool", error))
+            Err(self.zfs.command_error("import pool", error))
         }
     }
 
     /// The current path of the vdev: disks can change their names at a boot. A new pool is only ever where it is
     /// configured.
-    fn locate(&self, vdev: &Path) -> Result<PathBuf, Error> {
+    fn current_vdev_path(&self, vdev: &Path) -> Result<PathBuf, Error> {
         let was_created =
-            self.location.was_created().map_err(|error| self.io("look for its previous location", error))?;
+            self.location.was_created().map_err(|error| self.io_error("look for its previous location", error))?;
         Ok(was_created.then(|| self.storage.remembered_disk()).flatten().unwrap_or_else(|| vdev.to_owned()))
     }
 
@@ -182,33 +189,36 @@ impl PoolSetup {
             Ok(done) => match done.text().trim() {
                 "ONLINE" | "DEGRADED" => Ok(true),
                 health => Err(Error::Host {
-                    place: self.zfs.place.clone(),
+                    place: self.zfs.error_context.clone(),
                     step: format!("zpool {} is {health}", self.storage.zpool),
                     source: "see `zpool status`".into(),
                 }),
             },
             Err(error) if is_missing(&error) => Ok(false),
-            Err(error) => Err(self.zfs.failed("look for pool", error)),
+            Err(error) => Err(self.zfs.command_error("look for pool", error)),
         }
     }
 
     /// Creates the zpool. An existing file is only used if it is empty, or if an earlier attempt was creating it.
-    async fn make(&self) -> Result<(), Error> {
+    async fn create_zpool(&self) -> Result<(), Error> {
         let Some(vdev) = self.storage.vdev() else { return Ok(()) };
-        let started = self.storage.is_being_made().map_err(|error| self.io("look for mark", error))?;
+        let started = self.storage.is_being_made().map_err(|error| self.io_error("look for mark", error))?;
         let length = match &self.storage.source {
             Source::File { path, .. } => fs::metadata(path).map_or(0, |found| found.len()),
             // zpool itself refuses a device with anything on it.
             Source::Device(_) | Source::Existing(_) => 0,
         };
         if length > 0 && !started {
-            return Err(self.refuse(format!(
+            return Err(self.invalid_error(format!(
                 "{} exists but contains no zpool {}: restore it, or remove it to start over",
                 vdev.display(),
                 self.storage.zpool
             )));
         }
-        self.storage.begin().and_then(|()| self.storage.make_file()).map_err(|error| self.io("make file", error))?;
+        self.storage
+            .mark_as_being_made()
+            .and_then(|()| self.storage.make_file())
+            .map_err(|error| self.io_error("make file", error))?;
         let stamps = self.owner.stamps();
         let command = argv::create_pool(self.zfs.flavour, &self.storage.zpool, vdev, &stamps);
         self.zfs.run("create zpool", command).await?;
@@ -216,13 +226,13 @@ impl PoolSetup {
         Ok(())
     }
 
-    async fn stamps(&self) -> Result<parse::Properties, Error> {
-        let found = self.zfs.get(self.storage.root(), &[MEMBER, STATE_DIR, POOL]).await?;
-        found.ok_or_else(|| Error::not_found(format!("dataset {}", self.storage.root())))
+    async fn read_stamps(&self) -> Result<parse::Properties, Error> {
+        let found = self.zfs.get(self.storage.root_dataset(), &[MEMBER, STATE_DIR, POOL]).await?;
+        found.ok_or_else(|| Error::not_found(format!("dataset {}", self.storage.root_dataset())))
     }
 
     async fn is_ours(&self) -> Result<bool, Error> {
-        let found = self.stamps().await?;
+        let found = self.read_stamps().await?;
         Ok(matches!(self.ownership(&found)?, Ownership::Ours | Ownership::Moved))
     }
 
@@ -236,8 +246,8 @@ impl PoolSetup {
         let member = found.local(MEMBER);
         let state_dir = found.local(STATE_DIR).unwrap_or_default();
         // A file in the state directory belongs to it, whatever the directory was called.
-        let known = member == Some(&owner.member) || self.storage.is_own();
-        if pool != owner.pool || !known {
+        let is_same_member = member == Some(&owner.member) || self.storage.is_in_state_dir();
+        if pool != owner.pool || !is_same_member {
             return Ok(Ownership::Theirs);
         }
         if member == Some(&owner.member) && state_dir == owner.state_dir {
@@ -245,45 +255,45 @@ impl PoolSetup {
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
         let copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
-        let copy = copy.transpose().map_err(|error| self.io("look for the pool's previous directory", error))?;
+        let copy = copy.transpose().map_err(|error| self.io_error("look for the pool's previous directory", error))?;
         Ok(if copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 
     /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was
     /// moved.
     async fn take_ownership(&self) -> Result<(), Error> {
-        let found = self.stamps().await?;
-        match self.ownership(&found)? {
+        let properties = self.read_stamps().await?;
+        match self.ownership(&properties)? {
             Ownership::Ours => {}
-            Ownership::Moved => self.stamp().await?,
-            Ownership::Theirs => return Err(self.refuse(self.owned_by(&found))),
+            Ownership::Moved => self.write_stamps().await?,
+            Ownership::Theirs => return Err(self.invalid_error(self.foreign_owner_message(&properties))),
             Ownership::Unstamped => {
                 let Source::Existing(root) = &self.storage.source else {
-                    return Err(self.refuse(format!("zpool {} is not a Basalt pool", self.storage.zpool)));
+                    return Err(self.invalid_error(format!("zpool {} is not a Basalt pool", self.storage.zpool)));
                 };
                 if parse::children(&self.zfs.get_children(root, &["used"]).await?, root).next().is_some() {
-                    return Err(self.refuse(format!("dataset {root} is not empty")));
+                    return Err(self.invalid_error(format!("dataset {root} is not empty")));
                 }
                 self.location.check_not_lost()?;
-                self.stamp().await?;
+                self.write_stamps().await?;
             }
         }
-        self.location.keep()?;
-        self.storage.made().map_err(|error| self.io("remove mark", error))
+        self.location.save()?;
+        self.storage.remove_creation_mark().map_err(|error| self.io_error("remove mark", error))
     }
 
-    async fn stamp(&self) -> Result<(), Error> {
+    async fn write_stamps(&self) -> Result<(), Error> {
         for stamp in self.owner.stamps() {
-            self.zfs.run("stamp dataset", argv::set(self.storage.root(), stamp)).await?;
+            self.zfs.run("stamp dataset", argv::set(self.storage.root_dataset(), stamp)).await?;
         }
         Ok(())
     }
 
-    fn owned_by(&self, found: &parse::Properties) -> String {
-        let stamp = |name| found.local(name).unwrap_or("?");
+    fn foreign_owner_message(&self, properties: &parse::Properties) -> String {
+        let stamp = |name| properties.local(name).unwrap_or("?");
         format!(
             "{} belongs to pool {} of member {} in {}; choose another with zfs.pool_name or source",
-            self.storage.root(),
+            self.storage.root_dataset(),
             stamp(POOL),
             stamp(MEMBER),
             stamp(STATE_DIR)
@@ -291,8 +301,9 @@ impl PoolSetup {
     }
 
     async fn create_directories(&self) -> Result<(), Error> {
-        let root = self.storage.root();
-        let inherited: &[argv::Property<'_>] = if self.zfs.flavour == Flavour::Kernel { &INHERITED } else { &[] };
+        let root = self.storage.root_dataset();
+        let inherited: &[argv::Property<'_>] =
+            if self.zfs.flavour == Flavour::Kernel { &INHERITED_PROPERTIES } else { &[] };
         let names: Vec<&str> = inherited.iter().map(|(name, _)| *name).chain(["used"]).collect();
         let all = self.zfs.get_children(root, &names).await?;
         for directory in DIRECTORIES.map(|directory| format!("{root}/{directory}")) {
@@ -311,17 +322,17 @@ impl PoolSetup {
     }
 
     async fn destroy(&self) -> Result<(), Error> {
-        let root = self.storage.root();
+        let root = self.storage.root_dataset();
         let instances = format!("{root}/instances");
         let all = self.zfs.get_all(root, &["used"]).await?;
         if parse::children(&all, &instances).next().is_some() {
-            return Err(Error::Busy { what: self.zfs.place.clone(), why: "it holds volumes".into() });
+            return Err(Error::Busy { what: self.zfs.error_context.clone(), why: "it holds volumes".into() });
         }
         // A zpool that Basalt created is destroyed entirely, so it must contain no foreign datasets.
         let foreign_dataset = parse::children(&all, root).find(|(name, _)| !DIRECTORIES.contains(name));
         if let (Some((name, _)), Some(_)) = (foreign_dataset, self.storage.vdev()) {
             let why = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
-            return Err(Error::Busy { what: self.zfs.place.clone(), why });
+            return Err(Error::Busy { what: self.zfs.error_context.clone(), why });
         }
         self.location.forget()?;
         match &self.storage.source {

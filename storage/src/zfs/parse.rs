@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Value {
     text: String,
-    local: bool,
+    is_local: bool,
 }
 
 /// Properties of one dataset.
@@ -21,11 +21,11 @@ impl Properties {
 
     /// A user property that was set on this dataset, not inherited.
     pub(super) fn local(&self, name: &str) -> Option<&str> {
-        self.0.get(name).filter(|value| value.local).map(|value| value.text.as_str())
+        self.0.get(name).filter(|value| value.is_local).map(|value| value.text.as_str())
     }
 
-    /// A number of bytes.
-    pub(super) fn bytes(&self, name: &str) -> Option<u64> {
+    /// A numeric property, such as a size in bytes.
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }
 }
@@ -40,7 +40,7 @@ pub(super) fn properties(output: &str) -> Result<BTreeMap<String, Properties>, S
         else {
             return Err(format!("zfs get printed {line:?}"));
         };
-        let value = Value { text: value.to_owned(), local: source == "local" };
+        let value = Value { text: value.to_owned(), is_local: source == "local" };
         all.entry(name.to_owned()).or_default().0.insert(property.to_owned(), value);
     }
     Ok(all)
@@ -74,7 +74,7 @@ p/images/g\torigin\tp/images/f@readonly\t-\n";
     #[test]
     fn reads_properties() {
         let all = properties(OUTPUT).unwrap();
-        assert_eq!(all["p"].bytes("used"), Some(700_416));
+        assert_eq!(all["p"].number("used"), Some(700_416));
         assert_eq!(all["p"].local("basalt:pool"), Some("default"));
         assert_eq!(all["p/images"].local("basalt:pool"), None);
         assert_eq!(all["p/images"].get("basalt:pool"), Some("default"));

@@ -16,7 +16,7 @@ use crate::{Attached, Error, ErrorKind, NewVolume};
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Place of a new volume.
-pub(super) enum Place {
+pub(super) enum Destination {
     /// The volume already exists and is complete.
     Taken(Attached),
     /// The volume has to be created as this dataset.
@@ -26,73 +26,73 @@ pub(super) enum Place {
 impl ZfsStore {
     /// Finds the location of a volume. One with another epoch is an error, unless it will be replaced. Leftovers of
     /// earlier attempts are removed.
-    pub(super) async fn place(&self, wanted: &NewVolume) -> Result<Place, Error> {
-        let id = wanted.id;
-        let epoch = wanted.epoch;
-        let volume = self.names.volume(wanted.id);
-        match self.stamp_of(id).await? {
+    pub(super) async fn prepare_destination(&self, new_volume: &NewVolume) -> Result<Destination, Error> {
+        let id = new_volume.id;
+        let epoch = new_volume.epoch;
+        let volume = self.names.volume(new_volume.id);
+        match self.read_stamp(id).await? {
             Some(found) if found.complete && found.epoch == epoch => {
-                return self.attach(&volume).await.map(Place::Taken);
+                return self.attach(&volume).await.map(Destination::Taken);
             }
-            Some(found) if found.complete && wanted.replaces && found.epoch < epoch => {
-                let next = self.names.next(id);
-                self.abandon(&next).await?;
-                return Ok(Place::Free(next));
+            Some(found) if found.complete && new_volume.may_replace && found.epoch < epoch => {
+                let next = self.names.next_branch(id);
+                self.abandon_next_branch(&next).await?;
+                return Ok(Destination::Free(next));
             }
             Some(found) if found.complete => return Err(Error::Epoch { id, found: found.epoch, wanted: epoch }),
             Some(_) => self.remove_datasets(id).await?,
-            None if self.unfinished.lock().contains(&id) => self.remove_datasets(id).await?,
+            None if self.unfinished_volumes.lock().contains(&id) => self.remove_datasets(id).await?,
             None => false,
         };
-        self.unfinished.lock().remove(&id);
-        Ok(Place::Free(volume))
+        self.unfinished_volumes.lock().remove(&id);
+        Ok(Destination::Free(volume))
     }
 
     /// Marks a new volume as complete, once its space is reserved.
-    pub(super) async fn complete(&self, volume: &NewVolume, made: &Dataset) -> Result<(), Error> {
-        if !volume.replaces {
-            self.reserve(volume, made).await?;
+    pub(super) async fn mark_complete(&self, volume: &NewVolume, new_dataset: &Dataset) -> Result<(), Error> {
+        if !volume.may_replace {
+            self.reserve(volume, new_dataset).await?;
         }
-        self.zfs.run("stamp volume", argv::set(&made.name, (READY, "yes"))).await
+        self.zfs.run("stamp volume", argv::set(&new_dataset.name, (READY, "yes"))).await
     }
 
     /// Attaches a complete new volume, after it has replaced the old one if there is one.
-    pub(super) async fn put(&self, volume: &NewVolume, made: &Dataset) -> Result<Attached, Error> {
-        let place = self.names.volume(volume.id);
-        if *made != place {
-            self.replace(volume.id, made).await?;
+    pub(super) async fn activate(&self, volume: &NewVolume, new_dataset: &Dataset) -> Result<Attached, Error> {
+        let target = self.names.volume(volume.id);
+        if *new_dataset != target {
+            self.replace(volume.id, new_dataset).await?;
         }
         // Reserve only now, so that the pool does not need space for both volumes. A failure is only logged, as the old
         // volume is already gone.
-        if volume.replaces
-            && let Err(error) = self.reserve(volume, &place).await
+        if volume.may_replace
+            && let Err(error) = self.reserve(volume, &target).await
         {
             tracing::warn!(volume = %volume.id, %error, "no space is reserved for the volume");
         }
-        self.attach(&place).await
+        self.attach(&target).await
     }
 
     async fn replace(&self, id: VolumeId, next: &Dataset) -> Result<(), Error> {
         let volume = self.names.volume(id);
         let replaced = Dataset { name: self.names.new_deleted(), ..volume.clone() };
-        self.release(next).await?;
-        self.release(&volume).await?;
+        self.unmount_when_idle(next).await?;
+        self.unmount_when_idle(&volume).await?;
         self.release_reservations(&volume.name).await?;
         let unfinished = self.begin_exchange(id).await;
         self.zfs.rename("move replaced volume to deleted", &volume.name, &replaced.name).await?;
         // A file read may have mounted the old dataset again, and the new volume needs its mount point.
-        self.release(&replaced).await?;
-        self.promote_next(id).await?;
+        self.unmount_when_idle(&replaced).await?;
+        self.promote_next_branch(id).await?;
         unfinished.finish();
         // Space that is not freed now will be when the pool is opened next.
-        if let Err(error) = self.sweep().await {
+        if let Err(error) = self.collect_garbage().await {
             tracing::warn!(volume = %id, %error, "cannot remove the replaced volume");
         }
         Ok(())
     }
 
     /// Unmounts a dataset as soon as nobody reads its files any more.
-    pub(super) async fn release(&self, dataset: &Dataset) -> Result<(), Error> {
+    pub(super) async fn unmount_when_idle(&self, dataset: &Dataset) -> Result<(), Error> {
         let since = Instant::now();
         loop {
             match self.zfs.unmount(dataset).await {
@@ -106,11 +106,11 @@ impl ZfsStore {
 
     /// Removes an incomplete volume after an error. That error is returned; leftovers are removed by the next call for
     /// the volume, or when the pool is opened.
-    pub(super) async fn clean_up(&self, id: VolumeId, made: &Dataset) {
-        let removed = if *made == self.names.volume(id) {
+    pub(super) async fn remove_incomplete(&self, id: VolumeId, new_dataset: &Dataset) {
+        let removed = if *new_dataset == self.names.volume(id) {
             self.remove_datasets(id).await.map(|_| ())
         } else {
-            self.abandon(made).await
+            self.abandon_next_branch(new_dataset).await
         };
         if let Err(error) = removed {
             tracing::warn!(volume = %id, %error, "cannot remove an incomplete volume");
@@ -118,9 +118,9 @@ impl ZfsStore {
     }
 
     /// Removes a volume that was to replace another one, with the branches that came with it.
-    async fn abandon(&self, next: &Dataset) -> Result<(), Error> {
+    async fn abandon_next_branch(&self, next: &Dataset) -> Result<(), Error> {
         self.remove(next).await?;
-        self.sweep().await
+        self.collect_garbage().await
     }
 }
 
@@ -141,16 +141,16 @@ mod tests {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs"], Answer::fail(1, "dataset does not exist"));
         let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool p".into() };
+        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
         let store = ZfsStore::new(zfs, None);
         let id = VolumeId(uuid::Uuid::nil());
         let change = store.begin_exchange(id).await;
-        assert!(store.recover(id).now_or_never().is_none(), "it waits");
+        assert!(store.recover_unfinished_change(id).now_or_never().is_none(), "it waits");
         change.finish();
-        store.recover(id).await.unwrap();
+        store.recover_unfinished_change(id).await.unwrap();
         assert!(runner.argvs().is_empty(), "{:?}", runner.argvs());
         drop(store.begin_exchange(id).await);
-        store.recover(id).await.unwrap();
+        store.recover_unfinished_change(id).await.unwrap();
         assert!(!runner.argvs().is_empty(), "this one was interrupted");
     }
 }

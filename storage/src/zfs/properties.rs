@@ -10,14 +10,14 @@ const MIN_BLOCK_SIZE: u64 = 512;
 const MAX_BLOCK_SIZE: u64 = 1 << 20;
 const MAX_PORTABLE_BLOCK_SIZE: u64 = 128 << 10;
 
-/// See [`ZfsStore::stamps`].
+/// See [`ZfsStore::new_stamps`].
 pub(super) struct Stamps {
     volume: String,
     epoch: String,
     owner: &'static str,
     limits: Vec<(&'static str, String)>,
     /// The value of `recordsize`.
-    record: Option<String>,
+    record_size: Option<String>,
 }
 
 impl Stamps {
@@ -25,7 +25,7 @@ impl Stamps {
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
         let stamps: [argv::Property<'_>; 3] = [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.owner)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
-        stamps.into_iter().chain(limits).chain(self.record.as_deref().map(|size| ("recordsize", size))).collect()
+        stamps.into_iter().chain(limits).chain(self.record_size.as_deref().map(|size| ("recordsize", size))).collect()
     }
 }
 
@@ -33,23 +33,23 @@ impl ZfsStore {
     /// Returns the block size of a new volume: `wanted` or the pool default, rounded up to a supported power of two.
     /// `None` selects the default of ZFS.
     pub(super) fn block_size(&self, content: Content, wanted: Option<u64>) -> Option<u64> {
-        let most = match self.zfs.flavour {
+        let max_size = match self.zfs.flavour {
             Flavour::Kernel if content != Content::Block => MAX_BLOCK_SIZE,
             Flavour::Kernel | Flavour::Fuse => MAX_PORTABLE_BLOCK_SIZE,
         };
-        wanted.or(self.block_size).map(|size| size.clamp(MIN_BLOCK_SIZE, most).next_power_of_two())
+        wanted.or(self.block_size).map(|size| size.clamp(MIN_BLOCK_SIZE, max_size).next_power_of_two())
     }
 
     /// Properties of a new volume that is not complete yet.
-    pub(super) fn stamps(&self, volume: &NewVolume) -> Stamps {
+    pub(super) fn new_stamps(&self, volume: &NewVolume) -> Stamps {
         // A disk is limited by its own size.
         let size = if volume.content == Content::Files { volume.size } else { None };
-        let limits = Quotas::of_files(size, volume.accounting).limits();
+        let limits = Quotas::of_files(size, volume.accounting).limit_properties();
         let owner = match volume.owner {
             Owner::Instance(_) => "instance",
             Owner::Custom => CUSTOM,
         };
         let record = self.block_size(volume.content, volume.block_size).map(|size| size.to_string());
-        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), owner, limits, record }
+        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), owner, limits, record_size: record }
     }
 }

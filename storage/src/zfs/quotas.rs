@@ -17,11 +17,11 @@ use super::{ZfsStore, argv};
 use crate::{Accounting, Attached, Error, NewVolume};
 
 /// Properties that limit a dataset: with its snapshots, and without them.
-pub(super) const LIMITS: [&str; 2] = ["quota", "refquota"];
-/// Properties that reserve space for a dataset, in the same order as [`LIMITS`].
-pub(super) const RESERVED: [&str; 2] = ["reservation", "refreservation"];
+pub(super) const LIMIT_PROPERTIES: [&str; 2] = ["quota", "refquota"];
+/// Properties that reserve space for a dataset, in the same order as [`LIMIT_PROPERTIES`].
+pub(super) const RESERVATION_PROPERTIES: [&str; 2] = ["reservation", "refreservation"];
 /// The part of `used` that is only reserved.
-pub(super) const UNWRITTEN: &str = "usedbyrefreservation";
+pub(super) const UNWRITTEN_PROPERTY: &str = "usedbyrefreservation";
 
 /// Values of these properties in bytes; 0 for none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,21 +34,21 @@ pub(super) struct Quotas {
 type Change = (&'static str, u64);
 
 impl Quotas {
-    pub(super) fn read(found: &Properties) -> Self {
-        let read = |names: [&str; 2]| names.map(|name| found.bytes(name).unwrap_or(0));
-        Quotas { limits: read(LIMITS), reserved: read(RESERVED) }
+    pub(super) fn read(properties: &Properties) -> Self {
+        let read = |names: [&str; 2]| names.map(|name| properties.number(name).unwrap_or(0));
+        Quotas { limits: read(LIMIT_PROPERTIES), reserved: read(RESERVATION_PROPERTIES) }
     }
 
     /// Returns the quotas of a volume of files.
     pub(super) fn of_files(size: Option<u64>, accounting: Accounting) -> Self {
         let size = size.unwrap_or(0);
         let limits = if accounting.counts_snapshots { [size, 0] } else { [0, size] };
-        Quotas { limits, reserved: if accounting.reserves { limits } else { [0; 2] } }
+        Quotas { limits, reserved: if accounting.reserves_space { limits } else { [0; 2] } }
     }
 
     /// Returns the quotas of a volume whose disk is a file.
     pub(super) fn of_disk(size: u64, accounting: Accounting) -> Self {
-        Quotas { limits: [0; 2], reserved: [0, if accounting.reserves { size } else { 0 }] }
+        Quotas { limits: [0; 2], reserved: [0, if accounting.reserves_space { size } else { 0 }] }
     }
 
     /// Returns the size limit, whichever property sets it.
@@ -57,8 +57,8 @@ impl Quotas {
     }
 
     /// The limits, as properties of a new dataset.
-    pub(super) fn limits(self) -> Vec<(&'static str, String)> {
-        let set = LIMITS.into_iter().zip(self.limits).filter(|(_, bytes)| *bytes > 0);
+    pub(super) fn limit_properties(self) -> Vec<(&'static str, String)> {
+        let set = LIMIT_PROPERTIES.into_iter().zip(self.limits).filter(|(_, bytes)| *bytes > 0);
         set.map(|(name, bytes)| (name, bytes.to_string())).collect()
     }
 
@@ -68,29 +68,29 @@ impl Quotas {
         let changed = |names: [&'static str; 2], from: [u64; 2], to: [u64; 2]| {
             names.into_iter().zip(from).zip(to).filter(|((_, from), to)| from != to)
         };
-        let (less, more): (Vec<_>, Vec<_>) =
-            changed(RESERVED, self.reserved, to.reserved).partition(|((_, from), to)| to < from);
-        let mut limits: Vec<_> = changed(LIMITS, self.limits, to.limits).collect();
+        let (lowered, raised): (Vec<_>, Vec<_>) =
+            changed(RESERVATION_PROPERTIES, self.reserved, to.reserved).partition(|((_, from), to)| to < from);
+        let mut limits: Vec<_> = changed(LIMIT_PROPERTIES, self.limits, to.limits).collect();
         limits.sort_by_key(|(_, to)| *to == 0);
-        [less, limits, more].map(|step| step.into_iter().map(|((name, _), to)| (name, to)).collect())
+        [lowered, limits, raised].map(|step| step.into_iter().map(|((name, _), to)| (name, to)).collect())
     }
 }
 
 impl ZfsStore {
     /// Reserves space for a mounted new volume, if that is wanted.
     pub(super) async fn reserve(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
-        if volume.accounting.reserves {
-            self.account(dataset, Quotas::default(), volume.size, volume.accounting).await
+        if volume.accounting.reserves_space {
+            self.apply_quotas(dataset, Quotas::default(), volume.size, volume.accounting).await
         } else {
             Ok(())
         }
     }
 
-    /// Applies the quotas for `size` to a mounted volume whose current quotas are `found`.
-    pub(super) async fn account(
+    /// Applies the quotas for `size` to a mounted volume whose current quotas are `current`.
+    pub(super) async fn apply_quotas(
         &self,
         dataset: &Dataset,
-        found: Quotas,
+        current: Quotas,
         size: Option<u64>,
         accounting: Accounting,
     ) -> Result<(), Error> {
@@ -99,32 +99,35 @@ impl ZfsStore {
             Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount) => {
                 Quotas::of_disk(size, accounting)
             }
-            Attached::Device { .. } => return self.reserve_zvol(dataset, accounting.reserves).await,
+            Attached::Device { .. } => return self.reserve_zvol(dataset, accounting.reserves_space).await,
         };
-        self.set_quotas(&dataset.name, found, wanted).await
+        self.set_quotas(&dataset.name, current, wanted).await
     }
 
     /// Changes the quotas of a dataset.
     pub(super) async fn set_quotas(&self, dataset: &str, from: Quotas, to: Quotas) -> Result<(), Error> {
-        let [less, limits, more] = from.changes(to);
-        self.change_quotas(dataset, less).await?;
+        let [lowered, limits, raised] = from.changes(to);
+        self.change_quotas(dataset, lowered).await?;
         let limited = self.change_quotas(dataset, limits).await;
         // Reserve even if the limit was refused: the volume keeps its old limit, and must not lose its reservation.
-        let reserved = self.change_quotas(dataset, more).await;
+        let reserved = self.change_quotas(dataset, raised).await;
         limited.and(reserved)
     }
 
     async fn change_quotas(&self, dataset: &str, changes: Vec<Change>) -> Result<(), Error> {
         for (name, bytes) in changes {
             let value = if bytes == 0 { "none".to_owned() } else { bytes.to_string() };
-            let step = if RESERVED.contains(&name) { "reserve space" } else { "resize volume" };
+            let step = if RESERVATION_PROPERTIES.contains(&name) { "reserve space" } else { "resize volume" };
             match self.zfs.try_run(argv::set(dataset, (name, &value))).await {
                 Err(error) if error.stderr().contains("less than current used") => {
-                    let counted =
-                        if name == LIMITS[0] { "the content and its snapshots take" } else { "the content takes" };
+                    let counted = if name == LIMIT_PROPERTIES[0] {
+                        "the content and its snapshots take"
+                    } else {
+                        "the content takes"
+                    };
                     return Err(Error::invalid("size", format!("must be at least what {counted}")));
                 }
-                done => done.map_err(|error| self.zfs.failed(step, error))?,
+                done => done.map_err(|error| self.zfs.command_error(step, error))?,
             }
         }
         Ok(())
@@ -133,7 +136,7 @@ impl ZfsStore {
     /// Reserves space for all that a zvol can hold, or for nothing.
     async fn reserve_zvol(&self, dataset: &Dataset, reserves: bool) -> Result<(), Error> {
         let disk = names::disk(&dataset.name);
-        let found = self.zfs.get(&disk, &RESERVED).await?;
+        let found = self.zfs.get(&disk, &RESERVATION_PROPERTIES).await?;
         if found.is_some_and(|found| Quotas::read(&found) != Quotas::default()) == reserves {
             return Ok(());
         }
@@ -142,17 +145,17 @@ impl ZfsStore {
     }
 
     /// Bytes that are reserved for the zvol of a volume, if it has one, and not written yet.
-    pub(super) async fn unwritten(&self, dataset: &Dataset) -> Result<u64, Error> {
+    pub(super) async fn unwritten_zvol_bytes(&self, dataset: &Dataset) -> Result<u64, Error> {
         if !self.has_zvol(dataset).await? {
             return Ok(0);
         }
-        let found = self.zfs.get(&names::disk(&dataset.name), &[UNWRITTEN]).await?;
-        Ok(found.and_then(|found| found.bytes(UNWRITTEN)).unwrap_or(0))
+        let found = self.zfs.get(&names::disk(&dataset.name), &[UNWRITTEN_PROPERTY]).await?;
+        Ok(found.and_then(|found| found.number(UNWRITTEN_PROPERTY)).unwrap_or(0))
     }
 
     /// Releases the reservations of a dataset that is no longer the volume.
     pub(super) async fn release_reservations(&self, dataset: &str) -> Result<(), Error> {
-        let found = self.zfs.get_all(dataset, &RESERVED).await?;
+        let found = self.zfs.get_all(dataset, &RESERVATION_PROPERTIES).await?;
         self.transfer_reservations(&found, None).await
     }
 
@@ -163,7 +166,7 @@ impl ZfsStore {
         successor: Option<&Dataset>,
     ) -> Result<(), Error> {
         for (old, found) in found {
-            for (name, bytes) in RESERVED.into_iter().zip(Quotas::read(found).reserved) {
+            for (name, bytes) in RESERVATION_PROPERTIES.into_iter().zip(Quotas::read(found).reserved) {
                 if bytes == 0 {
                     continue;
                 }
@@ -193,12 +196,13 @@ mod tests {
     use crate::zfs::names::Names;
     use crate::zfs::run::Zfs;
 
-    const SNAPSHOTS: Accounting = Accounting { counts_snapshots: true, reserves: true };
-    const FILES: Accounting = Accounting { counts_snapshots: false, reserves: true };
+    const SNAPSHOTS: Accounting = Accounting { counts_snapshots: true, reserves_space: true };
+    const FILES: Accounting = Accounting { counts_snapshots: false, reserves_space: true };
 
     #[test]
     fn each_step_is_one_that_zfs_accepts() {
-        let accounting = [SNAPSHOTS, FILES].into_iter().flat_map(|all| [all, Accounting { reserves: false, ..all }]);
+        let accounting =
+            [SNAPSHOTS, FILES].into_iter().flat_map(|all| [all, Accounting { reserves_space: false, ..all }]);
         let all: Vec<Quotas> = accounting
             .flat_map(|accounting| [None, Some(1), Some(2)].map(|size| Quotas::of_files(size, accounting)))
             .collect();
@@ -206,7 +210,7 @@ mod tests {
             let mut now = from;
             for (name, bytes) in from.changes(to).concat() {
                 let value = |names: [&str; 2]| names.iter().position(|other| *other == name);
-                match (value(LIMITS), value(RESERVED)) {
+                match (value(LIMIT_PROPERTIES), value(RESERVATION_PROPERTIES)) {
                     (Some(at), _) => now.limits[at] = bytes,
                     (None, at) => now.reserved[at.unwrap()] = bytes,
                 }
@@ -224,7 +228,7 @@ mod tests {
         runner.on_prefix(&["zfs", "set", refused], Answer::fail(1, why));
         runner.on_prefix(&["zfs", "set"], Answer::ok(""));
         let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool p".into() };
+        let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
         (ZfsStore::new(zfs, None), runner)
     }
 

@@ -17,7 +17,7 @@ use crate::{Error, ErrorKind, filesystem};
 const BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the kernel lists the imported zpools.
-const ZPOOLS: &str = "/proc/spl/kstat/zfs";
+const ZPOOL_STATS_DIRECTORY: &str = "/proc/spl/kstat/zfs";
 
 /// How long zfs-fuse may hold an unmounted dataset before it is woken, each time.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,12 +29,12 @@ pub(super) struct Zfs {
     pub(super) runner: Arc<dyn CommandRunner>,
     pub(super) names: Names,
     /// `pool NAME`, for errors.
-    pub(super) place: String,
+    pub(super) error_context: String,
 }
 
 impl Zfs {
     pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<(), Error> {
-        self.try_run(command).await.map_err(|error| self.failed(step, error))
+        self.try_run(command).await.map_err(|error| self.command_error(step, error))
     }
 
     pub(super) async fn try_run(&self, command: Invocation) -> Result<(), ExecError> {
@@ -52,14 +52,18 @@ impl Zfs {
         Ok(self.runner.run(command).await?.text())
     }
 
-    pub(super) fn failed(&self, step: &str, error: ExecError) -> Error {
-        if error.stderr().contains("no such pool") { self.gone() } else { Error::exec(&self.place, step, error) }
+    pub(super) fn command_error(&self, step: &str, error: ExecError) -> Error {
+        if error.stderr().contains("no such pool") {
+            self.pool_gone_error()
+        } else {
+            Error::exec(&self.error_context, step, error)
+        }
     }
 
     /// The error of a pool that is not there any more.
-    pub(super) fn gone(&self) -> Error {
+    pub(super) fn pool_gone_error(&self) -> Error {
         Error::Host {
-            place: self.place.clone(),
+            place: self.error_context.clone(),
             step: format!("{} is gone", self.names.root),
             source: "another program has exported or destroyed it; basaltd imports it again at startup".into(),
         }
@@ -68,23 +72,23 @@ impl Zfs {
     /// Makes sure that the pool is there, after something in it was not found.
     pub(super) async fn check_pool(&self) -> Result<(), Error> {
         let zpool = self.names.root.split('/').next().unwrap_or_default();
-        let is_imported = self.flavour == Flavour::Kernel && fs::exists(Path::new(ZPOOLS).join(zpool));
-        if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.gone()) }
+        let is_imported = self.flavour == Flavour::Kernel && fs::exists(Path::new(ZPOOL_STATS_DIRECTORY).join(zpool));
+        if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.pool_gone_error()) }
     }
 
     /// Classifies the failure of a clone. If the clone's limit is below the snapshot's size, ZFS only reports that
     /// there is no space.
-    pub(super) async fn clone_failed(
+    pub(super) async fn clone_error(
         &self,
         error: ExecError,
         snapshot: &str,
         properties: &[argv::Property<'_>],
     ) -> Error {
-        let failed = self.failed("clone", error);
+        let failed = self.command_error("clone", error);
         let limit = properties.iter().find(|(name, _)| *name == "refquota").and_then(|(_, limit)| limit.parse().ok());
         let (ErrorKind::NoSpace, Some(limit)) = (failed.kind(), limit) else { return failed };
         let found = self.get(snapshot, &["referenced"]).await.ok().flatten();
-        match found.and_then(|found| found.bytes("referenced")) {
+        match found.and_then(|found| found.number("referenced")) {
             Some(content) if content > limit => {
                 Error::invalid("size", format!("must be at least {content} bytes, the size of the content"))
             }
@@ -97,7 +101,7 @@ impl Zfs {
         match self.output(argv::get(dataset, Scope::One, properties)).await {
             Ok(text) => Ok(self.parse(&text)?.remove(dataset)),
             Err(error) if is_missing(&error) => Ok(None),
-            Err(error) => Err(self.failed("read properties", error)),
+            Err(error) => Err(self.command_error("read properties", error)),
         }
     }
 
@@ -131,13 +135,13 @@ impl Zfs {
                 if is_missing(&error) {
                     self.check_pool().await?;
                 }
-                Err(self.failed("read properties", error))
+                Err(self.command_error("read properties", error))
             }
         }
     }
 
     fn parse(&self, text: &str) -> Result<BTreeMap<String, Properties>, Error> {
-        parse::properties(text).map_err(|why| Error::invalid(&self.place, why))
+        parse::properties(text).map_err(|why| Error::invalid(&self.error_context, why))
     }
 
     pub(super) async fn exists(&self, dataset: &str) -> Result<bool, Error> {
@@ -147,7 +151,7 @@ impl Zfs {
     /// Destroys a dataset with its snapshots. A missing dataset is a success.
     pub(super) async fn destroy(&self, step: &str, dataset: &str) -> Result<(), Error> {
         match self.try_destroy(dataset).await {
-            Err(error) if !is_missing(&error) => Err(self.failed(step, error)),
+            Err(error) if !is_missing(&error) => Err(self.command_error(step, error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -160,13 +164,13 @@ impl Zfs {
         match self.retry_while_busy(|| argv::rename(from, to)).await {
             // An earlier attempt has succeeded, although it reported a failure.
             Err(error) if is_missing(&error) && self.exists(to).await? => Ok(()),
-            done => done.map_err(|error| self.failed(step, error)),
+            done => done.map_err(|error| self.command_error(step, error)),
         }
     }
 
     /// Rolls an unmounted dataset back to its newest snapshot.
     pub(super) async fn rollback(&self, step: &str, snapshot: &str) -> Result<(), Error> {
-        self.retry_while_busy(|| argv::rollback(snapshot)).await.map_err(|error| self.failed(step, error))
+        self.retry_while_busy(|| argv::rollback(snapshot)).await.map_err(|error| self.command_error(step, error))
     }
 
     /// Runs a command that follows an unmount, and retries it while the dataset is busy. zfs-fuse releases a file
@@ -179,7 +183,7 @@ impl Zfs {
             match self.try_run(command()).await {
                 Err(error) if self.is_transient(&error) && since.elapsed() < BUSY_TIMEOUT => {
                     if self.flavour == Flavour::Fuse && woken.elapsed() > WAKE_INTERVAL {
-                        self.wake().await;
+                        self.wake_daemon().await;
                         woken = Instant::now();
                     }
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -192,7 +196,7 @@ impl Zfs {
     /// Makes zfs-fuse mount something for a moment. Its threads may all sleep while one of them still has to release a
     /// file system that was unmounted; a new mount wakes them. It is created as a view: anything left of it is removed
     /// when the pool is opened.
-    async fn wake(&self) {
+    async fn wake_daemon(&self) {
         let view = self.names.new_view();
         for command in [argv::create(&view, &[]), argv::mount(&view.name)] {
             if let Err(error) = self.try_run(command).await {
@@ -220,7 +224,7 @@ impl Zfs {
             return Ok(());
         }
         match self.try_run(argv::mount(&dataset.name)).await {
-            Err(error) if !error.stderr().contains("already mounted") => return Err(self.failed("mount", error)),
+            Err(error) if !error.stderr().contains("already mounted") => return Err(self.command_error("mount", error)),
             Ok(()) | Err(_) => {}
         }
         if self.is_mounted(&dataset.mount).await? {
@@ -234,7 +238,7 @@ impl Zfs {
                 Flavour::Fuse => "the zfs-fuse daemon",
             }
         );
-        Err(Error::unsupported(&self.place, why))
+        Err(Error::unsupported(&self.error_context, why))
     }
 
     /// Unmounts a dataset if it is mounted, and removes the directory that it was mounted on.
@@ -247,7 +251,7 @@ impl Zfs {
     pub(super) async fn unmount_only(&self, dataset: &str) -> Result<(), Error> {
         match self.try_run(argv::unmount(dataset)).await {
             Err(error) if !is_missing(&error) && !error.stderr().contains("not currently mounted") => {
-                Err(self.failed("unmount", error))
+                Err(self.command_error("unmount", error))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -257,18 +261,18 @@ impl Zfs {
     pub(super) async fn remove_directory(&self, directory: &Path) -> Result<(), Error> {
         let removed = directory.to_owned();
         ignore_missing(spawn_blocking("remove mount point", move || std::fs::remove_dir(removed)).await?)
-            .map_err(|error| Error::io(&self.place, format!("remove {}", names::text(directory)), error))
+            .map_err(|error| Error::io(&self.error_context, format!("remove {}", names::path_text(directory)), error))
     }
 
     /// Checks for a mount point with a timeout, so that an unresponsive file system cannot block the agent.
     async fn is_mounted(&self, path: &Path) -> Result<bool, Error> {
-        let looked_at = path.to_owned();
-        let look = spawn_blocking("look at mount", move || filesystem::is_mount_point(&looked_at));
-        let found = match tokio::time::timeout(BUSY_TIMEOUT, look).await {
+        let owned_path = path.to_owned();
+        let check = spawn_blocking("look at mount", move || filesystem::is_mount_point(&owned_path));
+        let found = match tokio::time::timeout(BUSY_TIMEOUT, check).await {
             Ok(found) => found?,
             Err(_) => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the file system is not responding")),
         };
-        found.map_err(|error| Error::io(&self.place, format!("look at {}", names::text(path)), error))
+        found.map_err(|error| Error::io(&self.error_context, format!("look at {}", names::path_text(path)), error))
     }
 }
 
@@ -288,7 +292,7 @@ mod tests {
 
     fn zfs(runner: Arc<ScriptedRunner>) -> Zfs {
         let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-        Zfs { flavour: Flavour::Kernel, runner, names, place: "pool p".into() }
+        Zfs { flavour: Flavour::Kernel, runner, names, error_context: "pool p".into() }
     }
 
     #[tokio::test]
@@ -342,7 +346,7 @@ mod tests {
         for (limit, says) in [("4000", "size: must be at least 5000 bytes"), ("6000", "no space"), ("none", "no space")]
         {
             let error = zfs.try_run(Invocation::new("zfs").arg("clone")).await.unwrap_err();
-            let error = zfs.clone_failed(error, "p/i@s", &[("refquota", limit)]).await;
+            let error = zfs.clone_error(error, "p/i@s", &[("refquota", limit)]).await;
             assert!(error.to_string().contains(says), "{limit}: {error}");
         }
     }
@@ -351,7 +355,7 @@ mod tests {
     async fn zfs_fuse_is_woken_by_a_temporary_view() {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs"], Answer::ok(""));
-        zfs(runner.clone()).wake().await;
+        zfs(runner.clone()).wake_daemon().await;
         let commands = runner.argvs();
         assert_eq!(
             commands.iter().map(|argv| argv[1].as_str()).collect::<Vec<_>>(),

@@ -12,7 +12,7 @@ use tokio::sync::RwLockReadGuard;
 
 use super::branches::{UnfinishedChange, UserSnapshot, has_clones};
 use super::names::{self, Dataset, EPOCH, INSTANCE, OWNER, READY};
-use super::quotas::{LIMITS, Quotas, RESERVED};
+use super::quotas::{LIMIT_PROPERTIES, Quotas, RESERVATION_PROPERTIES};
 use super::run::is_missing;
 use super::{ZfsStore, argv, parse};
 use crate::changed_blocks::ChangedBlocks;
@@ -26,31 +26,31 @@ const MAX_TRANSACTION_SECS: i64 = 60;
 /// by the next call that it could affect, if only by its use of space.
 #[derive(Debug)]
 pub(super) struct Lease {
-    viewed: Option<Dataset>,
+    dataset: Option<Dataset>,
     released: Arc<Mutex<Vec<Dataset>>>,
 }
 
 impl Lease {
     /// Cancels the cleanup, because the dataset has become a volume.
-    pub(super) fn end(&mut self) {
-        self.viewed = None;
+    pub(super) fn keep_dataset(&mut self) {
+        self.dataset = None;
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.released.lock().extend(self.viewed.take());
+        self.released.lock().extend(self.dataset.take());
     }
 }
 
 #[async_trait]
 impl Snapshots for ZfsStore {
     async fn take(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        self.require(id).await?;
+        self.require_volume(id).await?;
         if self.user_snapshots(id).await?.iter().any(|taken| taken.id == snapshot) {
             return Ok(());
         }
-        self.recover_ids(id).await?;
+        self.finish_id_shift_and_sync(id).await?;
         let name = names::user_snapshot(&self.names.volume(id).name, snapshot);
         self.zfs.run("take snapshot", argv::snapshot(&name)).await
     }
@@ -60,57 +60,64 @@ impl Snapshots for ZfsStore {
     }
 
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
-        match self.stamp_of(id).await? {
-            Some(found) if found.complete => {
-                Ok(self.user_snapshots(id).await?.into_iter().map(|taken| (taken.id, taken.guid)).collect())
-            }
+        match self.read_stamp(id).await? {
+            Some(found) if found.complete => Ok(self
+                .user_snapshots(id)
+                .await?
+                .into_iter()
+                .map(|user_snapshot| (user_snapshot.id, user_snapshot.guid))
+                .collect()),
             Some(_) | None => Ok(Vec::new()),
         }
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         self.destroy_released_views().await;
-        self.require(id).await?;
+        self.require_volume(id).await?;
         // Release the bases first: a newer snapshot would prevent a rollback.
         self.release_bases_of(id).await;
-        let taken = self.find_snapshot(id, snapshot).await?;
+        let user_snapshot = self.find_snapshot(id, snapshot).await?;
         let dataset = self.names.volume(id);
         self.zfs.unmount(&dataset).await?;
         // A volume and its disk cannot be rolled back at once.
-        let rolls_back = taken.newest && !taken.has_zvol;
-        let back = if rolls_back {
-            self.zfs.rollback("roll back", &taken.name()).await.inspect_err(|error| {
+        let rolls_back = user_snapshot.is_newest && !user_snapshot.has_zvol;
+        let restored = if rolls_back {
+            self.zfs.rollback("roll back", &user_snapshot.name()).await.inspect_err(|error| {
                 tracing::warn!(volume = %id, %error, "rollback failed, restoring through a clone");
             })
         } else {
-            self.restore_by_clone(id, &taken).await
+            self.restore_by_clone(id, &user_snapshot).await
         };
         // If the rollback failed, fall back to a clone, which works whatever state the rollback has left.
-        if back.is_err() && rolls_back {
-            self.restore_by_clone(id, &taken).await?;
+        if restored.is_err() && rolls_back {
+            self.restore_by_clone(id, &user_snapshot).await?;
         } else {
-            back?;
+            restored?;
         }
         self.attach(&dataset).await
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.destroy_released_views().await;
-        self.recover(id).await?;
+        self.recover_unfinished_change(id).await?;
         if !self.zfs.exists(&self.names.volume(id).name).await? {
             return Ok(());
         }
-        let Some(taken) = self.user_snapshots(id).await?.into_iter().find(|taken| taken.id == snapshot) else {
+        let Some(user_snapshot) =
+            self.user_snapshots(id).await?.into_iter().find(|user_snapshot| user_snapshot.id == snapshot)
+        else {
             return Ok(());
         };
-        if taken.is_base || !self.destroy_unless_cloned(&taken.name()).await? {
-            self.zfs.rename("hide snapshot", &taken.name(), &names::hidden_snapshot(&taken.dataset)).await?;
+        if user_snapshot.is_base || !self.destroy_unless_cloned(&user_snapshot.name()).await? {
+            self.zfs
+                .rename("hide snapshot", &user_snapshot.name(), &names::hidden_snapshot(&user_snapshot.dataset))
+                .await?;
         }
-        if taken.dataset == self.names.volume(id).name { Ok(()) } else { self.sweep().await }
+        if user_snapshot.dataset == self.names.volume(id).name { Ok(()) } else { self.collect_garbage().await }
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        self.require(id).await?;
+        self.require_volume(id).await?;
         Ok(self.find_snapshot(id, snapshot).await?.used)
     }
 
@@ -122,18 +129,18 @@ impl Snapshots for ZfsStore {
         }
         let found = self.zfs.get(&self.find_snapshot(id, snapshot).await?.name(), &["referenced"]).await?;
         found
-            .and_then(|found| found.bytes("referenced"))
+            .and_then(|found| found.number("referenced"))
             .ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         self.destroy_released_views().await;
-        self.require(id).await?;
+        self.require_volume(id).await?;
         match point {
             Point::Now => {
-                let map = self.recover_ids(id).await?;
+                let map = self.finish_id_shift_and_sync(id).await?;
                 let dataset = self.names.volume(id);
-                self.view_disk(TreeView::new(dataset.mount.clone(), map, None), &dataset).await
+                self.add_disk_to_view(TreeView::new(dataset.mount.clone(), map, None), &dataset).await
             }
             Point::Snapshot(snapshot) => self.view_snapshot(&self.find_snapshot(id, snapshot).await?).await,
         }
@@ -163,87 +170,92 @@ impl ZfsStore {
     pub(super) async fn destroy_unless_cloned(&self, snapshot: &str) -> Result<bool, Error> {
         match self.zfs.try_destroy(snapshot).await {
             Err(error) if has_clones(error.stderr()) => Ok(false),
-            Err(error) if !is_missing(&error) => Err(self.zfs.failed("remove snapshot", error)),
+            Err(error) if !is_missing(&error) => Err(self.zfs.command_error("remove snapshot", error)),
             Ok(()) | Err(_) => Ok(true),
         }
     }
 
     /// Finishes an interrupted move of ids, and syncs the volume to the pool.
-    pub(super) async fn recover_ids(&self, id: VolumeId) -> Result<Option<IdMap>, Error> {
+    pub(super) async fn finish_id_shift_and_sync(&self, id: VolumeId) -> Result<Option<IdMap>, Error> {
         let dataset = self.names.volume(id);
         self.zfs.mount(&dataset).await?;
         self.sync_zvol(&dataset).await?;
         let settle = move || {
-            let map = shift::recover(&dataset.rootfs())?;
+            let map = shift::finish_interrupted(&dataset.rootfs())?;
             filesystem::sync(&dataset.mount)
                 .map(|()| map)
-                .map_err(|error| Error::io(names::text(&dataset.mount), "sync", error))
+                .map_err(|error| Error::io(names::path_text(&dataset.mount), "sync", error))
         };
         spawn_blocking("settle ids", settle).await?
     }
 
     /// Makes the volume a clone of one of its snapshots. The new dataset is complete before the old one is moved away.
-    async fn restore_by_clone(&self, id: VolumeId, taken: &UserSnapshot) -> Result<(), Error> {
+    async fn restore_by_clone(&self, id: VolumeId, user_snapshot: &UserSnapshot) -> Result<(), Error> {
         const COPIED: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
-        let reading = self.origins.read().await;
+        let origins_guard = self.origins_lock.read().await;
         let volume = self.names.volume(id);
-        let next = self.names.next(id);
+        let next = self.names.next_branch(id);
         let unfinished = self.begin_exchange(id).await;
         self.remove(&next).await?;
-        let found = self.zfs.get(&volume.name, &[&COPIED[..], &LIMITS].concat()).await?;
-        let found = found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.place)))?;
+        let found = self.zfs.get(&volume.name, &[&COPIED[..], &LIMIT_PROPERTIES].concat()).await?;
+        let found = found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))?;
         let mut properties: Vec<_> = COPIED.iter().filter_map(|name| Some((*name, found.local(name)?))).collect();
-        let limits = Quotas::read(&found).limits();
+        let limits = Quotas::read(&found).limit_properties();
         properties.extend(limits.iter().map(|(name, bytes)| (*name, bytes.as_str())));
-        if let Err(error) = self.zfs.try_run(argv::clone_unmounted(&taken.name(), &next.name, &properties)).await {
-            return Err(self.zfs.clone_failed(error, &taken.name(), &properties).await);
+        if let Err(error) =
+            self.zfs.try_run(argv::clone_unmounted(&user_snapshot.name(), &next.name, &properties)).await
+        {
+            return Err(self.zfs.clone_error(error, &user_snapshot.name(), &properties).await);
         }
-        if taken.has_zvol {
-            self.clone_zvol(&taken.name(), &next.name).await?;
+        if user_snapshot.has_zvol {
+            self.clone_zvol(&user_snapshot.name(), &next.name).await?;
         }
-        self.replace_by_next(id, unfinished, reading).await
+        self.replace_by_next_branch(id, unfinished, origins_guard).await
     }
 
     /// Makes a complete, unmounted dataset of `views` the content of a volume, which keeps its snapshots.
-    pub(super) async fn refresh(&self, id: VolumeId, made: &Dataset) -> Result<(), Error> {
+    pub(super) async fn refresh(&self, id: VolumeId, new_dataset: &Dataset) -> Result<(), Error> {
         self.release_bases_of(id).await;
-        let reading = self.origins.read().await;
+        let origins_guard = self.origins_lock.read().await;
         let volume = self.names.volume(id);
-        let next = self.names.next(id);
-        self.release(&volume).await?;
+        let next = self.names.next_branch(id);
+        self.unmount_when_idle(&volume).await?;
         let unfinished = self.begin_exchange(id).await;
         self.remove(&next).await?;
-        self.move_into_place(made, &next).await?;
-        self.replace_by_next(id, unfinished, reading).await
+        self.move_into_place(new_dataset, &next).await?;
+        self.replace_by_next_branch(id, unfinished, origins_guard).await
     }
 
     /// Makes the next branch the volume. The old one stays as a branch, for its snapshots.
-    async fn replace_by_next(
+    async fn replace_by_next_branch(
         &self,
         id: VolumeId,
         unfinished: UnfinishedChange<'_>,
-        reading: RwLockReadGuard<'_, ()>,
+        origins_guard: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
         let volume = self.names.volume(id);
         let old = self.names.branch(id, self.next_branch_number(id).await?);
         self.zfs.rename("move old volume to branches", &volume.name, &old.name).await?;
         // A file read may have mounted the old dataset again.
-        self.release(&old).await?;
-        self.promote_next(id).await?;
+        self.unmount_when_idle(&old).await?;
+        self.promote_next_branch(id).await?;
         unfinished.finish();
-        drop(reading);
+        drop(origins_guard);
         // The change is done; space that is not freed now will be when the pool is opened next.
-        if let Err(error) = self.shrink(id, &old).await.and(self.sweep().await) {
+        if let Err(error) = self.shrink_branch(id, &old).await.and(self.collect_garbage().await) {
             tracing::warn!(volume = %id, %error, "cannot remove the volume's old content");
         }
         Ok(())
     }
 
     /// Frees the data that a branch holds beyond its snapshots, and transfers its reservation to the volume.
-    pub(super) async fn shrink(&self, id: VolumeId, branch: &Dataset) -> Result<(), Error> {
-        let all = self.zfs.get_all(&branch.name, &["createtxg", RESERVED[0], RESERVED[1]]).await?;
+    pub(super) async fn shrink_branch(&self, id: VolumeId, branch: &Dataset) -> Result<(), Error> {
+        let all = self
+            .zfs
+            .get_all(&branch.name, &["createtxg", RESERVATION_PROPERTIES[0], RESERVATION_PROPERTIES[1]])
+            .await?;
         let snapshots = all.iter().filter(|(name, _)| name.contains('@') && !names::is_disk(name));
-        if let Some((newest, _)) = snapshots.max_by_key(|(_, found)| found.bytes("createtxg")) {
+        if let Some((newest, _)) = snapshots.max_by_key(|(_, found)| found.number("createtxg")) {
             let disk = names::disk(newest);
             for snapshot in [Some(newest), all.contains_key(&disk).then_some(&disk)].into_iter().flatten() {
                 self.zfs.rollback("shrink branch", snapshot).await?;
@@ -252,20 +264,20 @@ impl ZfsStore {
         self.transfer_reservations(&all, Some(&self.names.volume(id))).await
     }
 
-    async fn view_snapshot(&self, taken: &UserSnapshot) -> Result<TreeView, Error> {
-        let found = self.zfs.get(&taken.name(), &["creation"]).await?;
-        let created = found.and_then(|found| found.bytes("creation")).and_then(|second| i64::try_from(second).ok());
-        let view = self.view_clone(&taken.name(), self.origins.read().await).await?;
-        Ok(view.begun_at(created.map(|second| second - MAX_TRANSACTION_SECS)))
+    async fn view_snapshot(&self, user_snapshot: &UserSnapshot) -> Result<TreeView, Error> {
+        let found = self.zfs.get(&user_snapshot.name(), &["creation"]).await?;
+        let created = found.and_then(|found| found.number("creation")).and_then(|second| i64::try_from(second).ok());
+        let view = self.view_clone(&user_snapshot.name(), self.origins_lock.read().await).await?;
+        Ok(view.with_start_time(created.map(|second| second - MAX_TRANSACTION_SECS)))
     }
 
     /// Has a dataset of `views` destroyed once the lease is dropped.
     pub(super) fn lease(&self, dataset: Dataset) -> Lease {
-        Lease { viewed: Some(dataset), released: self.released.clone() }
+        Lease { dataset: Some(dataset), released: self.released_views.clone() }
     }
 
     /// A clone of a snapshot, mounted.
-    async fn view_clone(&self, snapshot: &str, reading: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
+    async fn view_clone(&self, snapshot: &str, origins_guard: RwLockReadGuard<'_, ()>) -> Result<TreeView, Error> {
         let dataset = self.names.new_view();
         // From here on the clone is cleaned up, whatever happens.
         let lease = self.lease(dataset.clone());
@@ -274,15 +286,15 @@ impl ZfsStore {
         if self.has_zvol(&dataset).await? {
             self.clone_zvol(snapshot, &dataset.name).await?;
         }
-        drop(reading);
+        drop(origins_guard);
         let directory: PathBuf = dataset.mount.clone();
-        let map = spawn_blocking("read id map", move || shift::recover(&directory.join(ROOTFS))).await??;
-        self.view_disk(TreeView::new(dataset.mount.clone(), map, Some(Box::new(lease))), &dataset).await
+        let map = spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
+        self.add_disk_to_view(TreeView::new(dataset.mount.clone(), map, Some(Box::new(lease))), &dataset).await
     }
 
     /// Destroys released views. A busy one is left for the next call: it takes space, but blocks nothing.
     pub(super) async fn destroy_released_views(&self) {
-        let released = || self.released.lock();
+        let released = || self.released_views.lock();
         let views = released().clone();
         for view in views {
             match self.remove(&view).await {

@@ -8,8 +8,8 @@ use basalt_runtime::spawn_blocking;
 
 use super::names::{self, CUSTOM, Dataset, EPOCH, INSTANCE, OWNER, READY};
 use super::parse::{self, Properties};
-use super::place::Place;
-use super::quotas::{LIMITS, Quotas, RESERVED, UNWRITTEN};
+use super::place::Destination;
+use super::quotas::{LIMIT_PROPERTIES, Quotas, RESERVATION_PROPERTIES, UNWRITTEN_PROPERTY};
 use super::run::Zfs;
 use super::{Flavour, ZfsStore, argv};
 use crate::dir::make_empty;
@@ -17,8 +17,18 @@ use crate::{
     Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Owner, Space, Volumes, disk, filesystem,
 };
 
-const STAMPS: [&str; 10] =
-    [INSTANCE, EPOCH, READY, OWNER, "used", UNWRITTEN, LIMITS[0], LIMITS[1], RESERVED[0], RESERVED[1]];
+const STAMP_PROPERTIES: [&str; 10] = [
+    INSTANCE,
+    EPOCH,
+    READY,
+    OWNER,
+    "used",
+    UNWRITTEN_PROPERTY,
+    LIMIT_PROPERTIES[0],
+    LIMIT_PROPERTIES[1],
+    RESERVATION_PROPERTIES[0],
+    RESERVATION_PROPERTIES[1],
+];
 
 /// A volume's stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,41 +46,43 @@ impl ZfsStore {
         ZfsStore {
             zfs,
             names,
-            origins: Default::default(),
-            unfinished: Default::default(),
-            exchanging: Default::default(),
-            released: Default::default(),
-            unpacking: Default::default(),
+            origins_lock: Default::default(),
+            unfinished_volumes: Default::default(),
+            exchange_lock: Default::default(),
+            released_views: Default::default(),
+            unpack_lock: Default::default(),
             lacks_bases: Default::default(),
             block_size,
         }
     }
 
-    fn stamp(id: VolumeId, found: &Properties) -> Stamp {
-        let ours = found.local(INSTANCE) == Some(id.to_string().as_str());
-        let epoch = if ours { found.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
+    fn parse_stamp(id: VolumeId, properties: &Properties) -> Stamp {
+        let ours = properties.local(INSTANCE) == Some(id.to_string().as_str());
+        let epoch = if ours { properties.local(EPOCH).and_then(|text| text.parse().ok()).map(Epoch) } else { None };
         Stamp {
             epoch: epoch.unwrap_or_default(),
-            complete: epoch.is_some() && found.local(READY).is_some(),
-            custom: found.local(OWNER) == Some(CUSTOM),
-            used: found.bytes("used").map(|used| used.saturating_sub(found.bytes(UNWRITTEN).unwrap_or(0))),
-            quotas: Quotas::read(found),
+            complete: epoch.is_some() && properties.local(READY).is_some(),
+            custom: properties.local(OWNER) == Some(CUSTOM),
+            used: properties
+                .number("used")
+                .map(|used| used.saturating_sub(properties.number(UNWRITTEN_PROPERTY).unwrap_or(0))),
+            quotas: Quotas::read(properties),
         }
     }
 
-    pub(super) async fn stamp_of(&self, id: VolumeId) -> Result<Option<Stamp>, Error> {
-        self.recover(id).await?;
-        let found = self.zfs.get(&self.names.volume(id).name, &STAMPS).await?;
+    pub(super) async fn read_stamp(&self, id: VolumeId) -> Result<Option<Stamp>, Error> {
+        self.recover_unfinished_change(id).await?;
+        let found = self.zfs.get(&self.names.volume(id).name, &STAMP_PROPERTIES).await?;
         if found.is_none() {
             // Do not report the volume as missing if the whole zpool is unavailable.
             self.zfs.check_pool().await?;
         }
-        Ok(found.map(|found| Self::stamp(id, &found)))
+        Ok(found.map(|found| Self::parse_stamp(id, &found)))
     }
 
-    pub(super) async fn require(&self, id: VolumeId) -> Result<Stamp, Error> {
-        let found = self.stamp_of(id).await?.filter(|stamp| stamp.complete);
-        found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.place)))
+    pub(super) async fn require_volume(&self, id: VolumeId) -> Result<Stamp, Error> {
+        let found = self.read_stamp(id).await?.filter(|stamp| stamp.complete);
+        found.ok_or_else(|| Error::not_found(format!("volume {id} in {}", self.zfs.error_context)))
     }
 
     pub(super) async fn attach(&self, dataset: &Dataset) -> Result<Attached, Error> {
@@ -87,28 +99,31 @@ impl ZfsStore {
             };
             disk::attach(&directory, idmap_mounts)
         };
-        spawn_blocking("attach volume", attach).await?.map_err(|error| self.io("attach volume", error))
+        spawn_blocking("attach volume", attach).await?.map_err(|error| self.io_error("attach volume", error))
     }
 
     /// Ensures that a mounted new volume has the requested content and size. `origin` is named in errors.
-    pub(super) async fn fit(
+    pub(super) async fn check_and_resize(
         &self,
         dataset: &Dataset,
         volume: &NewVolume,
-        least: u64,
+        min_bytes: u64,
         origin: &str,
     ) -> Result<(), Error> {
         if self.has_zvol(dataset).await? {
             disk::check_content(Content::Block, volume.content, origin)?;
-            let device = self.device(dataset).await?;
+            let device = self.wait_for_device(dataset).await?;
             let found = spawn_blocking("measure disk", move || disk::length(&device)).await?;
-            let found = found.map_err(|error| self.io("measure disk", error))?;
-            return self.grow_zvol(dataset, found, disk::new_size(found, volume.size, least, origin)?).await;
+            let found = found.map_err(|error| self.io_error("measure disk", error))?;
+            return self.grow_zvol(dataset, found, disk::new_size(found, volume.size, min_bytes, origin)?).await;
         }
         let volume = *volume;
         let directory = dataset.mount.clone();
         let origin = origin.to_owned();
-        spawn_blocking("fit disk", move || disk::fit(&directory, volume.content, volume.size, least, &origin)).await?
+        spawn_blocking("fit disk", move || {
+            disk::check_and_resize(&directory, volume.content, volume.size, min_bytes, &origin)
+        })
+        .await?
     }
 
     /// Grows the disk of a mounted volume.
@@ -117,44 +132,44 @@ impl ZfsStore {
         spawn_blocking("grow disk", move || disk::grow(&directory, size)).await?
     }
 
-    pub(super) fn io(&self, step: &str, error: std::io::Error) -> Error {
-        Error::io(&self.zfs.place, step, error)
+    pub(super) fn io_error(&self, step: &str, error: std::io::Error) -> Error {
+        Error::io(&self.zfs.error_context, step, error)
     }
 
     /// Creates the dataset of a volume that begins empty, and mounts it.
-    pub(super) async fn create(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
-        let stamps = self.stamps(volume);
+    pub(super) async fn create_empty(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
+        let stamps = self.new_stamps(volume);
         self.zfs.run("create volume", argv::create(dataset, &stamps.properties())).await?;
         self.zfs.mount(dataset).await?;
         let directory = dataset.mount.clone();
         let volume = *volume;
         let fill = move || make_private(&directory).and_then(|()| make_empty(&directory, &volume));
-        spawn_blocking("fill volume", fill).await?.map_err(|error| self.io("fill volume", error))
+        spawn_blocking("fill volume", fill).await?.map_err(|error| self.io_error("fill volume", error))
     }
 
-    async fn make(&self, volume: &NewVolume, dataset: &Dataset, origin: Origin<'_>) -> Result<(), Error> {
-        let stamps = self.stamps(volume);
-        let fp = match origin {
+    async fn create_from_origin(&self, volume: &NewVolume, dataset: &Dataset, origin: Origin<'_>) -> Result<(), Error> {
+        let stamps = self.new_stamps(volume);
+        let fingerprint = match origin {
             Origin::Empty => {
-                self.create(volume, dataset).await?;
+                self.create_empty(volume, dataset).await?;
                 if self.makes_zvol(volume.content) {
                     let size = volume.size.unwrap_or(disk::DEFAULT_SIZE);
                     self.move_to_zvol(dataset, Some(size), volume.block_size).await?;
                 }
-                self.fit(dataset, volume, disk::DEFAULT_SIZE, &self.zfs.place).await?;
-                return self.complete(volume, dataset).await;
+                self.check_and_resize(dataset, volume, disk::DEFAULT_SIZE, &self.zfs.error_context).await?;
+                return self.mark_complete(volume, dataset).await;
             }
-            Origin::Image(fp) => fp,
+            Origin::Image(fingerprint) => fingerprint,
         };
         // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
         // be resized or its space reserved first.
-        let is_ready_at_once = volume.content == Content::Files && !volume.accounting.reserves;
+        let is_ready_at_once = volume.content == Content::Files && !volume.accounting.reserves_space;
         let mut properties = stamps.properties();
         properties.extend(is_ready_at_once.then_some((READY, "yes")));
-        self.clone_image(fp, dataset, &properties, volume.content).await?;
+        self.clone_image(fingerprint, dataset, &properties, volume.content).await?;
         self.zfs.mount(dataset).await?;
-        self.fit(dataset, volume, disk::DEFAULT_SIZE, &format!("image {fp}")).await?;
-        if is_ready_at_once { Ok(()) } else { self.complete(volume, dataset).await }
+        self.check_and_resize(dataset, volume, disk::DEFAULT_SIZE, &format!("image {fingerprint}")).await?;
+        if is_ready_at_once { Ok(()) } else { self.mark_complete(volume, dataset).await }
     }
 
     /// Moves the mount points of volumes to the current path of the state directory: each dataset keeps the path with
@@ -164,9 +179,9 @@ impl ZfsStore {
         let all = self.zfs.get_children(&directory, &["mountpoint"]).await?;
         for (name, found) in parse::children(&all, &directory) {
             let dataset = self.names.child("instances", name);
-            let placed = found.local("mountpoint");
-            let mount = names::text(&dataset.mount);
-            if placed.is_none_or(|placed| placed == mount) {
+            let current_mount = found.local("mountpoint");
+            let mount = names::path_text(&dataset.mount);
+            if current_mount.is_none_or(|current_mount| current_mount == mount) {
                 continue;
             }
             // This fails while the volume's guest runs, and is retried when the pool is opened next.
@@ -189,7 +204,7 @@ pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
 }
 
-fn found(id: VolumeId, stamp: Stamp) -> FoundVolume {
+fn found_volume(id: VolumeId, stamp: Stamp) -> FoundVolume {
     let Stamp { epoch, complete, custom, used, quotas: _ } = stamp;
     let owner = if custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
     FoundVolume { id, owner, epoch, bytes_used: used, complete }
@@ -199,64 +214,64 @@ fn found(id: VolumeId, stamp: Stamp) -> FoundVolume {
 impl Volumes for ZfsStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
         let directory = self.names.directory("instances");
-        let all = self.zfs.get_children(&directory, &STAMPS).await?;
+        let all = self.zfs.get_children(&directory, &STAMP_PROPERTIES).await?;
         let volumes = parse::children(&all, &directory).filter_map(|(name, properties)| {
             let id = name.parse().ok()?;
-            Some(found(id, Self::stamp(id, properties)))
+            Some(found_volume(id, Self::parse_stamp(id, properties)))
         });
         Ok(volumes.collect())
     }
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
-        Ok(self.stamp_of(id).await?.map(|stamp| found(id, stamp)))
+        Ok(self.read_stamp(id).await?.map(|stamp| found_volume(id, stamp)))
     }
 
     async fn ensure(&self, volume: &NewVolume, origin: Origin<'_>) -> Result<Attached, Error> {
-        let dataset = match self.place(volume).await? {
-            Place::Taken(attached) => return Ok(attached),
-            Place::Free(dataset) => dataset,
+        let dataset = match self.prepare_destination(volume).await? {
+            Destination::Taken(attached) => return Ok(attached),
+            Destination::Free(dataset) => dataset,
         };
-        if let Err(error) = self.make(volume, &dataset, origin).await {
-            self.clean_up(volume.id, &dataset).await;
+        if let Err(error) = self.create_from_origin(volume, &dataset, origin).await {
+            self.remove_incomplete(volume.id, &dataset).await;
             return Err(error);
         }
-        self.put(volume, &dataset).await
+        self.activate(volume, &dataset).await
     }
 
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error> {
-        match self.stamp_of(id).await? {
+        match self.read_stamp(id).await? {
             Some(found) if found.complete => self.attach(&self.names.volume(id)).await.map(Some),
             Some(_) | None => Ok(None),
         }
     }
 
-    fn limits_files(&self) -> bool {
+    fn can_limit_files(&self) -> bool {
         true
     }
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error> {
-        let Stamp { quotas: found, custom, .. } = self.require(id).await?;
+        let Stamp { quotas: current, custom, .. } = self.require_volume(id).await?;
         // Skip unchanged quotas: setting a property is slow, even to its current value. A disk has no limit.
-        if found == Quotas::of_files(size, accounting) {
+        if current == Quotas::of_files(size, accounting) {
             return Ok(());
         }
         let dataset = self.names.volume(id);
         let has_size = match (self.attach(&dataset).await?, size) {
             (Attached::Device { disk, size: length, .. }, Some(size)) if disk.starts_with(&dataset.mount) => {
                 self.grow(id, size).await?;
-                disk::rounded(size) == length
+                disk::aligned_size(size) == length
             }
-            (Attached::Device { size: length, .. }, Some(size)) => match disk::rounded(size) {
-                size if size < length => return Err(disk::cannot_shrink(length, size)),
+            (Attached::Device { size: length, .. }, Some(size)) => match disk::aligned_size(size) {
+                size if size < length => return Err(disk::cannot_shrink_error(length, size)),
                 size => {
                     self.grow_zvol(&dataset, length, size).await?;
                     size == length
                 }
             },
             (Attached::Device { .. }, None) => true,
-            (Attached::Directory(_), _) => found.size() == size,
+            (Attached::Directory(_), _) => current.size() == size,
         };
-        match self.account(&dataset, found, size, accounting).await {
+        match self.apply_quotas(&dataset, current, size, accounting).await {
             // A root volume follows the defaults of its pool. If these have changed and do not fit, its instance must
             // still start.
             Err(error) if has_size && !custom => {
@@ -271,20 +286,20 @@ impl Volumes for ZfsStore {
         self.destroy_released_views().await;
         let dataset = self.names.volume(id);
         let found = self.zfs.get(&dataset.name, &["origin"]).await?;
-        let left = self.remove_datasets(id).await?;
-        self.unfinished.lock().remove(&id);
+        let has_deferred = self.remove_datasets(id).await?;
+        self.unfinished_volumes.lock().remove(&id);
         let image = format!("{}/", self.names.directory("images"));
         let origin = found.as_ref().and_then(|found| found.get("origin"));
         // Images are removed on request. Any other origin may have been kept only for this clone.
-        if left || origin.is_some_and(|origin| !origin.starts_with(&image)) {
-            self.sweep().await?;
+        if has_deferred || origin.is_some_and(|origin| !origin.starts_with(&image)) {
+            self.collect_garbage().await?;
         }
         Ok(())
     }
 
     async fn usage(&self, id: VolumeId) -> Result<u64, Error> {
-        let used = self.require(id).await?.used.unwrap_or(0);
-        let unwritten = self.unwritten(&self.names.volume(id)).await?;
+        let used = self.require_volume(id).await?.used.unwrap_or(0);
+        let unwritten = self.unwritten_zvol_bytes(&self.names.volume(id)).await?;
         Ok(used.saturating_sub(unwritten).saturating_sub(self.used_by_bases(id).await?))
     }
 
@@ -295,15 +310,15 @@ impl Volumes for ZfsStore {
             return self.usage(id).await;
         }
         let found = self.zfs.get(&dataset.name, &["referenced"]).await?;
-        Ok(found.and_then(|found| found.bytes("referenced")).unwrap_or(0))
+        Ok(found.and_then(|found| found.number("referenced")).unwrap_or(0))
     }
 
     async fn space(&self) -> Result<Space, Error> {
         self.destroy_released_views().await;
         let found = self.zfs.get(&self.names.root, &["used", "available"]).await?;
-        let found = found.ok_or_else(|| self.zfs.gone())?;
-        let used = found.bytes("used").unwrap_or(0);
-        let space = Space { total: used.saturating_add(found.bytes("available").unwrap_or(0)), used };
+        let found = found.ok_or_else(|| self.zfs.pool_gone_error())?;
+        let used = found.number("used").unwrap_or(0);
+        let space = Space { total: used.saturating_add(found.number("available").unwrap_or(0)), used };
         self.release_bases_if_full(space).await;
         Ok(space)
     }
@@ -312,7 +327,7 @@ impl Volumes for ZfsStore {
         let root = &self.names.root;
         let zpool = root.split_once('/').map_or(root.as_str(), |(zpool, _)| zpool);
         let found = self.zfs.runner.run(argv::health(zpool)).await;
-        let found = found.map_err(|error| self.zfs.failed("look at health", error))?.text();
+        let found = found.map_err(|error| self.zfs.command_error("look at health", error))?.text();
         let health = found.trim();
         Ok((health != "ONLINE").then(|| format!("zpool {zpool} is {health}: see `zpool status {zpool}`")))
     }
@@ -337,7 +352,7 @@ mod tests {
             let runner = Arc::new(ScriptedRunner::new());
             runner.on_prefix(&["zfs", "get"], Answer::ok(lines.concat()));
             let names = Names { root: "p".into(), mounts: "/nonexistent".into() };
-            let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool p".into() };
+            let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool p".into() };
             let store = ZfsStore::new(zfs, None);
             store.resize(id, size, Accounting::default()).await.unwrap();
             assert_eq!(runner.argvs().len(), 1, "{:?}", runner.argvs());

@@ -4,11 +4,11 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
 
-use super::build::ORIGIN;
+use super::build::ORIGIN_IN_ERRORS;
 use super::names::{self, Dataset, GUID, READY};
-use super::place::Place;
+use super::place::Destination;
 use super::{ZfsStore, argv};
-use crate::{Attached, Built, Content, Error, NewVolume, Point, Progress, Selection, Streams, filesystem};
+use crate::{Attached, BuildStart, Content, Error, NewVolume, Point, Progress, Selection, Streams, filesystem};
 
 #[async_trait]
 impl Streams for ZfsStore {
@@ -16,28 +16,28 @@ impl Streams for ZfsStore {
         &self,
         from: VolumeId,
         selection: &Selection,
-        to: &NewVolume,
+        new_volume: &NewVolume,
         _progress: &Progress,
     ) -> Result<Attached, Error> {
-        let dataset = match self.place(to).await? {
-            Place::Taken(attached) => return Ok(attached),
-            Place::Free(dataset) => dataset,
+        let dataset = match self.prepare_destination(new_volume).await? {
+            Destination::Taken(attached) => return Ok(attached),
+            Destination::Free(dataset) => dataset,
         };
-        self.require(from).await?;
+        self.require_volume(from).await?;
         // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
-        let unfinished = (dataset == self.names.volume(to.id)).then(|| self.begin_change(to.id));
-        if let Err(error) = self.clone_all(from, selection, to, &dataset).await {
-            self.clean_up(to.id, &dataset).await;
+        let unfinished = (dataset == self.names.volume(new_volume.id)).then(|| self.begin_change(new_volume.id));
+        if let Err(error) = self.clone_all(from, selection, new_volume, &dataset).await {
+            self.remove_incomplete(new_volume.id, &dataset).await;
             return Err(error);
         }
         if let Some(unfinished) = unfinished {
             unfinished.finish();
         }
-        self.put(to, &dataset).await
+        self.activate(new_volume, &dataset).await
     }
 
-    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Built, Error> {
-        self.begin_build(to, base).await
+    async fn build(&self, new_volume: &NewVolume, base: Option<SnapshotId>) -> Result<BuildStart, Error> {
+        self.begin_build(new_volume, base).await
     }
 }
 
@@ -47,17 +47,17 @@ impl ZfsStore {
         &self,
         from: VolumeId,
         selection: &Selection,
-        to: &NewVolume,
+        new_volume: &NewVolume,
         dataset: &Dataset,
     ) -> Result<(), Error> {
-        let _reading = self.origins.read().await;
-        let stamps = self.stamps(to);
+        let _reading = self.origins_lock.read().await;
+        let stamps = self.new_stamps(new_volume);
         let mut properties = stamps.properties();
         // The volume that is replaced may already have branches.
-        let first = if selection.snapshots.is_empty() { 1 } else { self.next_branch_number(to.id).await? };
+        let first = if selection.snapshots.is_empty() { 1 } else { self.next_branch_number(new_volume.id).await? };
         for (number, (old, new)) in (first..).zip(&selection.snapshots) {
             let source = self.find_snapshot(from, *old).await?;
-            let branch = self.names.branch(to.id, number);
+            let branch = self.names.branch(new_volume.id, number);
             let name = names::user_snapshot(&branch.name, *new);
             let guid = source.guid.to_string();
             let clone = argv::clone_unmounted(&source.name(), &branch.name, &properties[..2]);
@@ -70,7 +70,7 @@ impl ZfsStore {
         let source = match selection.point {
             Point::Snapshot(snapshot) => self.find_snapshot(from, snapshot).await?.name(),
             Point::Now => {
-                self.recover_ids(from).await?;
+                self.finish_id_shift_and_sync(from).await?;
                 let hidden = names::hidden_snapshot(&self.names.volume(from).name);
                 self.zfs.run("take snapshot", argv::snapshot(&hidden)).await?;
                 hidden
@@ -78,17 +78,17 @@ impl ZfsStore {
         };
         // A clone and its stamps are created atomically, so it can be marked as complete at once, unless its disk must
         // be resized or its space reserved first.
-        let is_ready_at_once = to.content == Content::Files && !to.accounting.reserves;
+        let is_ready_at_once = new_volume.content == Content::Files && !new_volume.accounting.reserves_space;
         properties.extend(is_ready_at_once.then_some((READY, "yes")));
         if let Err(error) = self.zfs.try_run(argv::clone(&source, dataset, &properties)).await {
-            return Err(self.zfs.clone_failed(error, &source, &properties).await);
+            return Err(self.zfs.clone_error(error, &source, &properties).await);
         }
-        if to.content == Content::Block {
+        if new_volume.content == Content::Block {
             self.clone_zvol(&source, &dataset.name).await?;
         }
         self.zfs.mount(dataset).await?;
-        self.fit(dataset, to, 0, ORIGIN).await?;
-        if is_ready_at_once { Ok(()) } else { self.complete(to, dataset).await }
+        self.check_and_resize(dataset, new_volume, 0, ORIGIN_IN_ERRORS).await?;
+        if is_ready_at_once { Ok(()) } else { self.mark_complete(new_volume, dataset).await }
     }
 
     /// Syncs a mounted dataset to the pool.
@@ -96,6 +96,6 @@ impl ZfsStore {
         self.sync_zvol(dataset).await?;
         let mount = dataset.mount.clone();
         let synced = spawn_blocking("sync dataset", move || filesystem::sync(&mount));
-        synced.await?.map_err(|error| self.io("sync", error))
+        synced.await?.map_err(|error| self.io_error("sync", error))
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct PoolStorage {
     /// The zpool; for an existing dataset the one that contains it.
     pub(super) zpool: String,
     /// Directory with a link to the vdev for the import; for our own file the directory that contains it.
-    pub(super) import: PathBuf,
+    pub(super) import_directory: PathBuf,
 }
 
 /// Reads the configuration. The error names the first invalid key.
@@ -40,33 +40,34 @@ pub(super) fn read_storage(
     pool: &PoolName,
     config: &BTreeMap<String, String>,
 ) -> Result<PoolStorage, Error> {
-    let bad = |why: String| Error::invalid(format!("pool {pool}"), why);
+    let invalid_error = |why: String| Error::invalid(format!("pool {pool}"), why);
     let disks = host.state_dir.join("disks");
     let size = loop_file::configured_size(pool, config)?;
     let source = match keys::pool::SOURCE.text(config) {
         None => Source::File { path: disks.join(format!("{pool}.img")), size, own: true },
         Some(path) if path.split('/').any(|part| part == "..") => {
-            return Err(bad(format!("source {path:?} contains ..")));
+            return Err(invalid_error(format!("source {path:?} contains ..")));
         }
         Some(path) if path.starts_with("/dev/") => Source::Device(path.into()),
         Some(path) if path.starts_with('/') => Source::File { path: path.into(), size, own: false },
         Some(name) if names::is_dataset(name) => Source::Existing(name.to_owned()),
-        Some(other) => return Err(bad(format!("source {other:?} is neither a path nor a dataset"))),
+        Some(other) => return Err(invalid_error(format!("source {other:?} is neither a path nor a dataset"))),
     };
     let zpool = match (&source, keys::pool::ZFS_POOL_NAME.text(config)) {
         (Source::Existing(dataset), None) => dataset.split('/').next().unwrap_or(dataset).to_owned(),
         (Source::Existing(_), Some(_)) => {
-            return Err(bad("zfs.pool_name and a dataset source are mutually exclusive".into()));
+            return Err(invalid_error("zfs.pool_name and a dataset source are mutually exclusive".into()));
         }
         (Source::File { path, own: true, .. }, None) => {
-            let made = zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
-            made.unwrap_or_else(|| default_name(&host.member, pool))
+            let existing_name =
+                zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
+            existing_name.unwrap_or_else(|| default_name(&host.member, pool))
         }
         (Source::File { .. } | Source::Device(_), None) => default_name(&host.member, pool),
         (Source::File { .. } | Source::Device(_), Some(name)) => {
             let letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
             if !letter || name.contains('/') || !names::is_dataset(name) {
-                return Err(bad(format!("zfs.pool_name {name:?} cannot name a zpool")));
+                return Err(invalid_error(format!("zfs.pool_name {name:?} cannot name a zpool")));
             }
             name.to_owned()
         }
@@ -75,7 +76,7 @@ pub(super) fn read_storage(
         Source::File { own: true, .. } => disks,
         Source::File { .. } | Source::Device(_) | Source::Existing(_) => disks.join(format!("{pool}.import")),
     };
-    Ok(PoolStorage { source, zpool, import })
+    Ok(PoolStorage { source, zpool, import_directory: import })
 }
 
 impl PoolStorage {
@@ -88,12 +89,12 @@ impl PoolStorage {
     }
 
     /// Whether the pool's data is in the state directory.
-    pub(super) fn is_own(&self) -> bool {
+    pub(super) fn is_in_state_dir(&self) -> bool {
         matches!(self.source, Source::File { own: true, .. })
     }
 
     /// The dataset that contains all of ours.
-    pub(super) fn root(&self) -> &str {
+    pub(super) fn root_dataset(&self) -> &str {
         match &self.source {
             Source::File { .. } | Source::Device(_) => &self.zpool,
             Source::Existing(dataset) => dataset,
@@ -101,25 +102,25 @@ impl PoolStorage {
     }
 
     /// Marks the vdev, durably, as being created: nothing on it is in use yet.
-    pub(super) fn begin(&self) -> io::Result<()> {
+    pub(super) fn mark_as_being_made(&self) -> io::Result<()> {
         block_in_place(|| {
-            make_directory(&self.import, 0o700)?;
-            File::create(self.mark())?.sync_all()?;
-            File::open(&self.import)?.sync_all()
+            make_directory(&self.import_directory, 0o700)?;
+            File::create(self.creation_mark_path())?.sync_all()?;
+            File::open(&self.import_directory)?.sync_all()
         })
     }
 
     pub(super) fn is_being_made(&self) -> io::Result<bool> {
-        fs::try_exists(self.mark())
+        fs::try_exists(self.creation_mark_path())
     }
 
     /// Removes the mark: the pool is complete.
-    pub(super) fn made(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_file(self.mark()))
+    pub(super) fn remove_creation_mark(&self) -> io::Result<()> {
+        ignore_missing(fs::remove_file(self.creation_mark_path()))
     }
 
-    fn mark(&self) -> PathBuf {
-        self.import.join(format!("{}.making", self.zpool))
+    fn creation_mark_path(&self) -> PathBuf {
+        self.import_directory.join(format!("{}.making", self.zpool))
     }
 
     /// Creates the sparse file if the source is a file. An existing file of the operator keeps its length. The default
@@ -131,26 +132,26 @@ impl PoolStorage {
         }
         match fs::metadata(path) {
             Ok(found) if !own && found.len() > 0 => Ok(()),
-            Ok(_) | Err(_) => loop_file::make(path, *size),
+            Ok(_) | Err(_) => loop_file::create(path, *size),
         }
     }
 
     /// Prepares the directory from which the pool is imported: searching `/dev` or a directory of others would be slow.
-    pub(super) fn link(&self, vdev: &Path) -> io::Result<()> {
+    pub(super) fn prepare_import_directory(&self, vdev: &Path) -> io::Result<()> {
         block_in_place(|| {
-            make_directory(&self.import, 0o700)?;
-            if self.is_own() {
+            make_directory(&self.import_directory, 0o700)?;
+            if self.is_in_state_dir() {
                 return Ok(());
             }
-            let link = self.import.join("vdev");
+            let link = self.import_directory.join("vdev");
             ignore_missing(std::fs::remove_file(&link))?;
-            std::os::unix::fs::symlink(zpool::labelled(vdev)?, link)
+            std::os::unix::fs::symlink(zpool::labelled_device(vdev)?, link)
         })
     }
 
     /// Returns the file that stores the path of a stable link to the source device.
     fn stable_link_file(&self) -> PathBuf {
-        self.import.with_extension("link")
+        self.import_directory.with_extension("link")
     }
 
     /// Whether the pool's zpool is on a disk. An unreadable disk, such as a drive without a medium, does not match.
@@ -176,20 +177,22 @@ impl PoolStorage {
         let directories = ["by-id", "by-path"].into_iter().filter_map(|kind| fs::read_dir(links.join(kind)).ok());
         let mut all = directories.flatten().flatten().map(|entry| entry.path());
         match all.find(|link| fs::canonicalize(link).is_ok_and(|target| target == device)) {
-            Some(link) => basalt_runtime::replace_file(&self.stable_link_file(), names::text(&link).as_bytes(), 0o644),
+            Some(link) => {
+                basalt_runtime::replace_file(&self.stable_link_file(), names::path_text(&link).as_bytes(), 0o644)
+            }
             None => Ok(()),
         }
     }
 
     /// Removes what we created around the vdev, and the file itself if it is at our default path.
     pub(super) fn remove(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_file(self.mark()))?;
+        ignore_missing(fs::remove_file(self.creation_mark_path()))?;
         match &self.source {
             Source::File { path, own: true, .. } => ignore_missing(fs::remove_file(path)),
             Source::File { .. } | Source::Device(_) | Source::Existing(_) => {
                 ignore_missing(fs::remove_file(self.stable_link_file()))?;
-                ignore_missing(fs::remove_file(self.import.join("vdev")))?;
-                ignore_missing(fs::remove_dir(&self.import))
+                ignore_missing(fs::remove_file(self.import_directory.join("vdev")))?;
+                ignore_missing(fs::remove_dir(&self.import_directory))
             }
         }
     }
@@ -220,14 +223,14 @@ mod tests {
         let own = |size| Source::File { path: "/s/disks/fast.img".into(), size, own: true };
         let found = read(&[]).unwrap();
         assert_eq!((found.source, found.zpool.as_str()), (own(None), "basalt-n1-fast"));
-        assert_eq!(found.import, Path::new("/s/disks"));
+        assert_eq!(found.import_directory, Path::new("/s/disks"));
         assert_eq!(read(&[("size", "2GiB"), ("source", "")]).unwrap().source, own(Some(2 << 30)));
         let found = read(&[("source", "/dev/vdb"), ("zfs.pool_name", "tank")]).unwrap();
         assert_eq!((found.source, found.zpool.as_str()), (Source::Device("/dev/vdb".into()), "tank"));
         let found = read(&[("source", "/srv/x.img")]).unwrap();
-        assert_eq!(found.import, Path::new("/s/disks/fast.import"));
+        assert_eq!(found.import_directory, Path::new("/s/disks/fast.import"));
         let found = read(&[("source", "tank/basalt")]).unwrap();
-        assert_eq!((found.root(), found.zpool.as_str()), ("tank/basalt", "tank"));
+        assert_eq!((found.root_dataset(), found.zpool.as_str()), ("tank/basalt", "tank"));
         for bad in [
             [("source", "../x"), ("size", "")],
             [("source", "/dev/../etc/passwd"), ("size", "")],

@@ -41,12 +41,12 @@ impl ZfsStore {
             return Ok(false);
         }
         let directory = dataset.mount.clone();
-        let look = spawn_blocking("look for disk", move || disk::has_external_disk(&directory));
-        look.await?.map_err(|error| self.io("look for disk", error))
+        let check = spawn_blocking("look for disk", move || disk::has_external_disk(&directory));
+        check.await?.map_err(|error| self.io_error("look for disk", error))
     }
 
     /// The device of a volume's zvol, as soon as it can be used.
-    pub(super) async fn device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
+    pub(super) async fn wait_for_device(&self, dataset: &Dataset) -> Result<PathBuf, Error> {
         let name = names::disk(&dataset.name);
         let since = Instant::now();
         let mut dataset_exists = false;
@@ -54,8 +54,8 @@ impl ZfsStore {
         loop {
             let looked_for = name.clone();
             let ready = spawn_blocking("look for device", move || device::is_ready(&looked_for)).await?;
-            if ready.map_err(|error| self.io("look for device", error))? {
-                return Ok(device::link(&name));
+            if ready.map_err(|error| self.io_error("look for device", error))? {
+                return Ok(device::link_path(&name));
             }
             if !dataset_exists && !self.zfs.exists(&name).await? {
                 return Err(Error::not_found(format!("disk {name}, which another program may have destroyed,")));
@@ -64,13 +64,13 @@ impl ZfsStore {
             if !has_asked && since.elapsed() > UDEV_RETRIGGER_DELAY {
                 has_asked = true;
                 let missing = name.clone();
-                if let Err(error) = spawn_blocking("announce device", move || device::announce(&missing)).await? {
+                if let Err(error) = spawn_blocking("announce device", move || device::retrigger_udev(&missing)).await? {
                     tracing::warn!(disk = name, %error, "cannot ask udev for the link to a zvol");
                 }
             }
             if since.elapsed() > UDEV_TIMEOUT {
-                let why = format!("{} did not appear: is udev running?", device::link(&name).display());
-                return Err(self.io("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));
+                let why = format!("{} did not appear: is udev running?", device::link_path(&name).display());
+                return Err(self.io_error("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -79,14 +79,18 @@ impl ZfsStore {
     /// Describes a mounted volume with a zvol.
     pub(super) async fn attach_zvol(&self, dataset: &Dataset) -> Result<Attached, Error> {
         let directory = dataset.mount.clone();
-        let device = self.device(dataset).await?;
+        let device = self.wait_for_device(dataset).await?;
         let attach = spawn_blocking("attach disk", move || disk::attach_device(&directory, device));
-        attach.await?.map_err(|error| self.io("attach disk", error))
+        attach.await?.map_err(|error| self.io_error("attach disk", error))
     }
 
     /// Adds the disk to a view of a mounted volume.
-    pub(super) async fn view_disk(&self, view: TreeView, dataset: &Dataset) -> Result<TreeView, Error> {
-        if self.has_zvol(dataset).await? { Ok(view.with_device(self.device(dataset).await?)) } else { Ok(view) }
+    pub(super) async fn add_disk_to_view(&self, view: TreeView, dataset: &Dataset) -> Result<TreeView, Error> {
+        if self.has_zvol(dataset).await? {
+            Ok(view.with_device(self.wait_for_device(dataset).await?))
+        } else {
+            Ok(view)
+        }
     }
 
     /// Clones the disk of a snapshot for the clone of its volume, if it is a zvol.
@@ -100,19 +104,19 @@ impl ZfsStore {
 
     /// Changes the size of a zvol. Shrinking discards the data beyond the new size.
     pub(super) async fn set_zvol_size(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
-        let size = disk::rounded(size).to_string();
+        let size = disk::aligned_size(size).to_string();
         self.zfs.run("resize disk", argv::set(&names::disk(&dataset.name), ("volsize", &size))).await
     }
 
-    /// Grows a zvol of `found` bytes, even under a running guest.
-    pub(super) async fn grow_zvol(&self, dataset: &Dataset, found: u64, size: u64) -> Result<(), Error> {
-        if size != found {
+    /// Grows a zvol of `current_size` bytes, even under a running guest.
+    pub(super) async fn grow_zvol(&self, dataset: &Dataset, current_size: u64, size: u64) -> Result<(), Error> {
+        if size != current_size {
             self.set_zvol_size(dataset, size).await?;
         }
         // Move the partition table even if the size is unchanged: an earlier call may have been interrupted here.
-        let device = self.device(dataset).await?;
-        let settle = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
-        spawn_blocking("grow disk", settle).await?.map_err(|error| self.io("grow disk", error))
+        let device = self.wait_for_device(dataset).await?;
+        let extend = move || disk::extend_partition_table(&File::options().read(true).write(true).open(device)?, size);
+        spawn_blocking("grow disk", extend).await?.map_err(|error| self.io_error("grow disk", error))
     }
 
     /// Moves the disk of a mounted volume under construction from its file, if it has one, to a zvol of this size, or
@@ -123,47 +127,47 @@ impl ZfsStore {
         size: Option<u64>,
         block: Option<u64>,
     ) -> Result<(), Error> {
-        let file = dataset.mount.join(disk::DISK);
+        let file = dataset.mount.join(disk::DISK_FILE);
         let length = match fs::symlink_metadata(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            found => found.map_err(|error| self.io("look for disk", error))?.len(),
+            found => found.map_err(|error| self.io_error("look for disk", error))?.len(),
         };
         let size = size.unwrap_or(length);
         if self.zfs.exists(&names::disk(&dataset.name)).await? {
             self.empty_zvol(dataset, size).await?
         } else {
             let block = self.block_size(Content::Block, block);
-            let command = argv::create_disk(&names::disk(&dataset.name), disk::rounded(size), block);
+            let command = argv::create_disk(&names::disk(&dataset.name), disk::aligned_size(size), block);
             self.zfs.run("create disk", command).await?;
         }
-        let device = self.device(dataset).await?;
+        let device = self.wait_for_device(dataset).await?;
         let directory = dataset.mount.clone();
         let copy = move || -> io::Result<()> {
             let from = File::open(&file)?;
             let to = File::options().write(true).open(device)?;
             // Check the space first: a zvol in a full pool only reports an I/O error.
-            if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free(&directory)? {
+            if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free_bytes(&directory)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             disk::copy_data(&from, &to, length)?;
             to.sync_all()?;
             fs::remove_file(file)
         };
-        spawn_blocking("write disk", copy).await?.map_err(|error| self.io("write disk", error))
+        spawn_blocking("write disk", copy).await?.map_err(|error| self.io_error("write disk", error))
     }
 
     /// Empties a zvol that holds an earlier state.
     async fn empty_zvol(&self, dataset: &Dataset, size: u64) -> Result<(), Error> {
         // Shrinking frees the data, except for the one block that a zvol must keep.
-        self.set_zvol_size(dataset, disk::BLOCK).await?;
-        let device = self.device(dataset).await?;
+        self.set_zvol_size(dataset, disk::SIZE_ALIGNMENT).await?;
+        let device = self.wait_for_device(dataset).await?;
         let clear = move || -> io::Result<()> {
             let device = File::options().write(true).open(device)?;
-            let zeros = vec![0; usize::try_from(disk::BLOCK).unwrap_or(0)];
+            let zeros = vec![0; usize::try_from(disk::SIZE_ALIGNMENT).unwrap_or(0)];
             std::os::unix::fs::FileExt::write_all_at(&device, &zeros, 0)?;
             device.sync_all()
         };
-        spawn_blocking("empty disk", clear).await?.map_err(|error| self.io("empty disk", error))?;
+        spawn_blocking("empty disk", clear).await?.map_err(|error| self.io_error("empty disk", error))?;
         self.set_zvol_size(dataset, size).await
     }
 
@@ -172,8 +176,8 @@ impl ZfsStore {
         if !self.has_zvol(dataset).await? {
             return Ok(());
         }
-        let device = self.device(dataset).await?;
+        let device = self.wait_for_device(dataset).await?;
         let sync = spawn_blocking("sync disk", move || File::open(device)?.sync_all());
-        sync.await?.map_err(|error| self.io("sync disk", error))
+        sync.await?.map_err(|error| self.io_error("sync disk", error))
     }
 }

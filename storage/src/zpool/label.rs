@@ -13,23 +13,23 @@ const NVLIST_OFFSET: u64 = 16 << 10;
 const READ_BYTES: usize = 1 << 10;
 /// The list's encoding (XDR), and the length of its head: four bytes for the encoding, a version and flags.
 const XDR: u8 = 1;
-const HEAD: usize = 12;
-const STRING: usize = 9;
+const NVLIST_HEADER_BYTES: usize = 12;
+const STRING_TYPE: usize = 9;
 
 /// The name of the zpool on a file or device. `None` if that does not exist or has no label.
 pub(crate) fn name_on(vdev: &Path) -> io::Result<Option<String>> {
-    Ok(find(vdev)?.map(|(_, name)| name))
+    Ok(find_label(vdev)?.map(|(_, name)| name))
 }
 
 /// Returns the file, device or partition that has the zpool's label, or `vdev` itself if there is no label yet.
-pub(crate) fn labelled(vdev: &Path) -> io::Result<PathBuf> {
-    Ok(find(vdev)?.map_or_else(|| vdev.to_owned(), |(labelled, _)| labelled))
+pub(crate) fn labelled_device(vdev: &Path) -> io::Result<PathBuf> {
+    Ok(find_label(vdev)?.map_or_else(|| vdev.to_owned(), |(labelled, _)| labelled))
 }
 
 /// Returns the path of the label and the zpool's name. On a whole disk, OpenZFS writes the label to the first
 /// partition.
-fn find(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
-    for path in std::iter::once(vdev.to_owned()).chain(partition(vdev)) {
+fn find_label(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
+    for path in std::iter::once(vdev.to_owned()).chain(first_partition(vdev)) {
         if let Some(name) = read(&path)? {
             return Ok(Some((path, name)));
         }
@@ -38,17 +38,17 @@ fn find(vdev: &Path) -> io::Result<Option<(PathBuf, String)>> {
 }
 
 /// The first partition of a disk, as udev and ZFS call it.
-fn partition(disk: &Path) -> Option<PathBuf> {
+fn first_partition(disk: &Path) -> Option<PathBuf> {
     if !disk.starts_with("/dev") {
         return None;
     }
     let name = disk.to_str()?;
-    let between = match name.ends_with(|last: char| last.is_ascii_digit()) {
+    let separator = match name.ends_with(|last: char| last.is_ascii_digit()) {
         _ if disk.starts_with("/dev/disk") || disk.starts_with("/dev/zvol") => "-part",
         true => "p",
         false => "",
     };
-    Some(format!("{name}{between}1").into())
+    Some(format!("{name}{separator}1").into())
 }
 
 fn read(vdev: &Path) -> io::Result<Option<String>> {
@@ -62,35 +62,35 @@ fn read(vdev: &Path) -> io::Result<Option<String>> {
             Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory) => {
                 Ok(None)
             }
-            other => other.map(|()| name(&list)),
+            other => other.map(|()| parse_name(&list)),
         }
     })
 }
 
-fn name(list: &[u8]) -> Option<String> {
+fn parse_name(list: &[u8]) -> Option<String> {
     if list.first() != Some(&XDR) {
         return None;
     }
-    let mut pairs = list.get(HEAD..)?;
+    let mut pairs = list.get(NVLIST_HEADER_BYTES..)?;
     loop {
         // Each pair begins with its encoded length and its decoded length.
-        let length = number(pairs)?;
+        let length = xdr_number(pairs)?;
         let pair = pairs.get(8..length)?;
-        let (key, value) = text(pair)?;
+        let (key, value) = xdr_string(pair)?;
         if key == "name" {
-            return (number(value)? == STRING).then(|| Some(text(value.get(8..)?)?.0.to_owned()))?;
+            return (xdr_number(value)? == STRING_TYPE).then(|| Some(xdr_string(value.get(8..)?)?.0.to_owned()))?;
         }
         pairs = pairs.get(length..)?;
     }
 }
 
-fn number(bytes: &[u8]) -> Option<usize> {
+fn xdr_number(bytes: &[u8]) -> Option<usize> {
     usize::try_from(u32::from_be_bytes(*bytes.first_chunk()?)).ok()
 }
 
 /// Parses an XDR string, and returns it with the remaining bytes.
-fn text(bytes: &[u8]) -> Option<(&str, &[u8])> {
-    let length = number(bytes)?;
+fn xdr_string(bytes: &[u8]) -> Option<(&str, &[u8])> {
+    let length = xdr_number(bytes)?;
     let text = std::str::from_utf8(bytes.get(4..)?.get(..length)?).ok()?;
     Some((text, bytes.get(4 + length.next_multiple_of(4)..)?))
 }
@@ -112,18 +112,18 @@ mod tests {
             ("/dev/disk/by-id/wwn-0x5000", Some("/dev/disk/by-id/wwn-0x5000-part1")),
             ("/srv/disk.img", None),
         ] {
-            assert_eq!(partition(Path::new(disk)).as_deref(), expect.map(Path::new));
+            assert_eq!(first_partition(Path::new(disk)).as_deref(), expect.map(Path::new));
         }
     }
 
     #[test]
     fn names() {
-        assert_eq!(name(LABEL).as_deref(), Some("basalt-n1-tank"));
+        assert_eq!(parse_name(LABEL).as_deref(), Some("basalt-n1-tank"));
         for end in 0..LABEL.len() - 2 {
-            assert_eq!(name(&LABEL[..end]), None, "{end}");
+            assert_eq!(parse_name(&LABEL[..end]), None, "{end}");
         }
-        assert_eq!(name(&[0; READ_BYTES]), None);
-        assert_eq!(name(&[1; READ_BYTES]), None);
-        assert_eq!(name(&[255; READ_BYTES]), None);
+        assert_eq!(parse_name(&[0; READ_BYTES]), None);
+        assert_eq!(parse_name(&[1; READ_BYTES]), None);
+        assert_eq!(parse_name(&[255; READ_BYTES]), None);
     }
 }

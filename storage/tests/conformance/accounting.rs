@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use basalt_model::{Epoch, SnapshotId};
-use basalt_storage::testing::new_files;
+use basalt_storage::testing::new_container_volume;
 use basalt_storage::{Accounting, Content, Error, ErrorKind, NewVolume, Origin, Owner, Store};
 
 use crate::conformance::{id, noise};
@@ -16,7 +16,8 @@ fn new_snapshot() -> SnapshotId {
 pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
     let size = Some(16 << 20);
     let accounting = Accounting { counts_snapshots: true, ..Accounting::default() };
-    for volume in [NewVolume::custom(id(), Epoch(1), Content::Files, size), new_files(id(), Epoch(1), size)] {
+    for volume in [NewVolume::custom(id(), Epoch(1), Content::Files, size), new_container_volume(id(), Epoch(1), size)]
+    {
         let volume = NewVolume { accounting, ..volume };
         let file = store.volumes.ensure(&volume, Origin::Empty).await?.root().unwrap().path.join("f");
         let write = |seed| std::fs::write(&file, noise(10 << 20, seed)).and_then(|()| File::open(&file)?.sync_all());
@@ -44,7 +45,7 @@ pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
 pub(crate) async fn space_is_reserved(store: &Store, content: Content) -> Result<(), Error> {
     let free = async || store.volumes.space().await.map(|space| space.total - space.used);
     let before = free().await?;
-    let accounting = Accounting { reserves: true, ..Accounting::default() };
+    let accounting = Accounting { reserves_space: true, ..Accounting::default() };
     let size = Some(before / 4 * 3);
     let volume = NewVolume { accounting, ..NewVolume::custom(id(), Epoch(1), content, size) };
     store.volumes.ensure(&volume, Origin::Empty).await?;
@@ -61,7 +62,7 @@ pub(crate) async fn space_is_reserved(store: &Store, content: Content) -> Result
     }
     store.snapshots.restore(volume.id, taken[0]).await?;
     assert!(free().await? < before / 2, "it outlives a restore");
-    let next = NewVolume { epoch: Epoch(2), replaces: true, ..volume };
+    let next = NewVolume { epoch: Epoch(2), may_replace: true, ..volume };
     store.volumes.ensure(&next, Origin::Empty).await?;
     assert!(free().await? < before / 2);
     store.volumes.resize(volume.id, size, Accounting::default()).await?;

@@ -46,7 +46,7 @@ async fn describe(store: &Store, (volume, series): (VolumeId, VolumeId), map: &m
     store.snapshots.take(volume, snapshot).await?;
     let view = store.snapshots.view(volume, Point::Snapshot(snapshot)).await?;
     let changed = store.snapshots.changed_blocks(volume, snapshot, &view, series).await?;
-    let state = State { view: Arc::new(view.with_changed_blocks(changed)), live: false };
+    let state = State { view: Arc::new(view.with_changed_blocks(changed)), is_live: false };
     let earlier = std::mem::take(map);
     let mut found = Vec::new();
     let mut expected = Vec::new();

@@ -8,7 +8,7 @@ use std::time::Instant;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
-use basalt_storage::testing::{self, Subject, make_files, new_files, open_root};
+use basalt_storage::testing::{self, Subject, make_container_volume, new_container_volume, open_root};
 use basalt_storage::{
     Accounting, Error, ErrorKind, Origin, Point, Progress, Selection, StorageHost, Store, grow_pool, open_pool,
     remove_pool, update_pool,
@@ -86,7 +86,7 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     let volume = id();
     let other = id();
     store.images.ensure(&fp, &files, &Progress::new()).await?;
-    let root = make_files(&store, volume, Epoch(7), Origin::Image(&fp), None).await?;
+    let root = make_container_volume(&store, volume, Epoch(7), Origin::Image(&fp), None).await?;
     std::fs::write(root.path.join("data"), noise(2 << 20, 1)).unwrap();
     store.snapshots.take(volume, SnapshotId(uuid::Uuid::new_v4())).await?;
     assert!(store.volumes.usage(volume).await? > 2 << 20, "what a snapshot shares counts, even without a size");
@@ -95,7 +95,7 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     run(&["umount", mount.to_str().unwrap()]).await;
     for refused in [
         store.volumes.space().await.map(drop),
-        make_files(&store, other, Epoch(1), Origin::Empty, None).await.map(drop),
+        make_container_volume(&store, other, Epoch(1), Origin::Empty, None).await.map(drop),
     ] {
         let error = refused.unwrap_err();
         assert!(error.to_string().starts_with("pool tank: "), "{error}");
@@ -126,7 +126,7 @@ async fn direct_io_where_it_is_safe(disk: &Path) {
 /// As long as no volume has had a size, btrfs counts nothing.
 async fn uncounted_volume(store: &Store) -> Result<(), Error> {
     let volume = id();
-    let root = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path;
+    let root = make_container_volume(store, volume, Epoch(1), Origin::Empty, None).await?.path;
     std::fs::write(root.join("file"), noise(1 << 20, 1)).unwrap();
     let used = store.volumes.usage(volume).await?;
     assert!((1 << 20..2 << 20).contains(&used), "{used} bytes");
@@ -137,19 +137,19 @@ async fn uncounted_volume(store: &Store) -> Result<(), Error> {
 async fn full_volume(store: &Store) -> Result<(), Error> {
     let volume = id();
     let taken = SnapshotId(uuid::Uuid::new_v4());
-    let root = make_files(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
+    let root = make_container_volume(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
     run(&["btrfs", "subvolume", "create", root.join("home").to_str().unwrap()]).await;
     let write = |number: u64| std::fs::write(root.join(number.to_string()), noise(64 << 10, number));
     assert!((0..1000).any(|number| write(number).is_err()), "the limit holds");
     store.snapshots.take(volume, taken).await?;
     assert!(store.volumes.usage(volume).await? > 8 << 20, "the limit counts what snapshots share");
-    let small = new_files(id(), Epoch(1), Some(4 << 20));
+    let small = new_container_volume(id(), Epoch(1), Some(4 << 20));
     let all = Selection::of(Point::Snapshot(taken));
     assert_eq!(
         store.streams.copy(volume, &all, &small, &Progress::new()).await.unwrap_err().kind(),
         ErrorKind::Invalid
     );
-    let more = store.recover(volume, &all, &small).await?.root().unwrap().path.join("more");
+    let more = store.copy_for_recovery(volume, &all, &small).await?.root().unwrap().path.join("more");
     std::fs::write(&more, vec![1; 1 << 20]).expect("a guest can start on what was recovered");
     assert!(std::fs::write(&more, vec![1; 32 << 20]).is_err(), "it still has a limit");
     store.volumes.destroy(small.id).await?;
@@ -163,7 +163,7 @@ async fn subvolumes_share_the_size(store: &Store, mount: &str) -> Result<(), Err
     let volume = id();
     let taken = SnapshotId(uuid::Uuid::new_v4());
     let data = noise(1 << 20, 1);
-    let root = make_files(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
+    let root = make_container_volume(store, volume, Epoch(1), Origin::Empty, Some(16 << 20)).await?.path;
     for path in ["home", "home/deep"] {
         run(&["btrfs", "subvolume", "create", root.join(path).to_str().unwrap()]).await;
     }
@@ -199,7 +199,7 @@ async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
     const SIZE: u64 = 16 << 20;
     let volume = id();
     let taken = [(); 2].map(|()| SnapshotId(uuid::Uuid::new_v4()));
-    let path = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path.join("sparse");
+    let path = make_container_volume(store, volume, Epoch(1), Origin::Empty, None).await?.path.join("sparse");
     let file = std::fs::File::create(&path).unwrap();
     for at in [0, SIZE - 8192] {
         file.write_all_at(&[1; 8192], at).unwrap();
@@ -208,8 +208,8 @@ async fn holes_stay_holes(store: &Store) -> Result<(), Error> {
     run(&["fallocate", "-p", "-o", "4096", "-l", &SIZE.to_string(), path.to_str().unwrap()]).await;
     store.snapshots.take(volume, taken[1]).await?;
     let native = store.native.clone().unwrap();
-    for format in [native.clone(), native.newer().unwrap()] {
-        let to = new_files(id(), Epoch(1), None);
+    for format in [native.clone(), native.with_newer_format().unwrap()] {
+        let to = new_container_volume(id(), Epoch(1), None);
         let mut build = native.build(&to, None).await?;
         for (base, point) in [(None, taken[0]), (Some(taken[0]), taken[1])] {
             let mut stream = Vec::new();
@@ -233,7 +233,7 @@ async fn directory_of_the_operator(host: &StorageHost, mount: &Path) -> Result<(
     let volume = id();
     let source = config(&[("source", directory.to_str().unwrap())]);
     let store = open_pool(host, &name, PoolKind::Btrfs, &source).await?;
-    make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
+    make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     let refused = open_pool(host, &pool("other"), PoolKind::Btrfs, &source).await.unwrap_err();
     assert!(refused.to_string().contains("belongs to pool given"), "{refused}");
     store.volumes.destroy(volume).await?;
@@ -254,7 +254,7 @@ async fn owner(root: &Path) -> (String, bool) {
 async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> {
     let volume = id();
     let taken = [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())];
-    let root = make_files(store, volume, Epoch(1), Origin::Empty, None).await?.path;
+    let root = make_container_volume(store, volume, Epoch(1), Origin::Empty, None).await?.path;
     let [home_path, deep] = ["home", "home/deep"].map(|path| root.join(path).to_str().unwrap().to_owned());
     let lock = async |value: &str| run(&["btrfs", "property", "set", &home_path, "ro", value]).await;
     for path in [&home_path, &deep] {
@@ -269,13 +269,13 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     store.snapshots.take(volume, taken[1]).await?;
     let states = [("ab".to_owned(), true), ("cb".to_owned(), false)];
 
-    let copy = new_files(id(), Epoch(1), None);
+    let copy = new_container_volume(id(), Epoch(1), None);
     let selection = Selection { point: Point::Snapshot(taken[0]), snapshots: Vec::new() };
     let copied = store.streams.copy(volume, &selection, &copy, &Progress::new()).await?.root().unwrap();
     assert_eq!(owner(&copied.path).await, states[0]);
 
     // At first everything is sent, then the changes.
-    let sent = new_files(id(), Epoch(1), None);
+    let sent = new_container_volume(id(), Epoch(1), None);
     let mut base = None;
     let native = store.native.as_ref().unwrap();
     for snapshot in taken {
@@ -332,7 +332,7 @@ async fn a_full_btrfs_pool_can_grow() {
     let _guard = Mounted(host.pool_dir(&name));
     let sized = |size: &str| config(&[("size", size)]);
     let store = open_pool(&host, &name, PoolKind::Btrfs, &sized("160MiB")).await.unwrap();
-    let root = make_files(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap().path;
+    let root = make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await.unwrap().path;
     let write = |number: u64| std::fs::write(root.join(number.to_string()), noise(1 << 20, number));
     assert!((0..200).any(|number| write(number).is_err()), "the pool is full");
     let grow = async |size: &str| grow_pool(&host, &name, PoolKind::Btrfs, &sized(size)).await;
@@ -377,7 +377,7 @@ async fn steps_are_nearly_as_fast_as_the_bare_ones() {
         run(&["btrfs", "subvolume", "snapshot", image.to_str().unwrap(), bare.to_str().unwrap()]).await;
         timed(0, since);
         let since = Instant::now();
-        make_files(&store, *volume, Epoch(1), Origin::Image(&fp), None).await.unwrap();
+        make_container_volume(&store, *volume, Epoch(1), Origin::Image(&fp), None).await.unwrap();
         timed(1, since);
         let since = Instant::now();
         store.snapshots.take(*volume, snapshot).await.unwrap();

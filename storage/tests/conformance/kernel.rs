@@ -9,7 +9,9 @@ use std::sync::Arc;
 use basalt_model::Epoch;
 use basalt_model::pool::PoolKind;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, chain};
-use basalt_storage::{Attached, Content, Error, NewVolume, Origin, StorageHost, open_pool, remove_pool, take_pool};
+use basalt_storage::{
+    Attached, Content, Error, NewVolume, Origin, StorageHost, open_pool, remove_pool, take_over_pool,
+};
 
 use crate::conformance::{id, pool};
 
@@ -70,10 +72,10 @@ async fn a_renamed_disk_and_a_new_host_id(dir: &Path) -> Result<(), Error> {
     sh(&format!("zpool sync {zpool}; cp {file} {file}.copy; zpool export {zpool}")).await;
     sh(&format!("dd if={file}.copy of={device} bs=1M conv=fsync")).await;
     let before = sh(&format!("cat {HOST_ID}; echo 1234 >{HOST_ID}")).await;
-    let refused = chain(&take_pool(&new, &name, PoolKind::Zfs, &source(&device)).await.unwrap_err());
+    let refused = chain(&take_over_pool(&new, &name, PoolKind::Zfs, &source(&device)).await.unwrap_err());
     let remedy = refused.split('`').find(|part| part.starts_with("zpool import -f"));
     sh(remedy.unwrap_or_else(|| panic!("{refused}"))).await;
-    take_pool(&new, &name, PoolKind::Zfs, &source(&device)).await?;
+    take_over_pool(&new, &name, PoolKind::Zfs, &source(&device)).await?;
     open_pool(&new, &name, PoolKind::Zfs, &source(&device)).await?;
     remove_pool(&new, &name, PoolKind::Zfs, &source(&device)).await?;
     sh(&format!("echo {before} >{HOST_ID}; losetup --detach {device}; rm /dev/disk/by-id/stable")).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use basalt_model::Epoch;
 use basalt_model::pool::PoolKind;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
-use basalt_storage::testing::{make_files, open_root};
+use basalt_storage::testing::{make_container_volume, open_root};
 use basalt_storage::{Error, Origin, StorageHost, open_pool, remove_pool};
 
 use crate::conformance::zfs::Zpool;
@@ -21,14 +21,14 @@ pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     let volumes = [id(), id()];
     for volume in volumes {
-        make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
+        make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     }
     run(&["zpool", "export", &zpool]).await.unwrap();
     for failed in [
         store.volumes.list().await.map(drop),
         store.volumes.find(volumes[0]).await.map(drop),
         store.volumes.space().await.map(drop),
-        make_files(&store, id(), Epoch(1), Origin::Empty, None).await.map(drop),
+        make_container_volume(&store, id(), Epoch(1), Origin::Empty, None).await.map(drop),
     ] {
         assert_eq!(failed.unwrap_err().to_string(), format!("pool {name}: {zpool} is gone"));
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
-use basalt_storage::testing::{make_files, open_root};
+use basalt_storage::testing::{make_container_volume, open_root};
 use basalt_storage::{Attached, Origin, Point, Progress, Root, Store, delta, open_pool, remove_pool};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
@@ -21,7 +21,7 @@ fn protect(path: &Path, flag: IFlags) {
 
 async fn volume(store: &Store) -> (VolumeId, PathBuf) {
     let volume = id();
-    make_files(store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
+    make_container_volume(store, volume, Epoch(1), Origin::Empty, None).await.unwrap();
     (volume, open_root(store, volume).await.unwrap().unwrap().path)
 }
 
@@ -87,9 +87,9 @@ async fn a_refresh_changes_protected_files() {
     ["changed", "kept", "removed", ""].into_iter().for_each(|name| protect(&old.join(name), IFlags::IMMUTABLE));
 
     let state =
-        async |id| delta::State { view: store.snapshots.view(id, Point::Now).await.unwrap().into(), live: false };
+        async |id| delta::State { view: store.snapshots.view(id, Point::Now).await.unwrap().into(), is_live: false };
     let mut stream = Vec::new();
-    delta::send_changes(delta::Before::Tree(state(to).await), &state(from).await, &mut stream).await.unwrap();
+    delta::send_changes(delta::ReceiverContent::Tree(state(to).await), &state(from).await, &mut stream).await.unwrap();
     let attached = store.volumes.open(to).await.unwrap().unwrap();
     delta::receive_changes("test", &attached, &mut stream.as_slice(), &Progress::new()).await.unwrap();
     assert!(fs::read(old.join("changed")).unwrap().ends_with(b"more"));
@@ -115,9 +115,9 @@ async fn a_move_is_refused_where_a_copy_loses_attributes() {
         } else {
             xattr::set(&file, lost, &CAPABILITY).unwrap();
         }
-        let state = delta::State { view: store.snapshots.view(id, Point::Now).await.unwrap().into(), live: false };
+        let state = delta::State { view: store.snapshots.view(id, Point::Now).await.unwrap().into(), is_live: false };
         let mut stream = Vec::new();
-        delta::send_changes(delta::Before::Nothing, &state, &mut stream).await.unwrap();
+        delta::send_changes(delta::ReceiverContent::Nothing, &state, &mut stream).await.unwrap();
         store.volumes.destroy(id).await.unwrap();
         streams.push((lost, stream));
     }

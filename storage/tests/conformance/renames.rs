@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId};
-use basalt_storage::testing::{make_files, open_root};
+use basalt_storage::testing::{make_container_volume, open_root};
 use basalt_storage::{Content, NewVolume, Origin, Owner, Point, open_pool};
 
 use crate::conformance::{host, id, pool};
@@ -16,7 +16,7 @@ async fn an_interrupted_rename_is_completed_and_loses_nothing() {
     let name = pool("plain");
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let from = id();
-    make_files(&store, from, Epoch(3), Origin::Empty, None).await.unwrap();
+    make_container_volume(&store, from, Epoch(3), Origin::Empty, None).await.unwrap();
     let root = open_root(&store, from).await.unwrap().unwrap().path;
     let [old, new] = [1, 2].map(|number| SnapshotId(uuid::Uuid::from_u128(number)));
     std::fs::write(root.join("diary"), "then").unwrap();

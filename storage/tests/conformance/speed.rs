@@ -6,9 +6,9 @@ use std::sync::Arc;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
-use basalt_storage::delta::{Before, State, receive_changes, send_changes};
-use basalt_storage::testing::{make_files, new_files};
-use basalt_storage::{Build, Built, Origin, Point, Progress, open_pool};
+use basalt_storage::delta::{ReceiverContent, State, receive_changes, send_changes};
+use basalt_storage::testing::{make_container_volume, new_container_volume};
+use basalt_storage::{Build, BuildStart, Origin, Point, Progress, open_pool};
 
 use crate::conformance::{host, id, is_root, noise, pool};
 
@@ -24,7 +24,7 @@ async fn makes_empty_volumes_fast() {
     let start = std::time::Instant::now();
     let client = |_| async {
         for _ in 0..25 {
-            make_files(&store, id(), Epoch(1), Origin::Empty, None).await.unwrap();
+            make_container_volume(&store, id(), Epoch(1), Origin::Empty, None).await.unwrap();
         }
     };
     futures_util::future::join_all((0..8).map(client)).await;
@@ -47,8 +47,8 @@ async fn streams_a_volume_fast() {
     let near = open_pool(&hosts[0], &pool("p"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let far = open_pool(&hosts[1], &pool("p"), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let from = id();
-    let to = new_files(id(), Epoch(1), None);
-    let root = make_files(&near, from, Epoch(1), Origin::Empty, None).await.unwrap();
+    let to = new_container_volume(id(), Epoch(1), None);
+    let root = make_container_volume(&near, from, Epoch(1), Origin::Empty, None).await.unwrap();
     let data = noise(16 << 20, 1);
     for n in 0..2000 {
         std::fs::write(root.path.join(format!("small-{n}")), &data[n * 4096..(n + 1) * 4096]).unwrap();
@@ -70,11 +70,11 @@ async fn streams_a_volume_fast() {
     let plain = start.elapsed();
     let start = std::time::Instant::now();
     let build = match far.streams.build(&to, None).await.unwrap() {
-        Built::New(build) => build,
-        Built::Already(attached) => panic!("{attached:?} is complete already"),
+        BuildStart::New(build) => build,
+        BuildStart::Already(attached) => panic!("{attached:?} is complete already"),
     };
     let view = near.snapshots.view(from, Point::Now).await.unwrap();
-    stream(State { view: Arc::new(view), live: true }, build).await;
+    stream(State { view: Arc::new(view), is_live: true }, build).await;
     let streamed = start.elapsed();
     let ratio = streamed.as_secs_f64() / plain.as_secs_f64();
     println!("200 MiB in 2012 files: cp and sync {plain:.2?}, stream {streamed:.2?}, ratio {ratio:.1}");
@@ -84,10 +84,10 @@ async fn streams_a_volume_fast() {
 /// Sends and receives at the same time, as two members do.
 async fn stream(state: State, mut build: Box<dyn Build>) {
     let (mut out, mut input) = tokio::io::duplex(1 << 20);
-    let into = build.state(false, None).await.unwrap();
+    let into = build.begin_state(false, None).await.unwrap();
     let progress = Progress::new();
     let (sent, received) = tokio::join!(
-        send_changes(Before::Nothing, &state, &mut out),
+        send_changes(ReceiverContent::Nothing, &state, &mut out),
         receive_changes("pool p", &into, &mut input, &progress),
     );
     sent.unwrap();
@@ -109,7 +109,7 @@ async fn snapshots_do_not_slow_the_list_of_volumes() {
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let volumes: Vec<_> = (0..100).map(|_| id()).collect();
     for volume in &volumes {
-        make_files(&store, *volume, Epoch(1), Origin::Empty, None).await.unwrap();
+        make_container_volume(&store, *volume, Epoch(1), Origin::Empty, None).await.unwrap();
     }
     let listed = async || {
         let start = std::time::Instant::now();

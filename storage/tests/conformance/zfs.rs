@@ -10,9 +10,9 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::image::ImageFiles;
-use basalt_storage::testing::{self, Subject, make_files, open_root};
+use basalt_storage::testing::{self, Subject, make_container_volume, open_root};
 use basalt_storage::{
-    Content, Error, ErrorKind, Origin, Progress, StorageHost, Store, grow_pool, open_pool, remove_pool, take_pool,
+    Content, Error, ErrorKind, Origin, Progress, StorageHost, Store, grow_pool, open_pool, remove_pool, take_over_pool,
 };
 
 use crate::conformance::accounting::{snapshots_count, space_is_reserved};
@@ -128,13 +128,13 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
     assert!(found.iter().any(|volume| volume.id == half && !volume.complete), "{found:?}");
     assert_eq!(open_root(&store, half).await?, None);
     store.images.ensure(&fp, &files, &Progress::new()).await?;
-    let root = make_files(&store, half, Epoch(7), Origin::Image(&fp), Some(64 << 20)).await?;
+    let root = make_container_volume(&store, half, Epoch(7), Origin::Image(&fp), Some(64 << 20)).await?;
     std::fs::write(root.path.join("kept"), b"x").unwrap();
     assert!(store.volumes.usage(half).await? < 1 << 20, "a clone copies nothing");
 
     // A full pool is reported as such, and recovers.
     let big = id();
-    let full = make_files(&store, big, Epoch(1), Origin::Empty, None).await?;
+    let full = make_container_volume(&store, big, Epoch(1), Origin::Empty, None).await?;
     let written = (0..400).try_for_each(|n| std::fs::write(full.path.join(n.to_string()), noise(1 << 20, n)));
     let error = written.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
@@ -197,7 +197,7 @@ async fn images_leave_a_reserve(store: &Store, dir: &Path) -> Result<(), Error> 
     let ballast = id();
     let reserve = usize::try_from(space.total / 10).unwrap();
     let free = usize::try_from(space.total - space.used).unwrap();
-    let file = make_files(store, ballast, Epoch(1), Origin::Empty, None).await?.path.join("ballast");
+    let file = make_container_volume(store, ballast, Epoch(1), Origin::Empty, None).await?.path.join("ballast");
     std::fs::write(&file, noise(free - 2 * reserve, 1)).unwrap();
     File::open(file).unwrap().sync_all().unwrap();
     // ZFS counts all earlier writes once it has taken a snapshot.
@@ -222,7 +222,7 @@ async fn moved_directory(dir: &Path) -> Result<(), Error> {
     let zpool = format!("basalt-{}-{name}", host.member);
     let guard = Zpool(zpool.clone());
     let store = open_pool(&host, &name, PoolKind::Zfs, &config).await?;
-    let root = make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
+    let root = make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     std::fs::write(root.path.join("f"), b"x").unwrap();
     run(&["zpool", "export", &zpool]).await.unwrap();
     // As release 5699558 left it: without a stored name.
@@ -260,11 +260,11 @@ async fn taken_over(dir: &Path) -> Result<(), Error> {
     });
     let _guards = [&lost, &found].map(|host| Zpool(format!("basalt-{}-{name}", host.member)));
     let store = open_pool(&lost, &name, PoolKind::Zfs, &config).await?;
-    let root = make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
+    let root = make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     std::fs::write(root.path.join("f"), b"x").unwrap();
     drop(store);
     assert!(open_pool(&found, &name, PoolKind::Zfs, &config).await.is_err(), "it is not its own");
-    take_pool(&found, &name, PoolKind::Zfs, &config).await?;
+    take_over_pool(&found, &name, PoolKind::Zfs, &config).await?;
     let store = open_pool(&found, &name, PoolKind::Zfs, &config).await?;
     let root = open_root(&store, volume).await?.unwrap();
     assert!(root.path.starts_with(&found.state_dir), "{}", root.path.display());
@@ -287,7 +287,7 @@ async fn others_keep_their_zpool(host: &StorageHost, dir: &Path) {
     run(&["zpool", "create", "-m", "none", &theirs, source]).await.unwrap();
     run(&["zpool", "export", &theirs]).await.unwrap();
     let config = BTreeMap::from([("size".to_owned(), "64MiB".to_owned()), ("source".to_owned(), source.to_owned())]);
-    let refused = take_pool(host, &pool("theirs"), PoolKind::Zfs, &config).await.unwrap_err();
+    let refused = take_over_pool(host, &pool("theirs"), PoolKind::Zfs, &config).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     run(&["zpool", "import", "-d", dir.to_str().unwrap(), &theirs]).await.unwrap();
     run(&["zpool", "destroy", &theirs]).await.unwrap();
@@ -306,7 +306,7 @@ async fn existing_dataset(host: &StorageHost, zpool: &str) -> Result<(), Error> 
     run(&["zfs", "destroy", &format!("{inner}/data")]).await.unwrap();
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     let volume = id();
-    make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
+    make_container_volume(&store, volume, Epoch(1), Origin::Empty, None).await?;
     assert_eq!(remove_pool(host, &name, PoolKind::Zfs, &config).await.unwrap_err().kind(), ErrorKind::Busy);
     store.volumes.destroy(volume).await?;
     remove_pool(host, &name, PoolKind::Zfs, &config).await?;
@@ -327,7 +327,7 @@ async fn interrupted_restore(
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let volume = id();
     let taken = [SnapshotId(uuid::Uuid::new_v4()), SnapshotId(uuid::Uuid::new_v4())];
-    let root = make_files(&store, volume, Epoch(4), Origin::Empty, Some(64 << 20)).await?;
+    let root = make_container_volume(&store, volume, Epoch(4), Origin::Empty, Some(64 << 20)).await?;
     for (snapshot, text) in taken.iter().zip(["one", "two"]) {
         std::fs::write(root.path.join("f"), text).unwrap();
         store.snapshots.take(volume, *snapshot).await?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
-use basalt_storage::samples::{make_files, open_root};
+use basalt_storage::samples::{make_container_volume, open_root};
 use basalt_storage::{Origin, Progress, Recurrence, StorageHost, open_pool};
 use basalt_tests::host;
 use basalt_tests::testbed::{Options, Testbed};
@@ -36,7 +36,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let storage = StorageHost::open(&state, Arc::new(HostRunner))?;
     let store = runtime.block_on(open_pool(&storage, &PoolName::new("bench")?, PoolKind::Dir, &BTreeMap::new()))?;
     let volume = VolumeId(Uuid::new_v4());
-    runtime.block_on(make_files(&store, volume, Epoch(1), Origin::Empty, None))?;
+    runtime.block_on(make_container_volume(&store, volume, Epoch(1), Origin::Empty, None))?;
     let root = runtime.block_on(open_root(&store, volume))?.context("the volume is missing")?.path;
     for directory in (0..DIRECTORIES).map(|number| root.join(number.to_string())) {
         std::fs::create_dir(&directory)?;
@@ -46,7 +46,8 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let mut frozen = Vec::new();
     let mut found = Vec::new();
     for round in 0..ROUNDS {
-        let draft = runtime.block_on(store.snapshots.draft(volume, Recurrence::Regular, &Progress::new()))?;
+        let draft =
+            runtime.block_on(store.snapshots.begin_draft_copy(volume, Recurrence::Regular, &Progress::new()))?;
         let draft = draft.context("the pool makes no drafts")?;
         (0..CHANGED).try_for_each(|number| std::fs::write(root.join(format!("{number}/file-0")), round.to_string()))?;
         let begun = std::time::Instant::now();

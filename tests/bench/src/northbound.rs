@@ -13,7 +13,7 @@ use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, InstanceId, Mac, NetworkName, NodeId, StateView, Version};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
-use basalt_ovn::topology::Desired;
+use basalt_ovn::topology::DesiredRowsCache;
 use uuid::Uuid;
 
 use super::{Report, Sample, cpu_time, repeats};
@@ -64,15 +64,15 @@ async fn measure_once(server: &Server, state: &Arc<ClusterState>, samples: &mut 
     let live = connect(server).await?;
     let owner = state.cluster_id;
     let mut reconciler = Reconciler::new(owner);
-    let mut desired = Desired::new(owner);
+    let mut desired = DesiredRowsCache::new(owner);
     let view = |version: u64| StateView::new(Version(version), Arc::clone(state));
     let before = cpu_time()?;
-    let pass = reconciler.pass(&live, desired.look(&view(1)), 1).await?;
+    let pass = reconciler.run_pass(&live, desired.compute_rows(&view(1)), 1).await?;
     samples.first.push_time(cpu_time()?.saturating_sub(before));
     ensure!(pass.transactions == u64::from(NETWORKS) && pass.refused.is_empty(), "{pass:?}");
     let mut passed = async |sample: &mut Sample, reconciler: &mut Reconciler, version: u64| {
         let begun = Instant::now();
-        let pass = reconciler.pass(&live, desired.look(&view(version)), 1).await?;
+        let pass = reconciler.run_pass(&live, desired.compute_rows(&view(version)), 1).await?;
         sample.push_time(begun.elapsed());
         ensure!(pass.transactions == 0, "the pass changed something: {pass:?}");
         anyhow::Ok(())

@@ -160,17 +160,18 @@ async fn reconnect(report: &mut Report) -> Result<()> {
     let mut share = Sample::default();
     let mut cpu = Sample::default();
     let before = cpu_time()?;
-    monitor.loaded(60 * SECOND).await?;
+    monitor.wait_until_loaded(60 * SECOND).await?;
     cpu.push_time(cpu_time()?.saturating_sub(before));
     let full = reader.counts().received;
     for _ in 0..RECONNECTS {
         let counts = reader.counts();
         let epoch = monitor.snapshot().map_or(0, |tables| tables.epoch());
         server.restart()?;
-        let rows =
-            monitor.until(60 * SECOND, |t| (t.epoch() > epoch).then(|| t.table("Logical_Switch_Port").len())).await?;
+        let rows = monitor
+            .wait_for(60 * SECOND, |t| (t.epoch() > epoch).then(|| t.table("Logical_Switch_Port").len()))
+            .await?;
         ensure!(rows == Some(PORTS), "{rows:?} ports after the reconnect");
-        ensure!(reader.counts().full == 1, "the client loaded everything again");
+        ensure!(reader.counts().full_loads == 1, "the client loaded everything again");
         #[allow(clippy::cast_precision_loss)] // far below 2^52
         share.push((reader.counts().received - counts.received) as f64 * 100.0 / full as f64);
     }

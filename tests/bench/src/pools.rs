@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
-use basalt_storage::samples::{self, make_files};
+use basalt_storage::samples::{self, make_container_volume};
 use basalt_storage::{Origin, Progress, StorageHost, open_pool, probe};
 use basalt_tests::testbed::{Options, Testbed, sweep};
 use basalt_tests::{host, wait};
@@ -66,7 +66,9 @@ fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &
         let snapshot = SnapshotId(Uuid::new_v4());
         let ours = [
             timed(|| {
-                Ok(runtime.block_on(make_files(&store, volume, Epoch(1), Origin::Image(&image), None)).map(drop)?)
+                Ok(runtime
+                    .block_on(make_container_volume(&store, volume, Epoch(1), Origin::Image(&image), None))
+                    .map(drop)?)
             })?,
             timed(|| Ok(runtime.block_on(store.snapshots.take(volume, snapshot))?))?,
             timed(|| Ok(runtime.block_on(store.snapshots.restore(volume, snapshot)).map(drop)?))?,

@@ -3,7 +3,7 @@
 
 mod execute;
 
-use basalt_agent::instance::desired::desired;
+use basalt_agent::instance::desired::for_instance;
 use basalt_agent::instance::plan::{self, Desired, HostStep, Step};
 use basalt_model::command::PoolCommand;
 use basalt_model::instance::{LiveStage, Move, Placement};
@@ -52,7 +52,7 @@ pub(super) fn act(world: &mut World, at: NodeId) -> Result<(), String> {
 
 /// Instances that are on this member or should be.
 pub(super) fn instances_here(node: &Node) -> Vec<InstanceId> {
-    let mut ids: Vec<InstanceId> = node.replica.state.concerning(node.id).map(|i| i.id).collect();
+    let mut ids: Vec<InstanceId> = node.replica.state.instances_on_or_moving_to(node.id).map(|i| i.id).collect();
     ids.extend(node.host.ids().chain(node.tasks.keys().copied()));
     ids.sort_unstable();
     ids.dedup();
@@ -113,7 +113,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
             return;
         }
     }
-    let target = view.instances.get(&id).and_then(|i| desired(view, i, at, true));
+    let target = view.instances.get(&id).and_then(|i| for_instance(view, i, at, true));
     let steps = match &target {
         Some(target) => plan::plan(target, &actual),
         None => {
@@ -134,7 +134,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
 }
 
 fn at_owner(world: &World, at: NodeId, id: InstanceId) -> bool {
-    world.nodes[&at].replica.state.concerning(at).any(|i| i.id == id)
+    world.nodes[&at].replica.state.instances_on_or_moving_to(at).any(|i| i.id == id)
 }
 
 /// Executes the next step of a plan.
@@ -199,8 +199,8 @@ pub(super) fn idle(node: &Node) -> bool {
     node.tasks.is_empty()
         && instances_here(node).into_iter().all(|id| {
             let actual = node.host.actual(id);
-            match view.instances.get(&id).and_then(|i| desired(view, i, node.id, true)) {
-                None if view.concerning(node.id).any(|i| i.id == id) => true,
+            match view.instances.get(&id).and_then(|i| for_instance(view, i, node.id, true)) {
+                None if view.instances_on_or_moving_to(node.id).any(|i| i.id == id) => true,
                 Some(target) => plan::plan(&target, &actual).is_empty(),
                 None => plan::plan_orphan(&actual).is_empty(),
             }

@@ -48,12 +48,12 @@ fn moves(world: &mut World, leader: NodeId) {
         let command = match (moving.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
             (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() },
-            (Some(node), _) if !view.online(node) => {
+            (Some(node), _) if !view.is_online(node) => {
                 InstanceCommand::AbortMove { id, target_epoch, reason: "its target is offline".into() }
             }
             (Some(_), _)
                 if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping))
-                    && !view.online(moving.from) =>
+                    && !view.is_online(moving.from) =>
             {
                 InstanceCommand::AbortMove { id, target_epoch, reason: "its source is offline".into() }
             }

@@ -190,7 +190,7 @@ pub(super) fn leftover_guest(world: &mut World) -> Result<(), String> {
             generation: Generation(0),
             pid: None,
             started_at: None,
-            same_boot: true,
+            started_in_this_boot: true,
             failure: None,
         };
         let half_made = world.chance(50);

@@ -30,8 +30,8 @@ impl Host {
     pub(super) fn actual(&self, id: InstanceId) -> Actual {
         Actual {
             guest: self.guests.get(&id).cloned(),
-            volume: self.volumes.get(&id).map(|v| FoundVolume { epoch: v.epoch, complete: v.complete }),
-            strays: false,
+            volume: self.volumes.get(&id).map(|v| FoundVolume { epoch: v.epoch, is_complete: v.complete }),
+            has_stray_volumes: false,
         }
     }
 
@@ -69,14 +69,14 @@ impl Host {
             generation: Generation(0),
             pid: None,
             started_at: None,
-            same_boot: true,
+            started_in_this_boot: true,
             failure: None,
         });
         if guest.epoch > wanted.epoch {
             return Err(format!("belongs to epoch {}", guest.epoch));
         }
         guest.epoch = wanted.epoch;
-        guest.generation = wanted.configuration;
+        guest.generation = wanted.combined_generation;
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl Host {
         }
         guest.state = State::Running;
         guest.start = wanted.run.start;
-        guest.same_boot = true;
+        guest.started_in_this_boot = true;
         volume.written = true;
         volume.content = now;
         Ok(())
@@ -138,7 +138,7 @@ impl Host {
     pub(super) fn reboot(&mut self) {
         for guest in self.guests.values_mut() {
             guest.state = State::Stopped;
-            guest.same_boot = false;
+            guest.started_in_this_boot = false;
         }
     }
 }

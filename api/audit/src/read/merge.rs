@@ -10,20 +10,20 @@ use basalt_model::NodeId;
 use basalt_service::Error;
 use basalt_types::audit::Record;
 
-use super::Part;
+use super::MemberPage;
 
 /// For each member, the sequence number below which its records are still to come.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cursor(BTreeMap<NodeId, u64>);
 
 impl Cursor {
-    pub(super) fn of(&self, member: NodeId) -> u64 {
+    pub(super) fn position_of(&self, member: NodeId) -> u64 {
         self.0.get(&member).copied().unwrap_or(u64::MAX)
     }
 
     /// Whether earlier pages had all records of this member.
     pub fn has_finished(&self, member: NodeId) -> bool {
-        self.of(member) == 0
+        self.position_of(member) == 0
     }
 }
 
@@ -49,17 +49,18 @@ impl fmt::Display for Cursor {
 
 /// Returns the newest `limit` records, and the next cursor unless these members have no more. Other members keep their
 /// positions.
-pub fn merge(mut parts: Vec<(NodeId, Part)>, mut cursor: Cursor, limit: usize) -> (Vec<Record>, Option<Cursor>) {
+pub fn merge(mut parts: Vec<(NodeId, MemberPage)>, mut cursor: Cursor, limit: usize) -> (Vec<Record>, Option<Cursor>) {
     parts.iter_mut().for_each(|(_, part)| part.records.reverse());
-    let next = |part: &Part| part.records.last().map(|(position, _)| *position).or(part.rest);
+    let next_position = |part: &MemberPage| part.records.last().map(|(position, _)| *position).or(part.rest);
     let mut page = Vec::new();
     while page.len() < limit {
-        let newest = parts.iter_mut().max_by_key(|(_, part)| (next(part).map(|at| at.time), !part.records.is_empty()));
+        let newest =
+            parts.iter_mut().max_by_key(|(_, part)| (next_position(part).map(|at| at.time), !part.records.is_empty()));
         // Stop at a member whose scan ended early: its unread records may be newer than those of the other members.
-        let Some(found) = newest.and_then(|(_, part)| part.records.pop()) else { break };
-        page.push(found);
+        let Some(entry) = newest.and_then(|(_, part)| part.records.pop()) else { break };
+        page.push(entry);
     }
-    cursor.0.extend(parts.iter().map(|(member, part)| (*member, next(part).map_or(0, |at| at.before))));
+    cursor.0.extend(parts.iter().map(|(member, part)| (*member, next_position(part).map_or(0, |at| at.before))));
     let has_more = parts.iter().any(|(member, _)| !cursor.has_finished(*member));
     // An operation that ends at once may be queued before its request.
     page.sort_by_key(|(position, _)| Reverse(position.time));
@@ -69,15 +70,15 @@ pub fn merge(mut parts: Vec<(NodeId, Part)>, mut cursor: Cursor, limit: usize) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read::Position;
+    use crate::read::LogPosition;
 
-    fn part(times: &[u64], rest: Option<u64>) -> Part {
-        let at = |time: u64| Position { before: time * 10, time };
+    fn part(times: &[u64], rest: Option<u64>) -> MemberPage {
+        let at = |time: u64| LogPosition { before: time * 10, time };
         let record = |time: &u64| (at(*time), Record { count: *time, ..Record::default() });
-        Part { records: times.iter().map(record).collect(), rest: rest.map(at) }
+        MemberPage { records: times.iter().map(record).collect(), rest: rest.map(at) }
     }
 
-    fn merged(parts: [Part; 2], limit: usize) -> (Vec<u64>, Option<String>) {
+    fn merged(parts: [MemberPage; 2], limit: usize) -> (Vec<u64>, Option<String>) {
         let parts = [NodeId(1), NodeId(2)].into_iter().zip(parts).collect();
         let (records, cursor) = merge(parts, "3-7".parse().unwrap(), limit);
         (records.iter().map(|record| record.count).collect(), cursor.map(|cursor| cursor.to_string()))

@@ -14,7 +14,7 @@ const MAX_SEARCH_WORDS: usize = 16;
 
 /// What a caller may see.
 #[derive(Debug, Clone)]
-pub enum Reader {
+pub enum ReaderScope {
     Everything,
     Tenant {
         identity: String,
@@ -23,16 +23,17 @@ pub enum Reader {
     },
 }
 
-impl Reader {
+impl ReaderScope {
     /// Returns a reader that sees the projects of the caller, whose records have this `identity`.
     pub fn tenant(call: &Call, identity: String) -> Self {
-        let own = call.view.projects.values().filter(|project| call.who.sees(&project.name));
-        let projects = own.map(|project| (project.name.to_string(), clock::text(project.created_at))).collect();
-        Reader::Tenant { identity, projects }
+        let visible_projects = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
+        let projects =
+            visible_projects.map(|project| (project.name.to_string(), clock::text(project.created_at))).collect();
+        ReaderScope::Tenant { identity, projects }
     }
 
-    fn shown(&self, mut record: Record) -> Option<Record> {
-        let Reader::Tenant { identity, projects } = self else { return Some(record) };
+    fn redact(&self, mut record: Record) -> Option<Record> {
+        let ReaderScope::Tenant { identity, projects } = self else { return Some(record) };
         if projects.get(&record.project) != Some(&record.project_created_at) || record.role == Some(Role::Outsider) {
             return None;
         }
@@ -61,7 +62,7 @@ impl Reader {
 /// The records that a caller asks for.
 #[derive(Debug, Clone)]
 pub struct Query {
-    pub reader: Reader,
+    pub reader: ReaderScope,
     pub limit: usize,
     pub(super) since: Timestamp,
     until: Timestamp,
@@ -74,13 +75,13 @@ pub struct Query {
 
 impl Query {
     /// Parses the query parameters of a request.
-    pub fn parse<'a>(reader: Reader, parameter: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Error> {
-        let time = |name| parameter(name).map(clock::parse).transpose().map_err(|why| Error::invalid(name, why));
+    pub fn parse<'a>(reader: ReaderScope, parameter: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Error> {
+        let parse_time = |name| parameter(name).map(clock::parse).transpose().map_err(|why| Error::invalid(name, why));
         let limit = parameter("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
         let limit = limit.filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(|| {
             Error::invalid("limit", format!("must be a whole number from 1 to {MAX_LIMIT}: use cursor for more"))
         })?;
-        let object = parameter("object").map(|path| basalt_types::unescaped(path.trim_end_matches('/')));
+        let object = parameter("object").map(|path| basalt_types::percent_decode(path.trim_end_matches('/')));
         if object.as_ref().is_some_and(|path| !path.starts_with('/') || path.contains('?')) {
             return Err(Error::invalid("object", "must be a path without a query, such as /1.0/instances/c1"));
         }
@@ -93,8 +94,8 @@ impl Query {
             search_words,
             reader,
             limit,
-            since: time("since")?.unwrap_or(Timestamp(0)),
-            until: time("until")?.unwrap_or(Timestamp(u64::MAX)),
+            since: parse_time("since")?.unwrap_or(Timestamp(0)),
+            until: parse_time("until")?.unwrap_or(Timestamp(u64::MAX)),
             project: parameter("project").map(str::to_owned),
             identity: parameter("identity").map(str::to_owned),
             object,
@@ -102,10 +103,10 @@ impl Query {
     }
 
     /// Returns substrings that the JSON line of every matching record contains. A search is faster than parsing.
-    pub(super) fn needles(&self) -> Vec<String> {
+    pub(super) fn required_substrings(&self) -> Vec<String> {
         let only_project = match &self.reader {
-            Reader::Tenant { projects, .. } if projects.len() == 1 => projects.keys().next(),
-            Reader::Tenant { .. } | Reader::Everything => None,
+            ReaderScope::Tenant { projects, .. } if projects.len() == 1 => projects.keys().next(),
+            ReaderScope::Tenant { .. } | ReaderScope::Everything => None,
         };
         let identity = self.identity.as_ref().filter(|identity| *identity != PROVIDER);
         let texts = [self.object.as_ref(), identity, self.project.as_ref(), only_project].into_iter().flatten();
@@ -117,7 +118,7 @@ impl Query {
     /// Returns the record as the reader sees it, if it matches. Filters see only that form, so they leak no hidden
     /// field.
     pub(super) fn select(&self, record: Record) -> Option<(Timestamp, Record)> {
-        let record = self.reader.shown(record)?;
+        let record = self.reader.redact(record)?;
         let time = clock::parse(&record.time).ok()?;
         let is_below = |object: &String| {
             record.object.strip_prefix(object).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -127,11 +128,11 @@ impl Query {
             && self.project.as_ref().is_none_or(|project| *project == record.project)
             && self.identity.as_ref().is_none_or(|identity| names.contains(&identity))
             && self.object.as_ref().is_none_or(is_below);
-        if is_selected { Some((time, self.search(record)?)) } else { None }
+        if is_selected { Some((time, self.describe_and_search(record)?)) } else { None }
     }
 
     /// Adds the description to a record that the reader may see, and returns it if it contains all search words.
-    pub fn search(&self, mut record: Record) -> Option<Record> {
+    pub fn describe_and_search(&self, mut record: Record) -> Option<Record> {
         words::describe(&mut record);
         if self.search_words.is_empty() {
             return Some(record);

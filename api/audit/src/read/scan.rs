@@ -10,47 +10,53 @@ use basalt_port::clock;
 use basalt_types::audit::Record;
 use memchr::memmem::Finder;
 
-use super::{Part, Position, Query};
-use crate::segments::{self, if_present};
+use super::{LogPosition, MemberPage, Query};
+use crate::segments::{self, none_if_not_found};
 
 /// Bytes read at a time. Records are much shorter.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Returns the selected records with sequence numbers below `before`. Stops at the limit, or after the first block that
+/// Returns the selected records with sequence numbers below `before_sequence`. Stops at the limit, or after the first block that
 /// ends later than `deadline`. Blocks.
-pub(super) fn scan(directory: &Path, query: &Query, before: u64, deadline: Instant) -> io::Result<Part> {
-    let needles = query.needles();
+pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
+    let needles = query.required_substrings();
     let finders: Vec<Finder<'_>> = needles.iter().map(Finder::new).collect();
     let mut records = Vec::new();
     let mut buffer = Vec::new();
-    for segment in segments::list(directory)?.into_iter().rev().filter(|segment| segment.newest >= query.since) {
-        let Some(file) = if_present(File::open(&segment.path))? else { continue };
-        let mut end = segment.len.min(before.saturating_sub(segment.start));
+    for segment in segments::list(directory)?.into_iter().rev().filter(|segment| segment.newest_time >= query.since) {
+        let Some(file) = none_if_not_found(File::open(&segment.path))? else { continue };
+        let mut end = segment.len.min(before_sequence.saturating_sub(segment.first_sequence));
         while end > 0 {
-            let block = lines_before(&file, end, &mut buffer)?;
-            for line in lines(block) {
-                let after = segment.start + end;
+            let block = read_block_before(&file, end, &mut buffer)?;
+            for line in lines_in_reverse(block) {
+                let next_sequence = segment.first_sequence + end;
                 end -= line.len() as u64;
                 let may_match = finders.iter().all(|finder| finder.find(line).is_some());
                 let selected = may_match.then(|| query.select(serde_json::from_slice(line).ok()?)).flatten();
                 let Some((time, record)) = selected else { continue };
-                records.push((Position { before: after, time: time.0 }, record));
+                records.push((LogPosition { before: next_sequence, time: time.0 }, record));
                 if records.len() == query.limit {
-                    return Ok(Part { records, rest: Some(Position { before: segment.start + end, time: time.0 }) });
+                    return Ok(MemberPage {
+                        records,
+                        rest: Some(LogPosition { before: segment.first_sequence + end, time: time.0 }),
+                    });
                 }
             }
             if Instant::now() >= deadline
-                && let Some(time) = block.split(|byte| *byte == b'\n').find_map(time_of)
+                && let Some(time) = block.split(|byte| *byte == b'\n').find_map(record_time)
             {
-                return Ok(Part { records, rest: Some(Position { before: segment.start + end, time }) });
+                return Ok(MemberPage {
+                    records,
+                    rest: Some(LogPosition { before: segment.first_sequence + end, time }),
+                });
             }
         }
     }
-    Ok(Part { records, rest: None })
+    Ok(MemberPage { records, rest: None })
 }
 
 /// Returns the block that ends at `end`, without the line that begins before it.
-fn lines_before<'a>(file: &File, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
+fn read_block_before<'a>(file: &File, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
     let from = end.saturating_sub(BLOCK_BYTES);
     buffer.resize((end - from) as usize, 0);
     file.read_exact_at(buffer, from)?;
@@ -60,7 +66,7 @@ fn lines_before<'a>(file: &File, end: u64, buffer: &'a mut Vec<u8>) -> io::Resul
 }
 
 /// Returns the lines with their line breaks, last first.
-fn lines(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn lines_in_reverse(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (_, but_last) = block.split_last()?;
         let (earlier, line) = block.split_at(memchr::memrchr(b'\n', but_last).map_or(0, |at| at + 1));
@@ -69,7 +75,7 @@ fn lines(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn time_of(line: &[u8]) -> Option<u64> {
+fn record_time(line: &[u8]) -> Option<u64> {
     Some(clock::parse(&serde_json::from_slice::<Record>(line).ok()?.time).ok()?.0)
 }
 
@@ -79,12 +85,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::read::Reader;
+    use crate::read::ReaderScope;
     use crate::segments::tests::{write, writer};
 
     /// Follows the positions to the beginning of the log. Returns the objects, and the number of scans.
     fn all(directory: &Path, limit: &str, budget: Duration) -> (Vec<u64>, usize) {
-        let query = Query::parse(Reader::Everything, |name| (name == "limit").then_some(limit)).unwrap();
+        let query = Query::parse(ReaderScope::Everything, |name| (name == "limit").then_some(limit)).unwrap();
         let mut objects = Vec::new();
         let mut scans = 0;
         let mut before = Some(u64::MAX);
@@ -101,7 +107,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for numbers in [0..700, 700..1000] {
             let mut writer = writer(directory.path());
-            writer.resize(256 << 20, true).unwrap();
+            writer.set_size_limit(256 << 20, true).unwrap();
             write(&mut writer, numbers);
             let last = segments::list(directory.path()).unwrap().pop().unwrap();
             let torn = [br#"{"id":"1-5","object":"5"#.as_slice(), &vec![0; 300_000]].concat();

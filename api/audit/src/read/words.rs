@@ -4,7 +4,7 @@
 use basalt_types::audit::{Kind, Record};
 
 /// Method, route suffix and description of the requests for which the generated description would be unclear.
-const REQUESTS: &[(&str, &str, &str)] = &[
+const REQUEST_DESCRIPTIONS: &[(&str, &str, &str)] = &[
     ("PUT", "/1.0", "Change server"),
     ("PATCH", "/1.0", "Change server"),
     ("PUT", "/cluster/certificate", "Replace API certificate"),
@@ -24,7 +24,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
 ];
 
 /// The segments of routes that users know by another name than their singular.
-const NOUNS: &[(&str, &str)] = &[
+const SEGMENT_NOUNS: &[(&str, &str)] = &[
     ("aliases", "image alias"),
     ("bearer", "API token"),
     ("containers", "instance"),
@@ -39,29 +39,30 @@ const NOUNS: &[(&str, &str)] = &[
 /// Fills in `description` and `credential`.
 pub(super) fn describe(record: &mut Record) {
     record.description = description(record);
-    record.credential = credential(record);
+    record.credential = describe_credential(record);
 }
 
 fn description(record: &Record) -> String {
-    let what = match record.kind {
+    let summary = match record.kind {
         Kind::Login => "Login".to_owned(),
         Kind::Cluster => capitalized(&record.action.replace('-', " ")),
-        Kind::Request | Kind::Operation if record.action.is_empty() => request(&record.verb, &record.route),
+        Kind::Request | Kind::Operation if record.action.is_empty() => describe_request(&record.verb, &record.route),
         Kind::Request | Kind::Operation => record.action.clone(),
     };
     let details = record.keys.iter().chain([&record.program, &record.detail]).filter(|text| !text.is_empty());
     let details: Vec<&str> = details.map(String::as_str).collect();
-    if details.is_empty() { what } else { format!("{what}: {}", details.join(", ")) }
+    if details.is_empty() { summary } else { format!("{summary}: {}", details.join(", ")) }
 }
 
-fn request(verb: &str, route: &str) -> String {
-    if let Some((.., text)) = REQUESTS.iter().find(|(known, end, _)| *known == verb && route.ends_with(end)) {
+fn describe_request(verb: &str, route: &str) -> String {
+    if let Some((.., text)) = REQUEST_DESCRIPTIONS.iter().find(|(known, end, _)| *known == verb && route.ends_with(end))
+    {
         return (*text).to_owned();
     }
     let Some(segment) = route.rsplit('/').find(|segment| !segment.is_empty() && !segment.starts_with('{')) else {
         return verb.to_owned();
     };
-    let noun = match NOUNS.iter().find(|(known, _)| *known == segment) {
+    let noun = match SEGMENT_NOUNS.iter().find(|(known, _)| *known == segment) {
         Some((_, noun)) => (*noun).to_owned(),
         None => segment.trim_suffix('s').replace('-', " "),
     };
@@ -77,9 +78,9 @@ fn request(verb: &str, route: &str) -> String {
     }
 }
 
-fn credential(record: &Record) -> String {
+fn describe_credential(record: &Record) -> String {
     let method = record.identity.split_once('/').map_or("", |(method, _)| method);
-    let held = match method {
+    let credential_kind = match method {
         "bearer" if record.owner_name.is_empty() => "API token".to_owned(),
         "bearer" => format!("API token of {}", record.owner_name),
         "tls" => "certificate".to_owned(),
@@ -89,11 +90,11 @@ fn credential(record: &Record) -> String {
         _ => String::new(),
     };
     if record.method.is_empty() || record.method == method {
-        held
-    } else if held.is_empty() {
+        credential_kind
+    } else if credential_kind.is_empty() {
         format!("login by {}", record.method)
     } else {
-        format!("{held}, login by {}", record.method)
+        format!("{credential_kind}, login by {}", record.method)
     }
 }
 
@@ -119,7 +120,7 @@ mod tests {
             ("POST", "/1.0/cluster/ca", "Replace CA"),
             ("GET", "", "GET"),
         ] {
-            assert_eq!(request(verb, route), text);
+            assert_eq!(describe_request(verb, route), text);
         }
     }
 }

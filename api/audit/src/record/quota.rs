@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_model::{ClusterState, Timestamp, keys};
 use basalt_types::audit::{Kind, Record, Role};
 
-fn reached(project: &str, key: &str) -> Record {
+fn quota_reached_record(project: &str, key: &str) -> Record {
     Record {
         kind: Kind::Cluster,
         action: "quota-reached".into(),
@@ -18,39 +18,43 @@ fn reached(project: &str, key: &str) -> Record {
 
 /// Returns a `quota-reached` record if a project limit caused the failure. The state machine has no error type for this
 /// case, but the feature level fixes its error texts.
-pub(crate) fn refused_by(failed: &Record) -> Option<Record> {
+pub(crate) fn record_for_refusal(failed: &Record) -> Option<Record> {
     let (before, why) = failed.error.split_once(": project ").or_else(|| failed.error.split_once(": the image "))?;
     let key = before.rsplit(' ').next().filter(|key| key.starts_with("limits."))?;
     let is_reached = why.contains(" is limited to ") || why.contains(" has left");
-    (is_reached && failed.role != Some(Role::Outsider)).then(|| reached(&failed.project, key))
+    (is_reached && failed.role != Some(Role::Outsider)).then(|| quota_reached_record(&failed.project, key))
 }
 
 /// Creation times of the projects that exceeded their traffic limit at the last check. This limit causes no refusal
 /// from which it could be detected.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Option<BTreeSet<Timestamp>>);
+pub(crate) struct TrafficTracker(Option<BTreeSet<Timestamp>>);
 
-impl Traffic {
+impl TrafficTracker {
     /// Returns a record for each project that has reached the limit since the last check.
     pub(crate) fn newly_exceeded(&mut self, state: &ClusterState) -> Vec<Record> {
-        let over = || state.projects.values().filter(|project| project.over_traffic.is_some());
-        let Some(known) = self.0.replace(over().map(|project| project.created_at).collect()) else { return Vec::new() };
-        let new = over().filter(|project| !known.contains(&project.created_at));
-        new.map(|project| reached(project.name.as_str(), keys::project::LIMITS_TRAFFIC.name())).collect()
+        let projects_over_limit = || state.projects.values().filter(|project| project.over_traffic.is_some());
+        let Some(previously_over_limit) =
+            self.0.replace(projects_over_limit().map(|project| project.created_at).collect())
+        else {
+            return Vec::new();
+        };
+        let new = projects_over_limit().filter(|project| !previously_over_limit.contains(&project.created_at));
+        new.map(|project| quota_reached_record(project.name.as_str(), keys::project::LIMITS_TRAFFIC.name())).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::project::Crossing;
     use basalt_model::project::Project;
+    use basalt_model::project::TrafficExcess;
     use basalt_model::{Generation, ProjectName};
 
     use super::*;
 
     #[test]
     fn a_traffic_limit_is_recorded_once() {
-        let mut traffic = Traffic::default();
+        let mut traffic = TrafficTracker::default();
         let mut state = ClusterState::default();
         assert_eq!(traffic.newly_exceeded(&state), []);
         let project = Project {
@@ -59,11 +63,11 @@ mod tests {
             config: Default::default(),
             created_at: Timestamp(1),
             generation: Generation(1),
-            over_traffic: Some(Crossing { month: 1, sent: 1 }),
+            over_traffic: Some(TrafficExcess { month: 1, sent: 1 }),
         };
         state.projects.insert(project.name.clone(), project);
-        assert_eq!(traffic.newly_exceeded(&state), [reached("shop", "limits.traffic")]);
+        assert_eq!(traffic.newly_exceeded(&state), [quota_reached_record("shop", "limits.traffic")]);
         assert_eq!(traffic.newly_exceeded(&state), []);
-        assert_eq!(Traffic::default().newly_exceeded(&state), [], "after a restart");
+        assert_eq!(TrafficTracker::default().newly_exceeded(&state), [], "after a restart");
     }
 }

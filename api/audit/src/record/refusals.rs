@@ -12,16 +12,16 @@ const MAX_INDIVIDUAL_UNTRUSTED: u64 = 3;
 const MAX_INDIVIDUAL_TRUSTED: u64 = 60;
 
 #[derive(Debug, Default)]
-struct Source {
-    seen: u64,
-    sum: Option<Record>,
+struct SourceCounter {
+    request_count: u64,
+    summary: Option<Record>,
 }
 
 /// The requests of this minute, by address or identity, and by whether they have failed.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    untrusted: BTreeMap<(String, bool), Source>,
-    trusted: BTreeMap<(String, bool), Source>,
+    untrusted: BTreeMap<(String, bool), SourceCounter>,
+    trusted: BTreeMap<(String, bool), SourceCounter>,
 }
 
 impl Refusals {
@@ -30,35 +30,36 @@ impl Refusals {
         let has_failed = record.status == 0 || record.status >= 400 || !record.error.is_empty();
         // Only a caller that knows a secret can log in or create an object. Other requests of untrusted callers are
         // summed: downloading a public image needs no secret, and a POST that creates nothing can be repeated.
-        let has_proved = !has_failed && (record.kind == Kind::Login || record.verb == "POST" && record.status != 200);
-        let (sources, source, single) = match record.status {
+        let has_proved_secret =
+            !has_failed && (record.kind == Kind::Login || record.verb == "POST" && record.status != 200);
+        let (sources, source, max_individual) = match record.status {
             401 | 403 | 429 if is_trusted => (&mut self.trusted, record.identity.clone(), MAX_INDIVIDUAL_TRUSTED),
-            _ if is_trusted || has_proved => return Some(record),
-            _ => (&mut self.untrusted, network(&record.address), MAX_INDIVIDUAL_UNTRUSTED),
+            _ if is_trusted || has_proved_secret => return Some(record),
+            _ => (&mut self.untrusted, source_of_address(&record.address), MAX_INDIVIDUAL_UNTRUSTED),
         };
         let key = (source, has_failed);
         let key =
             if sources.len() < MAX_SOURCES || sources.contains_key(&key) { key } else { (String::new(), has_failed) };
         let source = sources.entry(key).or_default();
-        source.seen += 1;
-        if source.seen <= single {
+        source.request_count += 1;
+        if source.request_count <= max_individual {
             return Some(record);
         }
-        let sum = source.sum.get_or_insert_with(|| Record { count: 0, time: String::new(), ..record.clone() });
-        keep_common(sum, &record);
+        let sum = source.summary.get_or_insert_with(|| Record { count: 0, time: String::new(), ..record.clone() });
+        clear_differing_fields(sum, &record);
         sum.count += 1;
         None
     }
 
     /// Returns the summary records, and resets the counters for the next minute.
-    pub(crate) fn sums(&mut self) -> Vec<Record> {
+    pub(crate) fn take_summaries(&mut self) -> Vec<Record> {
         let Refusals { untrusted, trusted } = std::mem::take(self);
-        untrusted.into_values().chain(trusted.into_values()).filter_map(|source| source.sum).collect()
+        untrusted.into_values().chain(trusted.into_values()).filter_map(|source| source.summary).collect()
     }
 }
 
 /// Returns the source that an address counts as. IPv6 is grouped by /64, in which a host can choose any address.
-fn network(address: &str) -> String {
+fn source_of_address(address: &str) -> String {
     match address.parse() {
         Ok(IpAddr::V6(address)) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).to_string(),
         Ok(IpAddr::V4(_)) | Err(_) => address.to_owned(),
@@ -66,7 +67,7 @@ fn network(address: &str) -> String {
 }
 
 /// Clears the fields of `sum` that differ in `record`.
-fn keep_common(sum: &mut Record, record: &Record) {
+fn clear_differing_fields(sum: &mut Record, record: &Record) {
     macro_rules! clear {
         ($($field:ident),*) => {$(
             if sum.$field != record.$field {
@@ -98,7 +99,7 @@ mod tests {
         assert_eq!(single.count(), 3);
         let with_token = Record { status: 201, verb: "POST".into(), ..refused("192.0.2.1", "") };
         assert!((0..10).all(|_| refusals.add(with_token.clone(), false).is_some()));
-        assert_eq!(refusals.sums(), [Record { count: 7, ..refused("192.0.2.1", "") }]);
+        assert_eq!(refusals.take_summaries(), [Record { count: 7, ..refused("192.0.2.1", "") }]);
         assert!(refusals.add(refused("192.0.2.1", ""), false).is_some(), "a new minute has begun");
     }
 
@@ -110,7 +111,7 @@ mod tests {
             let single = (0..5000).filter_map(|n| refusals.add(refused(&address(n), ""), false)).count() as u64;
             assert_eq!(refusals.untrusted.len(), sources);
             assert!(refusals.add(refused("192.0.2.1", ""), true).is_some(), "trusted callers are counted separately");
-            assert_eq!(single + refusals.sums().iter().map(|sum| sum.count).sum::<u64>(), 5000);
+            assert_eq!(single + refusals.take_summaries().iter().map(|sum| sum.count).sum::<u64>(), 5000);
         }
     }
 }

@@ -5,28 +5,28 @@ use basalt_model::{ProjectName, StateView};
 use basalt_service::identity::{self, Identity};
 use basalt_types::audit::{Record, Role};
 
-use super::scrub::shortened;
+use super::scrub::truncate;
 
 /// Longest name, in bytes.
 const MAX_NAME_BYTES: usize = 256;
 
 /// Returns `METHOD/ID`; empty if the caller has no credentials.
-pub fn identity(who: &Identity) -> String {
-    let id = &who.seen.username;
-    if id.is_empty() { String::new() } else { format!("{}/{id}", who.seen.protocol.as_str()) }
+pub fn identity(caller: &Identity) -> String {
+    let id = &caller.principal.username;
+    if id.is_empty() { String::new() } else { format!("{}/{id}", caller.principal.protocol.as_str()) }
 }
 
-pub fn is_staff(who: &Identity) -> bool {
-    who.rights.on_server(Need::View) || who.rights.anywhere(Need::Tenancy)
+pub fn is_staff(caller: &Identity) -> bool {
+    caller.rights.has_on_server(Need::View) || caller.rights.has_anywhere(Need::Tenancy)
 }
 
 /// Returns the caller's relation to a project.
-pub fn role(who: &Identity, project: Option<&ProjectName>) -> Role {
-    if !who.trusted() {
+pub fn role(caller: &Identity, project: Option<&ProjectName>) -> Role {
+    if !caller.is_trusted() {
         Role::Outsider
-    } else if is_staff(who) {
+    } else if is_staff(caller) {
         Role::Provider
-    } else if project.is_none_or(|project| who.may(Need::View, project)) {
+    } else if project.is_none_or(|project| caller.has_right(Need::View, project)) {
         Role::Tenant
     } else {
         Role::Outsider
@@ -34,20 +34,23 @@ pub fn role(who: &Identity, project: Option<&ProjectName>) -> Role {
 }
 
 /// Returns a record with only the caller.
-pub fn record(who: &Identity, view: &StateView) -> Record {
-    if who.seen.username.is_empty() {
+pub fn base_record(caller: &Identity, view: &StateView) -> Record {
+    if caller.principal.username.is_empty() {
         return Record::default();
     }
-    let login = who.seen.login.and_then(|id| view.access.logins.open.get(&id));
-    let id = who.id();
+    let login = caller.principal.login.and_then(|id| view.access.logins.open.get(&id));
+    let id = caller.id();
     // A token can create further tokens. All of them belong to the identity that created the first.
-    let maker_of = |id: &IdentityId| view.access.identities.get(id)?.maker().cloned();
+    let maker_of = |id: &IdentityId| view.access.identities.get(id)?.creator().cloned();
     let owner = std::iter::successors(id.as_ref().and_then(maker_of), maker_of).last();
     Record {
-        identity: identity(who),
-        name: id.map(|_| shortened(&who.name(view), MAX_NAME_BYTES)).unwrap_or_default(),
-        method: login.map_or(who.seen.protocol.as_str(), |login| login.source.as_str()).into(),
-        owner_name: owner.as_ref().map(|id| shortened(&identity::name(view, id), MAX_NAME_BYTES)).unwrap_or_default(),
+        identity: identity(caller),
+        name: id.map(|_| truncate(&caller.name(view), MAX_NAME_BYTES)).unwrap_or_default(),
+        method: login.map_or(caller.principal.protocol.as_str(), |login| login.source.as_str()).into(),
+        owner_name: owner
+            .as_ref()
+            .map(|id| truncate(&identity::display_name(view, id), MAX_NAME_BYTES))
+            .unwrap_or_default(),
         owner: owner.map(|id| id.to_string()).unwrap_or_default(),
         ..Record::default()
     }

@@ -7,38 +7,38 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Sustained rate, in requests per second.
-pub const PER_SECOND: u32 = 20;
-const INTERVAL: Duration = Duration::from_millis(1000 / PER_SECOND as u64);
+pub const REQUESTS_PER_SECOND: u32 = 20;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(1000 / REQUESTS_PER_SECOND as u64);
 /// Requests that a tenant who has been idle may send at once.
-const BURST: u32 = 1000;
+const BURST_REQUESTS: u32 = 1000;
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// What to do with a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// Run it after this delay.
-    After(Duration),
+    RunAfter(Duration),
     /// Refuse it. After this many seconds, it would run without a delay.
     Refused(u64),
 }
 
 /// For each tenant, the time at which its whole burst is available again.
 #[derive(Debug, Default)]
-pub(crate) struct Rate(BTreeMap<String, Instant>);
+pub(crate) struct RateLimiter(BTreeMap<String, Instant>);
 
-impl Rate {
+impl RateLimiter {
     pub(crate) fn admit(&mut self, tenant: &str, now: Instant) -> Admission {
         if !self.0.contains_key(tenant) {
-            self.0.retain(|_, restored| *restored > now);
+            self.0.retain(|_, burst_restored_at| *burst_restored_at > now);
         }
-        let restored = self.0.entry(tenant.to_owned()).or_insert(now);
-        let next = now.max(*restored) + INTERVAL;
-        let delay = (next - now).saturating_sub(INTERVAL * BURST);
+        let burst_restored_at = self.0.entry(tenant.to_owned()).or_insert(now);
+        let next = now.max(*burst_restored_at) + REQUEST_INTERVAL;
+        let delay = (next - now).saturating_sub(REQUEST_INTERVAL * BURST_REQUESTS);
         if delay > MAX_DELAY {
             return Admission::Refused(delay.as_secs() + 1);
         }
-        *restored = next;
-        Admission::After(delay)
+        *burst_restored_at = next;
+        Admission::RunAfter(delay)
     }
 }
 
@@ -46,15 +46,15 @@ impl Rate {
 mod tests {
     use super::*;
 
-    const AT_ONCE: Admission = Admission::After(Duration::ZERO);
+    const AT_ONCE: Admission = Admission::RunAfter(Duration::ZERO);
 
     #[test]
     fn a_flood_is_delayed_and_then_refused() {
-        let mut rate = Rate::default();
+        let mut rate = RateLimiter::default();
         let now = Instant::now();
         let answers: Vec<Admission> = (0..1300).map(|_| rate.admit("shop", now)).collect();
-        assert_eq!(answers[999..=1000], [AT_ONCE, Admission::After(INTERVAL)]);
-        assert_eq!(answers[1199..=1200], [Admission::After(MAX_DELAY), Admission::Refused(11)]);
+        assert_eq!(answers[999..=1000], [AT_ONCE, Admission::RunAfter(REQUEST_INTERVAL)]);
+        assert_eq!(answers[1199..=1200], [Admission::RunAfter(MAX_DELAY), Admission::Refused(11)]);
         assert_eq!(rate.admit("other", now), AT_ONCE);
         assert_eq!(rate.admit("shop", now + Duration::from_secs(11)), AT_ONCE);
         rate.admit("third", now + Duration::from_secs(100));
@@ -63,11 +63,11 @@ mod tests {
 
     #[test]
     fn a_client_that_waits_for_each_response_is_never_refused() {
-        let mut rate = Rate::default();
+        let mut rate = RateLimiter::default();
         let begun = Instant::now();
         let mut now = begun;
         for _ in 0..5000 {
-            let Admission::After(delay) = rate.admit("shop", now) else { panic!("refused") };
+            let Admission::RunAfter(delay) = rate.admit("shop", now) else { panic!("refused") };
             now += delay;
         }
         assert_eq!(now - begun, Duration::from_secs(4000 / 20));

@@ -16,7 +16,7 @@ const MAX_VALUES: usize = 1000;
 const NAME_FIELDS: [&str; 8] = ["action", "name", "network", "pool", "profiles", "project", "target", "type"];
 
 /// Truncates a text to `limit` bytes, and appends an ellipsis if it was longer.
-pub fn shortened(text: &str, limit: usize) -> String {
+pub fn truncate(text: &str, limit: usize) -> String {
     if text.len() <= limit { text.to_owned() } else { format!("{}{OMITTED}", &text[..text.floor_char_boundary(limit)]) }
 }
 
@@ -46,14 +46,14 @@ impl<'a> Scrubber<'a> {
 
     /// Removes the request's values and all quoted text from an error. Names of rights, and names that `record` already
     /// contains, are kept.
-    pub fn clean(mut self, error: &str, record: &Record) -> String {
+    pub fn scrub(mut self, error: &str, record: &Record) -> String {
         let is_name = |text: &str| {
             text == record.project
                 || record.object.split('/').any(|part| part == text)
                 || record.keys.iter().any(|key| key == text)
                 || Need::ALL.iter().any(|need| need.as_str() == text)
         };
-        let mut text = without_quotes(&shortened(error, MAX_INPUT_BYTES), is_name);
+        let mut text = remove_quoted_text(&truncate(error, MAX_INPUT_BYTES), is_name);
         // A value may contain another one.
         self.values.sort_by_key(|value| std::cmp::Reverse(value.len()));
         for value in self.values.into_iter().filter(|value| !is_name(value)) {
@@ -61,11 +61,11 @@ impl<'a> Scrubber<'a> {
                 text = text.replace(value, OMITTED);
             }
         }
-        shortened(&text, MAX_ERROR_BYTES)
+        truncate(&text, MAX_ERROR_BYTES)
     }
 }
 
-fn without_quotes(text: &str, keep: impl Fn(&str) -> bool) -> String {
+fn remove_quoted_text(text: &str, keep: impl Fn(&str) -> bool) -> String {
     let mut clean = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('"') {
@@ -101,8 +101,8 @@ mod tests {
         ] {
             let mut scrubber = Scrubber::default();
             scrubber.add_json("", &body);
-            assert_eq!(scrubber.clean(error, &record), clean);
+            assert_eq!(scrubber.scrub(error, &record), clean);
         }
-        assert_eq!(shortened("aéb", 2), "a…");
+        assert_eq!(truncate("aéb", 2), "a…");
     }
 }

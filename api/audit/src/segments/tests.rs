@@ -3,7 +3,7 @@ use super::*;
 /// Returns a writer of the smallest log.
 pub(crate) fn writer(directory: &Path) -> Writer {
     let mut writer = Writer::new(directory.to_owned());
-    writer.resize(0, true).unwrap();
+    writer.set_size_limit(0, true).unwrap();
     writer
 }
 
@@ -48,7 +48,7 @@ fn the_oldest_records_are_deleted_at_the_limit() {
     let kept = objects(directory.path());
     assert_eq!(kept, (kept[0]..2000).collect::<Vec<_>>());
     assert!(writer.full_since.is_some());
-    writer.resize(4 * MIN_LOG_BYTES, true).unwrap();
+    writer.set_size_limit(4 * MIN_LOG_BYTES, true).unwrap();
     writer.write().unwrap();
     assert_eq!(writer.full_since, None);
 }
@@ -57,13 +57,13 @@ fn the_oldest_records_are_deleted_at_the_limit() {
 fn an_outdated_limit_deletes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut first = Writer::new(directory.path().to_owned());
-    first.resize(2 * MIN_LOG_BYTES, true).unwrap();
+    first.set_size_limit(2 * MIN_LOG_BYTES, true).unwrap();
     write(&mut first, 0..1500);
     let mut restarted = Writer::new(directory.path().to_owned());
-    restarted.resize(MIN_LOG_BYTES, false).unwrap();
+    restarted.set_size_limit(MIN_LOG_BYTES, false).unwrap();
     write(&mut restarted, 1500..1501);
     assert_eq!(objects(directory.path()).len(), 1501);
-    restarted.resize(MIN_LOG_BYTES, true).unwrap();
+    restarted.set_size_limit(MIN_LOG_BYTES, true).unwrap();
     restarted.write().unwrap();
     assert!(objects(directory.path()).len() < 1100);
 }
@@ -87,12 +87,12 @@ fn records_wait_while_the_disk_is_full() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = writer(directory.path());
     write(&mut writer, 0..1);
-    let open = writer.open.as_mut().unwrap();
+    let open = writer.open_segment.as_mut().unwrap();
     open.file.write_all_at(br#"{"id":"1-"#, open.len).unwrap();
     let file = std::mem::replace(&mut open.file, File::options().write(true).open("/dev/full").unwrap());
     writer.unwritten = records(1..3);
     assert_eq!(writer.write().unwrap_err().kind(), ErrorKind::StorageFull);
-    writer.open.as_mut().unwrap().file = file;
+    writer.open_segment.as_mut().unwrap().file = file;
     write(&mut writer, 3..4);
     assert_eq!(objects(directory.path()), [0, 1, 2, 3]);
 }

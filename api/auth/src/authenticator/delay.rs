@@ -17,18 +17,18 @@ const RESET_INTERVAL: Duration = Duration::from_secs(3600);
 const MAX_ENTRIES: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum FailureKey {
     /// A hash, since callers choose the length of a name.
     Name(Fingerprint),
     Address(IpAddr),
 }
 
-impl Key {
+impl FailureKey {
     /// Returns the number of failures with which delays begin. Many users can share an address.
     fn threshold(&self) -> u32 {
         match self {
-            Key::Name(_) => 5,
-            Key::Address(_) => 20,
+            FailureKey::Name(_) => 5,
+            FailureKey::Address(_) => 20,
         }
     }
 }
@@ -36,76 +36,77 @@ impl Key {
 #[derive(Debug, Clone, Copy)]
 struct Failures {
     count: u32,
-    last: Instant,
+    last_failure_at: Instant,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Delays(Mutex<BTreeMap<Key, Failures>>);
+pub(crate) struct LoginDelays(Mutex<BTreeMap<FailureKey, Failures>>);
 
 /// An attempt in progress. Dropping it leaves it counted as a failure.
 #[derive(Debug)]
-pub(crate) struct Trial<'a> {
-    delays: &'a Delays,
+pub(crate) struct CountedAttempt<'a> {
+    delays: &'a LoginDelays,
     /// The keys of the attempt, starting with the name, each with the time of its previous failure.
-    keys: Vec<(Key, Instant)>,
+    keys: Vec<(FailureKey, Instant)>,
 }
 
-impl Delays {
+impl LoginDelays {
     /// Begins an attempt.
     ///
     /// # Errors
     /// The name or the address must still wait. This does not count as a failure.
-    pub(crate) fn begin(&self, name: &str, address: Option<IpAddr>, now: Instant) -> Result<Trial<'_>, Error> {
-        let keys: Vec<Key> = std::iter::once(Key::Name(hash_secret(name))).chain(address.map(address_key)).collect();
+    pub(crate) fn begin(&self, name: &str, address: Option<IpAddr>, now: Instant) -> Result<CountedAttempt<'_>, Error> {
+        let keys: Vec<FailureKey> =
+            std::iter::once(FailureKey::Name(hash_secret(name))).chain(address.map(address_key)).collect();
         let mut entries = self.0.lock();
-        let remaining = |key: &Key| {
+        let remaining = |key: &FailureKey| {
             let failures = entries.get(key)?;
             let delay = Duration::from_secs(1 << failures.count.checked_sub(key.threshold())?.min(16));
-            (failures.last + delay.min(MAX_DELAY)).checked_duration_since(now).filter(|wait| !wait.is_zero())
+            (failures.last_failure_at + delay.min(MAX_DELAY)).checked_duration_since(now).filter(|wait| !wait.is_zero())
         };
         if let Some(wait) = keys.iter().filter_map(remaining).max() {
             let seconds = wait.as_millis().div_ceil(1000);
             return Err(Error::TooManyRequests(format!("too many failed attempts: try again in {seconds} s")));
         }
-        entries.retain(|_, failures| now < failures.last + RESET_INTERVAL);
+        entries.retain(|_, failures| now < failures.last_failure_at + RESET_INTERVAL);
         while entries.len() >= MAX_ENTRIES {
             // A flood of new names must not displace the count of a name that is being guessed.
-            let least = entries.iter().min_by_key(|(_, failures)| (failures.count, failures.last));
-            let Some(key) = least.map(|(key, _)| key.clone()) else { break };
+            let fewest_failures = entries.iter().min_by_key(|(_, failures)| (failures.count, failures.last_failure_at));
+            let Some(key) = fewest_failures.map(|(key, _)| key.clone()) else { break };
             entries.remove(&key);
         }
-        let count = |key: Key| {
-            let failures = entries.entry(key.clone()).or_insert(Failures { count: 0, last: now });
+        let count = |key: FailureKey| {
+            let failures = entries.entry(key.clone()).or_insert(Failures { count: 0, last_failure_at: now });
             failures.count = failures.count.saturating_add(1);
-            (key, std::mem::replace(&mut failures.last, now))
+            (key, std::mem::replace(&mut failures.last_failure_at, now))
         };
-        Ok(Trial { delays: self, keys: keys.into_iter().map(count).collect() })
+        Ok(CountedAttempt { delays: self, keys: keys.into_iter().map(count).collect() })
     }
 }
 
 /// One IPv6 host usually has a whole /64.
-fn address_key(address: IpAddr) -> Key {
-    Key::Address(match address {
+fn address_key(address: IpAddr) -> FailureKey {
+    FailureKey::Address(match address {
         IpAddr::V4(_) => address,
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     })
 }
 
-impl Trial<'_> {
+impl CountedAttempt<'_> {
     /// Removes this attempt from the failure counts. Earlier failures still count, so that a correct password does not
     /// grant more attempts at the TOTP code.
-    pub(crate) fn undo(&self) {
+    pub(crate) fn uncount(&self) {
         let mut entries = self.delays.0.lock();
-        for (key, last) in &self.keys {
+        for (key, previous_failure_at) in &self.keys {
             if let Some(failures) = entries.get_mut(key) {
-                *failures = Failures { count: failures.count.saturating_sub(1), last: *last };
+                *failures = Failures { count: failures.count.saturating_sub(1), last_failure_at: *previous_failure_at };
             }
         }
     }
 
     /// Removes this attempt from the failure counts, and clears the failures of the name.
-    pub(crate) fn succeed(self) {
-        self.undo();
+    pub(crate) fn record_success(self) {
+        self.uncount();
         if let Some((name, _)) = self.keys.first() {
             self.delays.0.lock().remove(name);
         }
@@ -118,7 +119,7 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_limit_and_end_with_a_success() {
-        let delays = Delays::default();
+        let delays = LoginDelays::default();
         let mut now = Instant::now();
         let mut waits = Vec::new();
         for _ in 0..17 {
@@ -131,17 +132,17 @@ mod tests {
         assert_eq!(waits, [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900]);
         assert!(delays.begin("bob", None, now).is_ok());
         now += MAX_DELAY;
-        delays.begin("alice", None, now).unwrap().undo();
+        delays.begin("alice", None, now).unwrap().uncount();
         drop(delays.begin("alice", None, now).unwrap());
         assert!(delays.begin("alice", None, now).is_err(), "an attempt that was taken back forgives nothing");
         now += MAX_DELAY;
-        delays.begin("alice", None, now).unwrap().succeed();
+        delays.begin("alice", None, now).unwrap().record_success();
         assert!((0..5).all(|_| delays.begin("alice", None, now).is_ok()));
     }
 
     #[test]
     fn a_network_is_delayed_whatever_names_it_tries() {
-        let delays = Delays::default();
+        let delays = LoginDelays::default();
         let now = Instant::now();
         let from = |network: &str, n: u32| delays.begin(&n.to_string(), format!("{network}::{n}").parse().ok(), now);
         assert_eq!((1..30).filter(|n| from("2001:db8:0:1", *n).is_ok()).count(), 20);

@@ -19,7 +19,7 @@ const MAX_LENGTH: usize = 1024;
 const MAX_CONCURRENT_HASHES: usize = 2;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn check_new(field: &str, password: &str) -> Result<(), Error> {
+pub(crate) fn check_new_password(field: &str, password: &str) -> Result<(), Error> {
     if (MIN_LENGTH..=MAX_LENGTH).contains(&password.chars().count()) {
         return Ok(());
     }
@@ -39,7 +39,8 @@ impl Hasher {
     pub(crate) async fn hash(&self, password: &str) -> Result<Secret, Error> {
         let password = password.to_owned();
         let salt = random::<16>()?;
-        let hash = self.run(move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)).await?;
+        let hash =
+            self.run_with_permit(move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt)).await?;
         Ok(Secret(hash.map_err(|error| Error::Internal(format!("cannot hash the password: {error}")))?.to_string()))
     }
 
@@ -49,10 +50,10 @@ impl Hasher {
         let Some(hash) = hash else { return self.hash(password).await.map(|_| false) };
         let password = password.to_owned();
         let matches = move |hash: PasswordHash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
-        self.run(move || PasswordHash::new(&hash.0).is_ok_and(matches)).await
+        self.run_with_permit(move || PasswordHash::new(&hash.0).is_ok_and(matches)).await
     }
 
-    async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    async fn run_with_permit<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let waited = tokio::time::timeout(QUEUE_TIMEOUT, self.0.clone().acquire_owned()).await;
         let busy = || Error::TooManyRequests("too many logins at the same time: try again".into());
         let permit = waited.ok().and_then(Result::ok).ok_or_else(busy)?;

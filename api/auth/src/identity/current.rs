@@ -3,27 +3,29 @@
 use std::collections::BTreeSet;
 
 use basalt_model::access::{Identity, IdentityId, Method, Need, Needs, Permission, Rights, Role};
-use basalt_service::outcome::{self, Shown};
+use basalt_service::outcome::{self, ObjectResult};
 use basalt_service::{Call, Error};
 use basalt_types::auth as wire;
 
 use crate::permission;
 
-pub async fn get(call: Call) -> Shown<wire::Current> {
-    let id = call.who.id().ok_or_else(|| Error::NotFound("Identity".into()))?;
+pub async fn get(call: Call) -> ObjectResult<wire::Current> {
+    let id = call.caller.id().ok_or_else(|| Error::NotFound("Identity".into()))?;
     let view = &call.view;
-    let rights = &call.who.rights;
-    let words = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
-    let manages = Needs::from_iter(rights.anywhere(Need::Tenancy).then_some(Need::Tenancy));
-    let viewed = view.projects.keys().filter(|project| rights.may(Need::View, project));
-    let identity = super::show(view, &id);
-    outcome::shown(wire::Current {
+    let rights = &call.caller.rights;
+    let need_names = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
+    let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::Tenancy).then_some(Need::Tenancy));
+    let visible_projects = view.projects.keys().filter(|project| rights.has_in_project(Need::View, project));
+    let identity = super::to_wire(view, &id);
+    outcome::without_etag(wire::Current {
         effective_groups: view.access.groups_of(&id).iter().map(ToString::to_string).collect(),
-        effective_permissions: permissions(&call, &id).iter().map(permission::show).collect(),
+        effective_permissions: effective_permissions_of(&call, &id).iter().map(permission::to_wire).collect(),
         fine_grained: !matches!(id.method, Method::Tls | Method::Unix) || identity.kind == "Client certificate",
         needs: wire::Needs {
-            server: words(rights.server | manages),
-            projects: viewed.map(|project| (project.to_string(), words(rights.in_project(project)))).collect(),
+            server: need_names(rights.server | tenancy_need),
+            projects: visible_projects
+                .map(|project| (project.to_string(), need_names(rights.in_project(project))))
+                .collect(),
         },
         identity,
     })
@@ -31,12 +33,12 @@ pub async fn get(call: Call) -> Shown<wire::Current> {
 
 /// Returns the effective permissions of an identity. For a token, these are the permissions that both it and all of its
 /// creators have.
-fn permissions(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
+fn effective_permissions_of(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
     let access = &call.view.access;
-    let chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::maker));
+    let chain = std::iter::successors(Some(id), |id| access.identities.get(*id).and_then(Identity::creator));
     let granted = chain.flat_map(|id| access.permissions(id, &*call.view));
     let mut effective: BTreeSet<Permission> =
-        granted.filter(|permission| has_permission(&call.who.rights, permission)).collect();
+        granted.filter(|permission| has_permission(&call.caller.rights, permission)).collect();
     if effective.contains(&Permission::ADMIN) {
         effective.retain(|permission| *permission == Permission::ADMIN);
     }
@@ -45,9 +47,9 @@ fn permissions(call: &Call, id: &IdentityId) -> BTreeSet<Permission> {
 
 fn has_permission(rights: &Rights, Permission { project, role }: &Permission) -> bool {
     match (project, role) {
-        (Some(project), _) => role.needs().iter().all(|need| rights.may(need, project)),
-        (None, Role::ProjectManager) => rights.anywhere(Need::Tenancy),
+        (Some(project), _) => role.needs().iter().all(|need| rights.has_in_project(need, project)),
+        (None, Role::ProjectManager) => rights.has_anywhere(Need::Tenancy),
         (None, Role::CanViewMetrics) => rights.metrics,
-        (None, _) => role.needs().iter().all(|need| rights.on_server(need)),
+        (None, _) => role.needs().iter().all(|need| rights.has_on_server(need)),
     }
 }

@@ -8,8 +8,8 @@ use basalt_model::command::IdentityCommand;
 use basalt_model::identity::{CertificateKind, Grant};
 use basalt_model::{Command, Fingerprint, Generation};
 use basalt_port::clock;
-use basalt_service::identity::{all, name};
-use basalt_service::outcome::{self, Done};
+use basalt_service::identity::{all_identity_ids, display_name};
+use basalt_service::outcome::{self, AcceptedChange};
 use basalt_service::{Call, Error, certificate, token};
 use basalt_types::auth::TlsPost;
 use basalt_types::certificate::{AddToken, Post};
@@ -19,38 +19,38 @@ use crate::reach;
 
 /// Result of [`create`].
 #[derive(Debug)]
-pub enum Created {
-    Trusted(Done),
+pub enum CreatedIdentity {
+    Trusted(AcceptedChange),
     /// The identity waits for a client to present this token.
     Pending(AddToken),
 }
 
-pub(super) fn record(id: IdentityId, name: String, groups: BTreeSet<AuthGroupName>) -> Identity {
+pub(super) fn new_identity_record(id: IdentityId, name: String, groups: BTreeSet<AuthGroupName>) -> Identity {
     let created_at = clock::now();
     let generation = Generation(1);
     Identity { id, name, groups, disabled: false, created_at, generation, credential: Credential::Tls }
 }
 
 /// Returns the command that removes a certificate or a pending one, with its record.
-pub(super) fn removal(id: &IdentityId) -> Result<Command, Error> {
+pub(super) fn removal_command(id: &IdentityId) -> Result<Command, Error> {
     Ok(Command::Identity(match Fingerprint::new(id.id.as_str()) {
         Ok(fingerprint) => IdentityCommand::RemoveCertificate(fingerprint),
         Err(error) => IdentityCommand::RevokeToken(id.id.parse().map_err(|_| Error::invalid("id", error))?),
     }))
 }
 
-pub async fn create(call: Call, body: TlsPost) -> Result<Created, Error> {
-    if !call.who.trusted() {
+pub async fn create(call: Call, body: TlsPost) -> Result<CreatedIdentity, Error> {
+    if !call.caller.is_trusted() {
         return certificate::create(call, Post { trust_token: body.trust_token, ..Post::default() })
             .await
-            .map(Created::Trusted);
+            .map(CreatedIdentity::Trusted);
     }
-    check(&call, &body)?;
-    let groups = reach::groups(&call, &body.groups)?;
+    check_request(&call, &body)?;
+    let groups = reach::find_grantable_groups(&call, &body.groups)?;
     let (id, token) = if body.token {
         let name = body.name.clone();
         let kind = CertificateKind::Client;
-        let (made, secret) =
+        let (stored_token, secret) =
             certificate::add_token(&call, Grant::Trust { name, kind, restricted: true, projects: BTreeSet::new() })
                 .await?;
         let token = AddToken {
@@ -58,29 +58,32 @@ pub async fn create(call: Call, body: TlsPost) -> Result<Created, Error> {
             fingerprint: token::pem_fingerprint(&call.view.secrets.api_certificate)
                 .map(String::from)
                 .unwrap_or_default(),
-            addresses: token::addresses(&call.view),
-            secret: token::join_secret(made.id, &secret),
-            expires_at: clock::text(made.expires_at),
+            addresses: token::member_addresses(&call.view),
+            secret: token::join_secret(stored_token.id, &secret),
+            expires_at: clock::text(stored_token.expires_at),
         };
-        (IdentityId::new(Method::Tls, made.id), Some(token))
+        (IdentityId::new(Method::Tls, stored_token.id), Some(token))
     } else {
         let post = Post { name: body.name.clone(), certificate: body.certificate, restricted: true, ..Post::default() };
-        let added = certificate::parse(&call, &post)?;
+        let added = certificate::record_from_request(&call, &post)?;
         let id = IdentityId::new(Method::Tls, &added.fingerprint);
         call.propose(Command::Identity(IdentityCommand::AddCertificate(added))).await?;
         (id, None)
     };
-    let add = AccessCommand::AddIdentity(Box::new(record(id.clone(), body.name, groups)));
+    let add = AccessCommand::AddIdentity(Box::new(new_identity_record(id.clone(), body.name, groups)));
     if let Err(error) = call.propose(Command::Access(add)).await {
         // If this fails too, what remains has no rights, and `basalt trust` removes it.
-        let _ = call.propose(removal(&id)?).await;
+        let _ = call.propose(removal_command(&id)?).await;
         return Err(error);
     }
     call.publish_event("identity-created", url(&id), None);
-    token.map_or_else(|| outcome::created(&url(&id)).map(Created::Trusted), |token| Ok(Created::Pending(token)))
+    token.map_or_else(
+        || outcome::created(&url(&id)).map(CreatedIdentity::Trusted),
+        |token| Ok(CreatedIdentity::Pending(token)),
+    )
 }
 
-fn check(call: &Call, body: &TlsPost) -> Result<(), Error> {
+fn check_request(call: &Call, body: &TlsPost) -> Result<(), Error> {
     if !body.trust_token.is_empty() {
         return Err(Error::Refused("Client is already trusted".into()));
     }
@@ -93,7 +96,10 @@ fn check(call: &Call, body: &TlsPost) -> Result<(), Error> {
             "send either a certificate, or `token: true` for a pending identity",
         ));
     }
-    if all(&call.view).iter().any(|id| id.method == Method::Tls && name(&call.view, id) == body.name) {
+    if all_identity_ids(&call.view)
+        .iter()
+        .any(|id| id.method == Method::Tls && display_name(&call.view, id) == body.name)
+    {
         return Err(Error::Conflict(format!("Identity \"tls/{}\" already exists", body.name)));
     }
     Ok(())

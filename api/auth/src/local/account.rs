@@ -2,21 +2,21 @@
 
 use basalt_model::access::IdentityId;
 use basalt_model::access::identity::Local;
-use basalt_model::access::login::{Exchange, LoginCommand};
+use basalt_model::access::login::{CredentialsSwap, LoginCommand};
 use basalt_port::clock;
 use basalt_service::{Call, Error};
 use basalt_types::login::{Account, PasswordPut, TotpPost, TotpResult};
 
-use super::{credentials, totp, trial, verify_password};
-use crate::authenticator::delay::Trial;
-use crate::authenticator::{Authenticator, password, propose};
+use super::{begin_password_attempt, credentials, totp, verify_password};
+use crate::authenticator::delay::CountedAttempt;
+use crate::authenticator::{Authenticator, password, propose_login_command};
 
 fn own_credentials(call: &Call) -> Option<(IdentityId, &Local)> {
-    let id = call.who.id()?;
+    let id = call.caller.id()?;
     credentials(&call.view, &id).map(|local| (id, local))
 }
 
-pub fn show(call: &Call) -> Account {
+pub fn describe_account(call: &Call) -> Account {
     own_credentials(call).map_or_else(Account::default, |(id, local)| Account {
         local: true,
         totp: local.totp_secret.is_some(),
@@ -26,30 +26,34 @@ pub fn show(call: &Call) -> Account {
 }
 
 /// A change by a user whose password was checked.
-struct Edit<'a> {
+struct CredentialEdit<'a> {
     user: IdentityId,
-    credentials: Exchange,
-    trial: Trial<'a>,
+    credentials: CredentialsSwap,
+    attempt: CountedAttempt<'a>,
 }
 
-impl<'a> Edit<'a> {
+impl<'a> CredentialEdit<'a> {
     async fn begin(call: &Call, auth: &'a Authenticator, password: &str) -> Result<Self, Error> {
         let not_local = || Error::Refused("only a local user has a password: log in as one first".into());
-        let (user, known) = own_credentials(call).ok_or_else(not_local)?;
-        let trial = trial(call, auth, &user, &user.to_string())?;
-        let before = verify_password(auth, Some(known), password).await.map_err(|error| match error {
+        let (user, stored_credentials) = own_credentials(call).ok_or_else(not_local)?;
+        let trial = begin_password_attempt(call, auth, &user, &user.to_string())?;
+        let before = verify_password(auth, Some(stored_credentials), password).await.map_err(|error| match error {
             Error::Forbidden(_) => Error::invalid("password", "is not your current password"),
             other => other,
         })?;
-        Ok(Edit { user, credentials: Exchange { after: before.clone(), before }, trial })
+        Ok(CredentialEdit { user, credentials: CredentialsSwap { after: before.clone(), before }, attempt: trial })
     }
 
     async fn commit(self, call: &Call) -> Result<(), Error> {
-        self.trial.undo();
+        self.attempt.uncount();
         let user = self.user;
         let credentials = Box::new(self.credentials);
         let url = format!("/1.0/auth/identities/{user}");
-        propose(call, LoginCommand::SetCredentials { user, credentials, keep: call.who.seen.login }).await?;
+        propose_login_command(
+            call,
+            LoginCommand::SetCredentials { user, credentials, keep: call.caller.principal.login },
+        )
+        .await?;
         call.publish_event("identity-updated", url, None);
         Ok(())
     }
@@ -57,21 +61,21 @@ impl<'a> Edit<'a> {
 
 /// Changes the password, and ends the user's other logins.
 pub async fn set_password(call: &Call, auth: &Authenticator, body: &PasswordPut) -> Result<(), Error> {
-    password::check_new("new_password", &body.new_password)?;
-    let mut edit = Edit::begin(call, auth, &body.password).await?;
+    password::check_new_password("new_password", &body.new_password)?;
+    let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
     edit.credentials.after.password_hash = Some(auth.hasher.hash(&body.new_password).await?);
     edit.commit(call).await
 }
 
 /// Returns a new TOTP secret, or, if the request has a secret and a matching code, enrols that secret.
 pub async fn enable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) -> Result<TotpResult, Error> {
-    if show(call).totp {
+    if describe_account(call).totp {
         return Err(Error::Conflict("TOTP is enabled already: disable it first to use another device".into()));
     }
-    let mut edit = Edit::begin(call, auth, &body.password).await?;
+    let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
     if body.totp_secret.is_empty() {
-        edit.trial.undo();
-        return Ok(TotpResult { totp: Some(totp::offer(&edit.user.id)?), recovery_codes: Vec::new() });
+        edit.attempt.uncount();
+        return Ok(TotpResult { totp: Some(totp::generate_secret(&edit.user.id)?), recovery_codes: Vec::new() });
     }
     let recovery_codes = totp::enrol(&mut edit.credentials.after, &body.totp_secret, &body.code, clock::now())?;
     edit.commit(call).await?;
@@ -83,9 +87,9 @@ pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) ->
     if own_credentials(call).is_some_and(|(_, local)| local.totp_secret.is_none()) {
         return Err(Error::Conflict("TOTP is not enabled".into()));
     }
-    let mut edit = Edit::begin(call, auth, &body.password).await?;
+    let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
     let after = &mut edit.credentials.after;
-    totp::spend(after, &body.code, clock::now())?;
+    totp::consume_code(after, &body.code, clock::now())?;
     *after = Local { password_hash: after.password_hash.take(), ..Local::default() };
     edit.commit(call).await
 }

@@ -14,18 +14,18 @@ use crate::random::random;
 
 const STEP_SECONDS: u64 = 30;
 const KEY_BYTES: usize = 20;
-const RECOVERY_CODES: usize = 10;
+const RECOVERY_CODE_COUNT: usize = 10;
 
 pub(crate) fn is_required(view: &StateView, user: &IdentityId) -> bool {
     match keys::cluster::AUTH_REQUIRE_TOTP.of(&view.config) {
         "none" => false,
-        "admins" => view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.anywhere(Need::Tenancy)),
+        "admins" => view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.has_anywhere(Need::Tenancy)),
         _ => true,
     }
 }
 
 /// Returns a new secret. It is not stored until its user has sent it back with a code.
-pub(crate) fn offer(user: &str) -> Result<TotpSecret, Error> {
+pub(crate) fn generate_secret(user: &str) -> Result<TotpSecret, Error> {
     let secret = BASE32_NOPAD.encode(&random::<KEY_BYTES>()?);
     Ok(TotpSecret { uri: format!("otpauth://totp/Basalt:{user}?secret={secret}&issuer=Basalt"), secret })
 }
@@ -37,13 +37,13 @@ pub(crate) fn enrol(local: &mut Local, secret: &str, code: &str, now: Timestamp)
     let wrong = || Error::invalid("code", "does not match the secret: check the clock of your device");
     local.last_step = matching_step(&key, &normalize_code(code), 0, now).ok_or_else(wrong)?;
     local.totp_secret = Some(Secret(secret.to_owned()));
-    let codes = (0..RECOVERY_CODES).map(|_| recovery_code()).collect::<Result<Vec<_>, _>>()?;
+    let codes = (0..RECOVERY_CODE_COUNT).map(|_| generate_recovery_code()).collect::<Result<Vec<_>, _>>()?;
     local.recovery_codes = codes.iter().map(|code| hash_secret(&normalize_code(code))).collect();
     Ok(codes)
 }
 
 /// Accepts a code or a recovery code, and marks it as used.
-pub(crate) fn spend(local: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
+pub(crate) fn consume_code(local: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
     let code = normalize_code(code);
     let key = local.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
     match key.and_then(|key| matching_step(&key, &code, local.last_step, now)) {
@@ -54,14 +54,15 @@ pub(crate) fn spend(local: &mut Local, code: &str, now: Timestamp) -> Result<(),
     Ok(())
 }
 
-/// Returns the step after `last` that has this code, allowing for one step of difference between the clocks.
-fn matching_step(key: &[u8], code: &str, last: u64, now: Timestamp) -> Option<u64> {
-    let present = now.secs() / STEP_SECONDS;
+/// Returns the step after `last_used_step` that has this code, allowing for one step of difference between the clocks.
+fn matching_step(key: &[u8], code: &str, last_used_step: u64, now: Timestamp) -> Option<u64> {
+    let current_step = now.secs() / STEP_SECONDS;
     if code.len() != 6 {
         return None;
     }
     let number: u32 = code.parse().ok()?;
-    (present.saturating_sub(1)..=present + 1).find(|step| *step > last && code_at(key, *step) == number)
+    (current_step.saturating_sub(1)..=current_step + 1)
+        .find(|step| *step > last_used_step && code_at(key, *step) == number)
 }
 
 fn code_at(key: &[u8], step: u64) -> u32 {
@@ -72,7 +73,7 @@ fn code_at(key: &[u8], step: u64) -> u32 {
 }
 
 /// Returns 80 random bits, which a fast hash protects well enough.
-fn recovery_code() -> Result<String, Error> {
+fn generate_recovery_code() -> Result<String, Error> {
     let text = BASE32_NOPAD.encode(&random::<10>()?).to_ascii_lowercase();
     Ok([&text[..4], &text[4..8], &text[8..12], &text[12..]].join("-"))
 }
@@ -99,7 +100,7 @@ mod tests {
     fn a_code_is_accepted_once_and_within_one_step() {
         let now = Timestamp(0).plus_secs(1000 * STEP_SECONDS);
         let mut local = Local { totp_secret: Some(Secret(BASE32_NOPAD.encode(KEY))), ..Local::default() };
-        let mut accepts = |step| spend(&mut local, &format!("{:06}", code_at(KEY, step)), now).is_ok();
+        let mut accepts = |step| consume_code(&mut local, &format!("{:06}", code_at(KEY, step)), now).is_ok();
         assert_eq!([998, 1002, 999, 999, 1001, 1000].map(&mut accepts), [false, false, true, false, true, false]);
     }
 }

@@ -15,16 +15,16 @@ use crate::authenticator::Authenticator;
 
 /// Lifetime in seconds.
 const TICKET_LIFETIME: u64 = 60;
-const PARAMETER: &str = "ticket=";
+const QUERY_PREFIX: &str = "ticket=";
 
-fn key(login: &Login) -> hmac::Key {
+fn signing_key(login: &Login) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, login.proof_hash.as_str().as_bytes())
 }
 
 /// Adds a ticket to a URL.
-pub fn create(call: &Call, auth: &Authenticator, current: Option<LoginId>, url: &str) -> Result<Ticket, Error> {
+pub fn create(call: &Call, auth: &Authenticator, current_login: Option<LoginId>, url: &str) -> Result<Ticket, Error> {
     let own = |id| auth.find(&call.view, |logins| logins.open.get(&id).cloned()).map(|(_, login)| (id, login));
-    let Some((id, login)) = current.and_then(own).filter(|(_, login)| super::is_own(call, login)) else {
+    let Some((id, login)) = current_login.and_then(own).filter(|(_, login)| super::is_own(call, login)) else {
         return Err(Error::Refused("only a login needs tickets: request the URL with your credential".into()));
     };
     if !url.starts_with("/1.0/") || url.contains('#') || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -32,25 +32,25 @@ pub fn create(call: &Call, auth: &Authenticator, current: Option<LoginId>, url: 
     }
     let separator = if url.contains('?') { '&' } else { '?' };
     let ticket = sign(&login, url, clock::now().secs() + TICKET_LIFETIME);
-    Ok(Ticket { url: format!("{url}{separator}{PARAMETER}{}.{ticket}", id.0) })
+    Ok(Ticket { url: format!("{url}{separator}{QUERY_PREFIX}{}.{ticket}", id.0) })
 }
 
 fn sign(login: &Login, url: &str, expiry: u64) -> String {
-    let signature = hmac::sign(&key(login), format!("{expiry} {url}").as_bytes());
+    let signature = hmac::sign(&signing_key(login), format!("{expiry} {url}").as_bytes());
     format!("{expiry}.{}", BASE64URL_NOPAD.encode(signature.as_ref()))
 }
 
 /// Splits a path and query into the URL that was signed and its ticket.
-pub fn split(target: &str) -> Option<(&str, &str)> {
+pub fn split_off_ticket(target: &str) -> Option<(&str, &str)> {
     let (url, last) = target.rsplit_once(['?', '&'])?;
-    Some((url, last.strip_prefix(PARAMETER)?))
+    Some((url, last.strip_prefix(QUERY_PREFIX)?))
 }
 
 pub(super) fn is_valid(login: &Login, ticket: &str, url: &str, now: Timestamp) -> bool {
     let Some((expiry, signature)) = ticket.split_once('.') else { return false };
     let signature = BASE64URL_NOPAD.decode(signature.as_bytes()).unwrap_or_default();
     expiry.parse().is_ok_and(|expiry: u64| now.secs() < expiry)
-        && hmac::verify(&key(login), format!("{expiry} {url}").as_bytes(), &signature).is_ok()
+        && hmac::verify(&signing_key(login), format!("{expiry} {url}").as_bytes(), &signature).is_ok()
 }
 
 #[cfg(test)]

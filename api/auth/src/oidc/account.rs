@@ -38,12 +38,12 @@ impl Claims {
     }
 
     /// Whether the name and the groups are present.
-    pub(super) fn are_complete(&self, settings: &Settings) -> bool {
+    pub(super) fn has_name_and_groups(&self, settings: &Settings) -> bool {
         settings.groups_claim.iter().chain([&settings.name_claim]).all(|name| self.get(name).is_some())
     }
 
     /// Adds the claims that only `userinfo` has.
-    pub(super) fn complete(&mut self, mut userinfo: Claims) -> Result<(), String> {
+    pub(super) fn merge_userinfo(&mut self, mut userinfo: Claims) -> Result<(), String> {
         if userinfo.text("sub") != self.text("sub") {
             return Err("the provider's userinfo describes another subject".into());
         }
@@ -63,16 +63,16 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) fn of(claims: &Claims, settings: &Settings) -> Result<Self, String> {
-        let fits = |text: &&str| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control);
+    pub(super) fn from_claims(claims: &Claims, settings: &Settings) -> Result<Self, String> {
+        let is_acceptable = |text: &&str| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control);
         let groups = settings.groups_claim.iter().flat_map(|name| claims.texts(name));
-        let groups: BTreeSet<String> = groups.filter(fits).map(str::to_owned).collect();
+        let groups: BTreeSet<String> = groups.filter(is_acceptable).map(str::to_owned).collect();
         if groups.len() > MAX_GROUPS {
             return Err(format!("it has more than {MAX_GROUPS} groups: filter them at the provider"));
         }
         Ok(Account {
-            subject: claims.text("sub").filter(fits).ok_or("it has no valid subject")?.to_owned(),
-            name: claims.text(&settings.name_claim).filter(fits).map(str::to_owned),
+            subject: claims.text("sub").filter(is_acceptable).ok_or("it has no valid subject")?.to_owned(),
+            name: claims.text(&settings.name_claim).filter(is_acceptable).map(str::to_owned),
             groups,
         })
     }

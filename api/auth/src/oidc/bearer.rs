@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::account::{Account, Claims};
-use super::budget::Budget;
+use super::budget::FailureBudget;
 use super::jwt::Jwt;
-use super::provider::{Provider, refused};
+use super::provider::{Provider, token_refused_error};
 use super::settings::Settings;
 
 /// Time after which an accepted token is checked again.
@@ -24,24 +24,25 @@ const MAX_TOKEN_BYTES: usize = 32 << 10;
 
 /// The access tokens that this member has accepted.
 #[derive(Default)]
-pub(super) struct Tokens {
+pub(super) struct TokenCache {
     /// By hash: the subject, and the time of the next check.
     accepted: Mutex<BTreeMap<Fingerprint, (String, Instant)>>,
-    opaque: Budget,
+    opaque_token_budget: FailureBudget,
 }
 
-impl Tokens {
+impl TokenCache {
     /// Returns the subject of a token that needs no check yet.
-    pub(super) fn subject(&self, token: &str) -> Option<String> {
+    pub(super) fn cached_subject(&self, token: &str) -> Option<String> {
         let known = self.accepted.lock().get(&sha256(token.as_bytes())).cloned();
         known.filter(|(_, until)| Instant::now() < *until).map(|(subject, _)| subject)
     }
 
-    pub(super) fn remember(&self, token: &str, subject: String, until: Instant) {
+    pub(super) fn remember(&self, token: &str, subject: String, recheck_at: Instant) {
         let mut accepted = self.accepted.lock();
-        accepted.insert(sha256(token.as_bytes()), (subject, until));
+        accepted.insert(sha256(token.as_bytes()), (subject, recheck_at));
         if accepted.len() > MAX_CACHED_TOKENS
-            && let Some(oldest) = accepted.iter().min_by_key(|(_, (_, until))| *until).map(|(hash, _)| hash.clone())
+            && let Some(oldest) =
+                accepted.iter().min_by_key(|(_, (_, recheck_at))| *recheck_at).map(|(hash, _)| hash.clone())
         {
             accepted.remove(&oldest);
         }
@@ -54,27 +55,35 @@ impl Tokens {
             return Err(Error::Unauthenticated("log in at the OpenID Connect provider".into()));
         }
         if token.len() > MAX_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(refused("it is malformed, or longer than 32 KiB"));
+            return Err(token_refused_error("it is malformed, or longer than 32 KiB"));
         }
         let Some(jwt) = Jwt::parse(token) else {
-            return Ok((self.opaque(provider, token).await?, now + RECHECK_INTERVAL));
+            return Ok((self.check_opaque_token(provider, token).await?, now + RECHECK_INTERVAL));
         };
-        let left = provider.verify(&jwt).await?;
-        check_audience(&jwt.claims, &provider.settings).map_err(refused)?;
-        Ok((provider.account(jwt.claims, token).await?, now + left.min(RECHECK_INTERVAL)))
+        let remaining_validity = provider.verify(&jwt).await?;
+        check_audience(&jwt.claims, &provider.settings).map_err(token_refused_error)?;
+        Ok((provider.resolve_account(jwt.claims, token).await?, now + remaining_validity.min(RECHECK_INTERVAL)))
     }
 
-    async fn opaque(&self, provider: &Provider, token: &str) -> Result<Account, Error> {
+    async fn check_opaque_token(&self, provider: &Provider, token: &str) -> Result<Account, Error> {
         let hash = sha256(token.as_bytes());
-        if !provider.settings.opaque_tokens {
-            return Err(refused("it is not a JWT: have the provider issue JWTs, or set oidc.opaque_tokens"));
+        if !provider.settings.allows_opaque_tokens {
+            return Err(token_refused_error(
+                "it is not a JWT: have the provider issue JWTs, or set oidc.opaque_tokens",
+            ));
         }
-        let ask = async { provider.userinfo(token).await?.ok_or_else(|| refused("the provider does not accept it")) };
+        let request_userinfo = async {
+            provider.fetch_userinfo(token).await?.ok_or_else(|| token_refused_error("the provider does not accept it"))
+        };
         // A previously valid token is exempt from the budget once, so that invalid tokens cannot lock out users who are
         // logged in.
         let was_valid = self.accepted.lock().remove(&hash).is_some();
-        let claims = if was_valid { ask.await } else { self.opaque.spend(ask).await }?;
-        Account::of(&claims, &provider.settings).map_err(refused)
+        let claims = if was_valid {
+            request_userinfo.await
+        } else {
+            self.opaque_token_budget.run_counted(request_userinfo).await
+        }?;
+        Account::from_claims(&claims, &provider.settings).map_err(token_refused_error)
     }
 }
 
@@ -84,7 +93,7 @@ fn check_audience(claims: &Claims, settings: &Settings) -> Result<(), String> {
     match &settings.audience {
         Some(audience) if has("aud", audience) => Ok(()),
         Some(audience) => Err(format!("its audience is not {audience}")),
-        None if is_for(&settings.client) || is_for(&settings.device_client) => Ok(()),
-        None => Err(format!("its audience is not the client {}", settings.device_client)),
+        None if is_for(&settings.client_id) || is_for(&settings.device_client_id) => Ok(()),
+        None => Err(format!("its audience is not the client {}", settings.device_client_id)),
     }
 }

@@ -19,12 +19,12 @@ use serde::Deserialize;
 
 use super::account::Account;
 use super::jwt::Jwt;
-use super::provider::{Provider, json, refused, unavailable};
+use super::provider::{Provider, parse_json_response, provider_unavailable_error, token_refused_error};
 
 /// Path to which the provider sends the browser back.
-pub const CALLBACK: &str = "/oidc/callback";
+pub const CALLBACK_PATH: &str = "/oidc/callback";
 /// Seconds that a user has to log in at the provider.
-pub const LOGIN_SECONDS: u64 = 600;
+pub const LOGIN_TIMEOUT_SECONDS: u64 = 600;
 
 /// Returns the public URL of the console, or an error if `core.web_url` is not set.
 pub fn web_url(state: &ClusterState) -> Result<String, Error> {
@@ -33,68 +33,72 @@ pub fn web_url(state: &ClusterState) -> Result<String, Error> {
 }
 
 #[derive(Deserialize)]
-struct Granted {
+struct TokenResponse {
     id_token: String,
     access_token: String,
 }
 
 #[derive(Deserialize)]
-struct Refusal {
+struct ErrorResponse {
     error: String,
     error_description: Option<String>,
 }
 
 /// A login in progress.
-pub(super) struct Flow {
+pub(super) struct BrowserFlow {
     pub(super) cookie: String,
     key: hmac::Key,
-    redirect: String,
+    redirect_uri: String,
 }
 
-impl Flow {
-    fn with(state: &ClusterState, cookie: String) -> Result<Self, Error> {
+impl BrowserFlow {
+    fn from_cookie(state: &ClusterState, cookie: String) -> Result<Self, Error> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, state.secrets.ca_key.as_bytes());
-        Ok(Flow { cookie, key, redirect: web_url(state)? + CALLBACK })
+        Ok(BrowserFlow { cookie, key, redirect_uri: web_url(state)? + CALLBACK_PATH })
     }
 
     pub(super) fn begin(state: &ClusterState) -> Result<Self, Error> {
-        Flow::with(state, format!("{}.{}", clock::now().0 + LOGIN_SECONDS * 1_000_000, random_secret()))
+        BrowserFlow::from_cookie(
+            state,
+            format!("{}.{}", clock::now().0 + LOGIN_TIMEOUT_SECONDS * 1_000_000, random_secret()),
+        )
     }
 
     /// Continues the login of a cookie, if the provider has returned its `state`.
-    pub(super) fn resume(state: &ClusterState, cookie: &str, returned: &str) -> Result<Self, Error> {
-        let flow = Flow::with(state, cookie.to_owned())?;
+    pub(super) fn resume(state: &ClusterState, cookie: &str, returned_state: &str) -> Result<Self, Error> {
+        let flow = BrowserFlow::from_cookie(state, cookie.to_owned())?;
         let expiry = cookie.split('.').next().and_then(|expiry| expiry.parse::<u64>().ok());
         // The time that a comparison of hashes takes reveals nothing about the expected value.
-        let matches = sha256(returned.as_bytes()) == sha256(flow.secret("state").as_bytes());
+        let matches = sha256(returned_state.as_bytes()) == sha256(flow.derive_secret("state").as_bytes());
         if matches && expiry.is_some_and(|expiry| clock::now().0 < expiry) {
             return Ok(flow);
         }
         Err(Error::Refused("the login took more than 10 minutes, or was not begun in this browser: try again".into()))
     }
 
-    fn secret(&self, purpose: &str) -> String {
+    fn derive_secret(&self, purpose: &str) -> String {
         URL_SAFE_NO_PAD.encode(hmac::sign(&self.key, format!("oidc {purpose} {}", self.cookie).as_bytes()))
     }
 
     /// Returns the URL of the provider's login page.
-    pub(super) async fn location(&self, provider: &Provider) -> Result<String, Error> {
-        let published = provider.published(None).await?;
+    pub(super) async fn authorization_url(&self, provider: &Provider) -> Result<String, Error> {
+        let published = provider.get_or_fetch_metadata(None).await?;
         let settings = &provider.settings;
         let endpoint = &published.endpoints.authorization_endpoint;
         if !endpoint.starts_with("https://") {
-            return Err(unavailable("its authorization_endpoint is not an https URL"));
+            return Err(provider_unavailable_error("its authorization_endpoint is not an https URL"));
         }
         // No token is kept, so none has to be refreshed.
         let scopes: Vec<&str> = settings.scopes.iter().map(String::as_str).filter(|s| *s != "offline_access").collect();
-        let challenge = URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, self.secret("verifier").as_bytes()));
+        let challenge =
+            URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, self.derive_secret("verifier").as_bytes()));
         let query = Serializer::new(String::new())
             .append_pair("response_type", "code")
-            .append_pair("client_id", &settings.client)
-            .append_pair("redirect_uri", &self.redirect)
+            .append_pair("client_id", &settings.client_id)
+            .append_pair("redirect_uri", &self.redirect_uri)
             .append_pair("scope", &scopes.join(" "))
-            .append_pair("state", &self.secret("state"))
-            .append_pair("nonce", &self.secret("nonce"))
+            .append_pair("state", &self.derive_secret("state"))
+            .append_pair("nonce", &self.derive_secret("nonce"))
             .append_pair("code_challenge", &challenge)
             .append_pair("code_challenge_method", "S256")
             .extend_pairs(settings.audience.iter().map(|audience| ("audience", audience)))
@@ -103,39 +107,39 @@ impl Flow {
     }
 
     /// Returns the user for whom the provider has issued `code`.
-    pub(super) async fn account(&self, provider: &Provider, code: &str) -> Result<Account, Error> {
-        let granted = self.exchange(provider, code).await?;
-        let jwt = Jwt::parse(&granted.id_token).ok_or_else(|| refused("it is not a signed JWT"))?;
+    pub(super) async fn authenticate(&self, provider: &Provider, code: &str) -> Result<Account, Error> {
+        let granted = self.exchange_code(provider, code).await?;
+        let jwt = Jwt::parse(&granted.id_token).ok_or_else(|| token_refused_error("it is not a signed JWT"))?;
         provider.verify(&jwt).await?;
         let claims = jwt.claims;
-        let client = provider.settings.client.as_str();
+        let client = provider.settings.client_id.as_str();
         if !claims.texts("aud").any(|found| found == client) || claims.text("azp").is_some_and(|azp| azp != client) {
-            return Err(refused(format!("its audience is not the client {client}")));
+            return Err(token_refused_error(format!("its audience is not the client {client}")));
         }
-        if claims.text("nonce") != Some(&self.secret("nonce")) {
-            return Err(refused("it belongs to another login"));
+        if claims.text("nonce") != Some(&self.derive_secret("nonce")) {
+            return Err(token_refused_error("it belongs to another login"));
         }
-        provider.account(claims, &granted.access_token).await
+        provider.resolve_account(claims, &granted.access_token).await
     }
 
-    async fn exchange(&self, provider: &Provider, code: &str) -> Result<Granted, Error> {
-        let published = provider.published(None).await?;
+    async fn exchange_code(&self, provider: &Provider, code: &str) -> Result<TokenResponse, Error> {
+        let published = provider.get_or_fetch_metadata(None).await?;
         let settings = &provider.settings;
         let url = &published.endpoints.token_endpoint;
-        let verifier = self.secret("verifier");
+        let verifier = self.derive_secret("verifier");
         let mut request = Request::post(url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut form = vec![
             ("grant_type", "authorization_code"),
             ("code", code),
-            ("redirect_uri", &self.redirect),
+            ("redirect_uri", &self.redirect_uri),
             ("code_verifier", &verifier),
-            ("client_id", &settings.client),
+            ("client_id", &settings.client_id),
         ];
         let methods = published.endpoints.token_endpoint_auth_methods_supported.as_ref();
-        match &settings.secret {
+        match &settings.client_secret {
             Some(secret) if methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_basic")) => {
                 let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-                let login = STANDARD.encode(format!("{}:{}", encoded(&settings.client), encoded(secret)));
+                let login = STANDARD.encode(format!("{}:{}", encoded(&settings.client_id), encoded(secret)));
                 request = request.header(AUTHORIZATION, format!("Basic {login}"));
             }
             Some(secret) => form.push(("client_secret", secret)),
@@ -143,15 +147,15 @@ impl Flow {
         }
         let body = Serializer::new(String::new()).extend_pairs(form).finish();
         let response = provider.send(request, body).await?;
-        match serde_json::from_slice::<Refusal>(response.body()) {
-            Ok(refusal) => Err(declined(&refusal.error, refusal.error_description.as_deref())),
-            Err(_) => json(url, &response),
+        match serde_json::from_slice::<ErrorResponse>(response.body()) {
+            Ok(refusal) => Err(login_declined_error(&refusal.error, refusal.error_description.as_deref())),
+            Err(_) => parse_json_response(url, &response),
         }
     }
 }
 
 /// Returns the error for the fields `error` and `error_description` of the provider.
-pub fn declined(error: &str, description: Option<&str>) -> Error {
+pub fn login_declined_error(error: &str, description: Option<&str>) -> Error {
     let reason = description.map_or_else(|| error.to_owned(), |description| format!("{error}: {description}"));
     let reason: String = reason.chars().take(300).collect();
     Error::Refused(format!("the provider refused the login: {reason}"))

@@ -7,29 +7,29 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Attempts that may fail in each `PERIOD`.
-pub(super) const ATTEMPTS: u32 = 20;
+pub(super) const MAX_FAILED_ATTEMPTS: u32 = 20;
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// The start of the current period, and its attempts that have not succeeded.
 #[derive(Default)]
-pub(super) struct Budget(Mutex<Option<(Instant, u32)>>);
+pub(super) struct FailureBudget(Mutex<Option<(Instant, u32)>>);
 
-impl Budget {
+impl FailureBudget {
     /// Runs `attempt` if the budget allows it. It is counted in advance, because a caller may disconnect.
-    pub(super) async fn spend<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        if self.count(|spent| spent.saturating_add(1)) > ATTEMPTS {
+    pub(super) async fn run_counted<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        if self.update_count(|spent| spent.saturating_add(1)) > MAX_FAILED_ATTEMPTS {
             let why = "too many logins have failed at the OpenID Connect provider: try again in 10 seconds";
             return Err(Error::Unavailable(why.into()));
         }
         let result = attempt.await?;
-        self.count(|spent| spent.saturating_sub(1));
+        self.update_count(|spent| spent.saturating_sub(1));
         Ok(result)
     }
 
-    fn count(&self, change: fn(u32) -> u32) -> u32 {
+    fn update_count(&self, change: fn(u32) -> u32) -> u32 {
         let mut period = self.0.lock();
         let (start, spent) = period.filter(|(start, _)| start.elapsed() < PERIOD).unwrap_or((Instant::now(), 0));
-        *period = Some((start, change(spent).min(ATTEMPTS)));
+        *period = Some((start, change(spent).min(MAX_FAILED_ATTEMPTS)));
         change(spent)
     }
 }

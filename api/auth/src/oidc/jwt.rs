@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::account::Claims;
 
 /// Seconds by which the provider's clock may differ.
-const MAX_CLOCK_SKEW: f64 = 60.0;
+const MAX_CLOCK_SKEW_SECONDS: f64 = 60.0;
 
 /// A public key of the provider. Fields that its type does not have are empty.
 #[derive(Debug, Default, Deserialize)]
@@ -68,7 +68,7 @@ fn decode_integer(text: &str) -> Option<Vec<u8>> {
 pub(super) struct Jwt<'a> {
     header: Header,
     pub(super) claims: Claims,
-    signed: &'a str,
+    signing_input: &'a str,
     signature: &'a str,
 }
 
@@ -78,12 +78,17 @@ impl<'a> Jwt<'a> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let header = serde_json::from_slice(&decode_base64(header)?).ok()?;
-        Some(Jwt { header, claims: serde_json::from_slice(&decode_base64(claims)?).ok()?, signed, signature })
+        Some(Jwt {
+            header,
+            claims: serde_json::from_slice(&decode_base64(claims)?).ok()?,
+            signing_input: signed,
+            signature,
+        })
     }
 
     /// Checks the algorithm, issuer and validity period, but not the signature or audience. Returns the remaining
     /// validity in seconds.
-    pub(super) fn check(&self, issuer: &str, now: f64) -> Result<f64, String> {
+    pub(super) fn check_claims_and_algorithm(&self, issuer: &str, now: f64) -> Result<f64, String> {
         if algorithm(&self.header.alg).is_none() || self.header.crit.is_some() {
             return Err("its signature is not one of RS256 to RS512, PS256 to PS512, ES256, ES384 and EdDSA".into());
         }
@@ -91,13 +96,13 @@ impl<'a> Jwt<'a> {
             return Err(format!("its issuer is not {issuer}"));
         }
         let time = |name| self.claims.get(name).and_then(Value::as_f64);
-        match time("exp").map(|expiry| expiry + MAX_CLOCK_SKEW - now) {
+        match time("exp").map(|expiry| expiry + MAX_CLOCK_SKEW_SECONDS - now) {
             None => Err("it has no expiry".into()),
-            Some(left) if left <= 0.0 => Err("it has expired".into()),
-            Some(_) if time("nbf").is_some_and(|start| start - MAX_CLOCK_SKEW > now) => {
+            Some(remaining_secs) if remaining_secs <= 0.0 => Err("it has expired".into()),
+            Some(_) if time("nbf").is_some_and(|start| start - MAX_CLOCK_SKEW_SECONDS > now) => {
                 Err("it is not valid yet".into())
             }
-            Some(left) => Ok(left),
+            Some(remaining_secs) => Ok(remaining_secs),
         }
     }
 
@@ -110,16 +115,16 @@ impl<'a> Jwt<'a> {
     }
 
     pub(super) fn is_signed_by(&self, keys: &[Key]) -> bool {
-        let fits = |key: &&Key| {
+        let is_candidate = |key: &&Key| {
             (self.header.kid.is_none() || key.kid == self.header.kid)
                 && key.purpose.as_ref().is_none_or(|purpose| purpose == "sig")
                 && key.alg.as_ref().is_none_or(|name| *name == self.header.alg)
         };
-        keys.iter().filter(fits).any(|key| self.verify(key).is_some())
+        keys.iter().filter(is_candidate).any(|key| self.verify(key).is_some())
     }
 
     fn verify(&self, key: &Key) -> Option<()> {
-        let message = self.signed.as_bytes();
+        let message = self.signing_input.as_bytes();
         let signature = decode_base64(self.signature)?;
         match algorithm(&self.header.alg)? {
             Algorithm::Rsa(parameters) => {

@@ -43,23 +43,23 @@ struct KeySet {
 }
 
 /// The provider's endpoints and signing keys.
-pub(super) struct Published {
+pub(super) struct ProviderMetadata {
     pub(super) endpoints: Endpoints,
     keys: Vec<Key>,
-    fetched: Instant,
+    fetched_at: Instant,
 }
 
 #[derive(Default)]
-struct Attempts {
+struct FetchHistory {
     /// The last attempt, unless it succeeded.
-    failed: Option<(Instant, Error)>,
+    last_failure: Option<(Instant, Error)>,
     /// The last fetch for an unknown key.
-    for_key: Option<Instant>,
+    last_unknown_key_fetch: Option<Instant>,
 }
 
-impl Attempts {
+impl FetchHistory {
     fn failure_within(&self, time: Duration) -> Option<Error> {
-        self.failed.as_ref().filter(|(at, _)| at.elapsed() < time).map(|(_, error)| error.clone())
+        self.last_failure.as_ref().filter(|(at, _)| at.elapsed() < time).map(|(_, error)| error.clone())
     }
 }
 
@@ -67,121 +67,127 @@ impl Attempts {
 pub(super) struct Provider {
     pub(super) settings: Settings,
     https: Arc<dyn Https>,
-    published: Mutex<Option<Arc<Published>>>,
+    cached_metadata: Mutex<Option<Arc<ProviderMetadata>>>,
     /// Locked during a fetch.
-    attempts: tokio::sync::Mutex<Attempts>,
+    fetch_history: tokio::sync::Mutex<FetchHistory>,
 }
 
 /// Returns the error for a token that is not valid.
-pub(super) fn refused(why: impl Display) -> Error {
+pub(super) fn token_refused_error(why: impl Display) -> Error {
     Error::Unauthenticated(format!("the OpenID Connect token is refused: {why}"))
 }
 
 /// Returns the error for a fault of the provider. It must not be a 401, which makes clients start a new login.
-pub(super) fn unavailable(why: impl Display) -> Error {
+pub(super) fn provider_unavailable_error(why: impl Display) -> Error {
     Error::Unavailable(format!("the OpenID Connect provider is unavailable: {why}"))
 }
 
 /// Parses the body of a successful response from `url`.
-pub(super) fn json<T: DeserializeOwned>(url: &str, response: &Response<Vec<u8>>) -> Result<T, Error> {
+pub(super) fn parse_json_response<T: DeserializeOwned>(url: &str, response: &Response<Vec<u8>>) -> Result<T, Error> {
     if !response.status().is_success() {
-        return Err(unavailable(format!("{url} answered {}", response.status())));
+        return Err(provider_unavailable_error(format!("{url} answered {}", response.status())));
     }
-    serde_json::from_slice(response.body()).map_err(|error| unavailable(format!("{url} sent bad JSON: {error}")))
+    serde_json::from_slice(response.body())
+        .map_err(|error| provider_unavailable_error(format!("{url} sent bad JSON: {error}")))
 }
 
 impl Provider {
     pub(super) fn new(settings: Settings, https: Arc<dyn Https>) -> Self {
-        Provider { settings, https, published: Mutex::default(), attempts: tokio::sync::Mutex::default() }
+        Provider { settings, https, cached_metadata: Mutex::default(), fetch_history: tokio::sync::Mutex::default() }
     }
 
     pub(super) async fn send(&self, request: Builder, body: String) -> Result<Response<Vec<u8>>, Error> {
-        let request = request.header(ACCEPT, "application/json").body(body.into_bytes()).map_err(unavailable)?;
-        self.https.send(request).await.map_err(unavailable)
+        let request =
+            request.header(ACCEPT, "application/json").body(body.into_bytes()).map_err(provider_unavailable_error)?;
+        self.https.send(request).await.map_err(provider_unavailable_error)
     }
 
     /// Checks everything about a token but its audience. Returns how long it is still valid.
     pub(super) async fn verify(&self, jwt: &Jwt<'_>) -> Result<Duration, Error> {
         let now = Duration::from_micros(clock::now().0).as_secs_f64();
-        let left = jwt.check(&self.settings.issuer, now).map_err(refused)?;
-        if !jwt.is_signed_by(&self.published(Some(jwt)).await?.keys) {
-            return Err(refused("it is not signed by a key of the provider"));
+        let remaining_secs = jwt.check_claims_and_algorithm(&self.settings.issuer, now).map_err(token_refused_error)?;
+        if !jwt.is_signed_by(&self.get_or_fetch_metadata(Some(jwt)).await?.keys) {
+            return Err(token_refused_error("it is not signed by a key of the provider"));
         }
-        Ok(Duration::try_from_secs_f64(left).unwrap_or(Duration::MAX))
+        Ok(Duration::try_from_secs_f64(remaining_secs).unwrap_or(Duration::MAX))
     }
 
     /// Returns the user of verified `claims`. Missing claims are requested from the `userinfo` endpoint with the access
     /// token.
-    pub(super) async fn account(&self, mut claims: Claims, token: &str) -> Result<Account, Error> {
+    pub(super) async fn resolve_account(&self, mut claims: Claims, token: &str) -> Result<Account, Error> {
         // The `userinfo` endpoint may refuse a valid token that was issued for another audience.
-        if !claims.are_complete(&self.settings)
-            && let Some(userinfo) = self.userinfo(token).await?
+        if !claims.has_name_and_groups(&self.settings)
+            && let Some(userinfo) = self.fetch_userinfo(token).await?
         {
-            claims.complete(userinfo).map_err(refused)?;
+            claims.merge_userinfo(userinfo).map_err(token_refused_error)?;
         }
-        Account::of(&claims, &self.settings).map_err(refused)
+        Account::from_claims(&claims, &self.settings).map_err(token_refused_error)
     }
 
     /// Returns the claims of the user of an access token; `None` if the provider does not disclose them for it.
-    pub(super) async fn userinfo(&self, token: &str) -> Result<Option<Claims>, Error> {
-        let published = self.published(None).await?;
+    pub(super) async fn fetch_userinfo(&self, token: &str) -> Result<Option<Claims>, Error> {
+        let published = self.get_or_fetch_metadata(None).await?;
         let Some(url) = &published.endpoints.userinfo_endpoint else { return Ok(None) };
         let response = self.send(Request::get(url).header(AUTHORIZATION, format!("Bearer {token}")), String::new());
         match response.await? {
             response if matches!(response.status().as_u16(), 400 | 401 | 403) => Ok(None),
-            response => json(url, &response).map(Some),
+            response => parse_json_response(url, &response).map(Some),
         }
     }
 
     /// Returns the endpoints and keys, with the key of `token` if the provider has it.
-    pub(super) async fn published(&self, token: Option<&Jwt<'_>>) -> Result<Arc<Published>, Error> {
-        let cached = || self.published.lock().clone();
-        let usable = |published: &Arc<Published>| token.is_none_or(|token| token.has_key_in(&published.keys));
+    pub(super) async fn get_or_fetch_metadata(&self, token: Option<&Jwt<'_>>) -> Result<Arc<ProviderMetadata>, Error> {
+        let cached = || self.cached_metadata.lock().clone();
+        let usable = |published: &Arc<ProviderMetadata>| token.is_none_or(|token| token.has_key_in(&published.keys));
         if let Some(old) = cached().filter(usable) {
             // One request waits for new keys. The others use the old ones, as all do during an outage.
-            if old.fetched.elapsed() >= KEY_REFRESH_INTERVAL
-                && let Ok(mut attempts) = self.attempts.try_lock()
+            if old.fetched_at.elapsed() >= KEY_REFRESH_INTERVAL
+                && let Ok(mut attempts) = self.fetch_history.try_lock()
                 && attempts.failure_within(MIN_FETCH_INTERVAL).is_none()
             {
-                return Ok(self.refresh(&mut attempts).await.unwrap_or(old));
+                return Ok(self.refresh_metadata(&mut attempts).await.unwrap_or(old));
             }
             return Ok(old);
         }
-        let mut attempts = self.attempts.lock().await;
-        let paused = attempts.for_key.is_some_and(|at| at.elapsed() < MIN_FETCH_INTERVAL);
+        let mut attempts = self.fetch_history.lock().await;
+        let is_rate_limited = attempts.last_unknown_key_fetch.is_some_and(|at| at.elapsed() < MIN_FETCH_INTERVAL);
         let old = cached();
-        if let Some(old) = old.clone().filter(|old| paused || usable(old)) {
+        if let Some(old) = old.clone().filter(|old| is_rate_limited || usable(old)) {
             return Ok(old);
         }
         if let Some(error) = attempts.failure_within(RETRY_INTERVAL) {
             return Err(error);
         }
-        let new = self.refresh(&mut attempts).await?;
-        attempts.for_key = old.map(|_| Instant::now());
+        let new = self.refresh_metadata(&mut attempts).await?;
+        attempts.last_unknown_key_fetch = old.map(|_| Instant::now());
         Ok(new)
     }
 
-    async fn refresh(&self, attempts: &mut Attempts) -> Result<Arc<Published>, Error> {
+    async fn refresh_metadata(&self, attempts: &mut FetchHistory) -> Result<Arc<ProviderMetadata>, Error> {
         // Recorded in advance, so that the attempt counts as failed if the caller disconnects.
-        attempts.failed = Some((Instant::now(), unavailable("the request for its keys was interrupted; try again")));
-        let fetched = self.fetch().await.map(Arc::new);
-        attempts.failed = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));
+        attempts.last_failure =
+            Some((Instant::now(), provider_unavailable_error("the request for its keys was interrupted; try again")));
+        let fetched = self.fetch_metadata().await.map(Arc::new);
+        attempts.last_failure = fetched.as_ref().err().map(|error| (Instant::now(), error.clone()));
         match &fetched {
-            Ok(new) => *self.published.lock() = Some(new.clone()),
+            Ok(new) => *self.cached_metadata.lock() = Some(new.clone()),
             Err(error) => tracing::warn!(%error, "cannot fetch the keys of the OpenID Connect provider"),
         }
         fetched
     }
 
-    async fn fetch(&self) -> Result<Published, Error> {
+    async fn fetch_metadata(&self) -> Result<ProviderMetadata, Error> {
         let issuer = &self.settings.issuer;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let endpoints: Endpoints = json(&url, &self.send(Request::get(&url), String::new()).await?)?;
+        let endpoints: Endpoints = parse_json_response(&url, &self.send(Request::get(&url), String::new()).await?)?;
         if endpoints.issuer != *issuer {
-            return Err(unavailable(format!("its issuer is {:?}, but oidc.issuer is {issuer:?}", endpoints.issuer)));
+            return Err(provider_unavailable_error(format!(
+                "its issuer is {:?}, but oidc.issuer is {issuer:?}",
+                endpoints.issuer
+            )));
         }
         let url = &endpoints.jwks_uri;
-        let KeySet { keys } = json(url, &self.send(Request::get(url), String::new()).await?)?;
-        Ok(Published { endpoints, keys, fetched: Instant::now() })
+        let KeySet { keys } = parse_json_response(url, &self.send(Request::get(url), String::new()).await?)?;
+        Ok(ProviderMetadata { endpoints, keys, fetched_at: Instant::now() })
     }
 }

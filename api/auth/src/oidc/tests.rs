@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use tokio::time::advance;
 
 use super::account::Account;
-use super::bearer::Tokens;
-use super::browser::Flow;
-use super::budget::ATTEMPTS;
+use super::bearer::TokenCache;
+use super::browser::BrowserFlow;
+use super::budget::MAX_FAILED_ATTEMPTS;
 use super::provider::Provider;
 use super::settings::Settings;
 
@@ -70,7 +70,7 @@ struct Member {
     state: ClusterState,
     server: Arc<Server>,
     provider: Provider,
-    tokens: Tokens,
+    tokens: TokenCache,
 }
 
 impl Member {
@@ -85,8 +85,8 @@ impl Member {
         let mut state = ClusterState::default();
         state.config.extend(config.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let server = Arc::new(Server::default());
-        let provider = Provider::new(Settings::of(&state).unwrap(), server.clone());
-        let member = Member { state, server, provider, tokens: Tokens::default() };
+        let provider = Provider::new(Settings::from_state(&state).unwrap(), server.clone());
+        let member = Member { state, server, provider, tokens: TokenCache::default() };
         member.publish(1);
         member
     }
@@ -156,11 +156,11 @@ async fn old_keys_last_through_an_outage_and_no_longer() {
 async fn bad_opaque_tokens_neither_flood_the_provider_nor_lock_users_out() {
     let member = Member::new("groups");
     member.tokens.remember("known", "a".into(), tokio::time::Instant::now());
-    assert_eq!(member.tokens.subject("known"), None, "it is due for a check");
+    assert_eq!(member.tokens.cached_subject("known"), None, "it is due for a check");
     for number in 0..100 {
-        assert_eq!(member.status(&format!("bad{number}")).await, if number < ATTEMPTS { 401 } else { 503 });
+        assert_eq!(member.status(&format!("bad{number}")).await, if number < MAX_FAILED_ATTEMPTS { 401 } else { 503 });
     }
-    assert_eq!(member.asked("/me"), ATTEMPTS as usize);
+    assert_eq!(member.asked("/me"), MAX_FAILED_ATTEMPTS as usize);
     member.serve("/me", json!({"sub": "a"}));
     assert_eq!(member.status("known").await, 200);
     advance(Duration::from_secs(10)).await;
@@ -221,11 +221,11 @@ async fn elliptic_curve_keys_need_no_name() {
 #[tokio::test]
 async fn an_id_token_is_for_one_login_and_client() {
     let member = Member::new("groups");
-    let flow = Flow::begin(&member.state).unwrap();
-    let location = flow.location(&member.provider).await.unwrap();
+    let flow = BrowserFlow::begin(&member.state).unwrap();
+    let location = flow.authorization_url(&member.provider).await.unwrap();
     let query = |name| form_urlencoded::parse(location.as_bytes()).find(|(key, _)| key == name).unwrap().1;
-    assert!(Flow::resume(&member.state, &flow.cookie, &query("state")).is_ok());
-    assert!(Flow::resume(&member.state, &format!("0{}", flow.cookie), &query("state")).is_err());
+    assert!(BrowserFlow::resume(&member.state, &flow.cookie, &query("state")).is_ok());
+    assert!(BrowserFlow::resume(&member.state, &format!("0{}", flow.cookie), &query("state")).is_err());
     for (changes, accepted) in [
         (json!({"nonce": query("nonce")}), true),
         (json!({"nonce": "other"}), false),
@@ -233,6 +233,6 @@ async fn an_id_token_is_for_one_login_and_client() {
         (json!({"nonce": query("nonce"), "azp": "other"}), false),
     ] {
         member.serve("/token", json!({"id_token": token(1, &changes), "access_token": "x"}));
-        assert_eq!(flow.account(&member.provider, "code").await.is_ok(), accepted, "{changes}");
+        assert_eq!(flow.authenticate(&member.provider, "code").await.is_ok(), accepted, "{changes}");
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct Audit {
 }
 
 /// Columns of CSV: the fields of a record.
-const FIELDS: &str = "id time member kind identity name method role address verb route project object action keys \
+const CSV_FIELDS: &str = "id time member kind identity name method role address verb route project object action keys \
                       program status error operation detail count credential owner description";
 
 fn count(text: &str) -> Result<usize, &'static str> {
@@ -55,17 +55,19 @@ fn count(text: &str) -> Result<usize, &'static str> {
 
 pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
     let client = context.client()?;
-    let path = path(&args, &client, context.named_project());
+    let path = query_path(&args, &client, context.explicit_project());
     let client = client.in_project(None);
-    let mut printer = Printer { output: args.output, printed: 0, buffered: Vec::new() };
+    let mut printer = Printer { output: args.output, printed_count: 0, buffered: Vec::new() };
     let mut remaining = if args.all { usize::MAX } else { args.limit };
     let mut cursor = None;
     let mut missing = BTreeSet::new();
     while remaining > 0 {
         let limit = remaining.min(MAX_LIMIT).to_string();
-        let page: Page = client.get(path.clone().with("limit", &limit).with_some("cursor", cursor.as_deref())).await?;
+        let page: Page = client
+            .get(path.clone().with_query("limit", &limit).with_optional_query("cursor", cursor.as_deref()))
+            .await?;
         remaining = remaining.saturating_sub(page.records.len());
-        missing.extend(page.missing.iter().map(warning));
+        missing.extend(page.missing.iter().map(missing_records_warning));
         printer.add(page.records)?;
         if page.cursor.is_empty() {
             break;
@@ -74,33 +76,36 @@ pub(crate) async fn audit(context: &Context, args: Audit) -> Result<()> {
     }
     printer.finish()?;
     // Also with --quiet: an export must not look complete.
-    missing.into_iter().for_each(output::note);
+    missing.into_iter().for_each(output::eprint_line);
     Ok(())
 }
 
-fn path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
+fn query_path(args: &Audit, client: &Client, project: Option<&str>) -> Path {
     let instance = args.instance.as_ref().map(|name| Path::of("instances").segment(name).to_string());
     let now = OffsetDateTime::now_utc();
     let [since, until] = [&args.since, &args.until].map(|text| text.as_deref().map(|text| absolute_time(text, now)));
     Path::of("audit")
-        .with_some("since", since.as_deref())
-        .with_some("until", until.as_deref())
-        .with_some("project", if instance.is_some() { Some(client.project()) } else { project })
-        .with_some("identity", args.identity.as_deref())
-        .with_some("search", args.search.as_deref())
-        .with_some("object", instance.as_deref().or(args.object.as_deref()))
+        .with_optional_query("since", since.as_deref())
+        .with_optional_query("until", until.as_deref())
+        .with_optional_query("project", if instance.is_some() { Some(client.project()) } else { project })
+        .with_optional_query("identity", args.identity.as_deref())
+        .with_optional_query("search", args.search.as_deref())
+        .with_optional_query("object", instance.as_deref().or(args.object.as_deref()))
 }
 
 /// Converts an age into a time. The server checks any other text.
 fn absolute_time(text: &str, now: OffsetDateTime) -> String {
-    let before = |(unit, seconds): (char, i64)| {
+    let subtract_age = |(unit, seconds): (char, i64)| {
         let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
         now.checked_sub(Duration::seconds(i64::from(count) * seconds))?.format(&Rfc3339).ok()
     };
-    [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(before).unwrap_or_else(|| text.to_owned())
+    [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)]
+        .into_iter()
+        .find_map(subtract_age)
+        .unwrap_or_else(|| text.to_owned())
 }
 
-fn warning(missing: &Missing) -> String {
+fn missing_records_warning(missing: &Missing) -> String {
     match missing.member.as_str() {
         "" => format!("Warning: {}", missing.reason),
         member => format!("Warning: the records of {member} are missing: {}", missing.reason),
@@ -110,7 +115,7 @@ fn warning(missing: &Missing) -> String {
 /// Prints JSON and CSV page by page, since an export can have millions of records.
 struct Printer {
     output: Output,
-    printed: usize,
+    printed_count: usize,
     /// Records buffered for the formats that cannot be printed page by page.
     buffered: Vec<Record>,
 }
@@ -119,25 +124,25 @@ impl Printer {
     fn add(&mut self, records: Vec<Record>) -> Result<()> {
         let text = match self.output.format {
             _ if records.is_empty() => return Ok(()),
-            Format::HeadedCsv if self.printed == 0 => fields(&records)?.headed_csv(),
-            Format::Csv | Format::HeadedCsv => fields(&records)?.csv(),
+            Format::HeadedCsv if self.printed_count == 0 => csv_table(&records)?.render_csv_with_headings(),
+            Format::Csv | Format::HeadedCsv => csv_table(&records)?.render_csv(),
             Format::Json => {
                 let objects = records.iter().map(serde_json::to_string).collect::<Result<Vec<_>, _>>()?;
-                format!("{}{}", if self.printed == 0 { "[" } else { ",\n" }, objects.join(",\n"))
+                format!("{}{}", if self.printed_count == 0 { "[" } else { ",\n" }, objects.join(",\n"))
             }
             Format::Table | Format::Yaml | Format::Compact | Format::BareTable | Format::BareCompact => {
                 self.buffered.extend(records);
                 return Ok(());
             }
         };
-        self.printed += records.len();
+        self.printed_count += records.len();
         output::print(&text)
     }
 
     fn finish(self) -> Result<()> {
-        match (self.output.format, self.printed) {
-            (Format::HeadedCsv, 0) => output::print(&fields(&[])?.headed_csv()),
-            (_, 0) => self.output.list(&self.buffered, || summary(&self.buffered)),
+        match (self.output.format, self.printed_count) {
+            (Format::HeadedCsv, 0) => output::print(&csv_table(&[])?.render_csv_with_headings()),
+            (_, 0) => self.output.print_list(&self.buffered, || summary_table(&self.buffered)),
             (Format::Json, _) => output::print("]\n"),
             _ => Ok(()),
         }
@@ -149,8 +154,8 @@ fn escape_line_breaks(text: &str) -> String {
     text.replace('\n', "\\x0a").replace('\t', "\\x09")
 }
 
-fn fields(records: &[Record]) -> Result<Table> {
-    let mut table = Table::new(FIELDS.split(' ').map(str::to_uppercase));
+fn csv_table(records: &[Record]) -> Result<Table> {
+    let mut table = Table::new(CSV_FIELDS.split(' ').map(str::to_uppercase));
     for record in records {
         let object = serde_json::to_value(record)?;
         let cell = |name: &str| match &object[name] {
@@ -159,36 +164,43 @@ fn fields(records: &[Record]) -> Result<Table> {
             Value::Array(_) => escape_line_breaks(&record.keys.join(" ")),
             other => other.to_string(),
         };
-        table.row(FIELDS.split(' ').map(cell));
+        table.add_row(CSV_FIELDS.split(' ').map(cell));
     }
     Ok(table)
 }
 
-fn summary(records: &[Record]) -> Table {
+fn summary_table(records: &[Record]) -> Table {
     let mut table = Table::new(["TIME (UTC)", "IDENTITY", "ADDRESS", "PROJECT", "OBJECT", "ACTION", "RESULT"]);
     for record in records {
         let time =
             output::format_time(&record.time, format_description!("[year]-[month]-[day] [hour]:[minute]:[second]"));
         let object = record.object.trim_prefix("/1.0/");
-        let cells =
-            [time.as_str(), &caller(record), &record.address, &record.project, object, action(record), &result(record)];
-        table.row(cells.map(escape_line_breaks));
+        let cells = [
+            time.as_str(),
+            &caller_text(record),
+            &record.address,
+            &record.project,
+            object,
+            action_text(record),
+            &result_text(record),
+        ];
+        table.add_row(cells.map(escape_line_breaks));
     }
     table
 }
 
 /// Returns the caller's name with its credential, because an API token may have the same name as a user.
-fn caller(record: &Record) -> String {
+fn caller_text(record: &Record) -> String {
     let name = if record.name.is_empty() { &record.identity } else { &record.name };
     if record.credential.is_empty() { name.clone() } else { format!("{name} ({})", record.credential) }
 }
 
 /// Servers of release 0.1.0 send no description.
-fn action(record: &Record) -> &str {
+fn action_text(record: &Record) -> &str {
     [&record.description, &record.action].into_iter().find(|text| !text.is_empty()).unwrap_or(&record.verb)
 }
 
-fn result(record: &Record) -> String {
+fn result_text(record: &Record) -> String {
     let result = match (record.kind, record.status, record.error.as_str()) {
         (_, 0, error) => error.to_owned(),
         (Kind::Operation, 200, _) => "finished".into(),
@@ -227,8 +239,8 @@ mod tests {
             ..Record::default()
         }];
         let csv = "1-7,,,request,'=cmd(),,,,,GET,/1.0/instances/{name}/files,,/1.0/instances/a\\x0a\\x1b[2J,,'@a b,,403,no,,,5,,,\"Read file: @a, b\"\n";
-        assert_eq!(fields(&records).unwrap().csv(), csv);
-        let table = summary(&records).boxed();
+        assert_eq!(csv_table(&records).unwrap().render_csv(), csv);
+        let table = summary_table(&records).render_boxed();
         assert!(table.contains("| instances/a\\x0a\\x1b[2J | Read file: @a, b | 403 no (5 times) |"), "{table}");
     }
 }

@@ -17,7 +17,7 @@ use clap::Subcommand;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use self::names::Names;
+use self::names::BackupNames;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -128,14 +128,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::File(command) => Box::pin(file::run(context, command)).await,
         Command::Key { path } => {
             create_key(&path).with_context(|| format!("cannot create {}", path.display()))?;
-            context.say(format!("Created {}: copy it to all members, and to a safe place", path.display()))
+            context.report(format!("Created {}: copy it to all members, and to a safe place", path.display()))
         }
         Command::Run { backup_target, names, target } => {
-            let client = context.client()?.at(target.as_deref());
+            let client = context.client()?.with_target(target.as_deref());
             for name in names {
-                let operation = client.back_up(&backup_target, &source(&name)).await?;
-                context.follow(&client, &operation, "Backing up").await?;
-                context.say(format!("Backed up {name}"))?;
+                let operation = client.back_up(&backup_target, &parse_backup_source(&name)).await?;
+                context.wait_for(&client, &operation, "Backing up").await?;
+                context.report(format!("Backed up {name}"))?;
                 // Print the warnings after each backup, because they do not name their instance.
                 context.print_warnings();
             }
@@ -143,61 +143,61 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::List { backup_target, name, output } => list(&context.client()?, &backup_target, name, output).await,
         Command::Restore { backup_target, name, new_name, instance_only, share_disks, volume, storage, target } => {
-            let client = context.client()?.at(target.as_deref());
-            let all = client.stored_backups(&backup_target).await?;
-            let names = Names::of(&all);
-            let found = names.newest(&name, client.project())?;
-            if found.project != client.project() {
-                let from = &found.project;
+            let client = context.client()?.with_target(target.as_deref());
+            let stored_backups = client.stored_backups(&backup_target).await?;
+            let names = BackupNames::new(&stored_backups);
+            let chosen_backup = names.find_newest(&name, client.project())?;
+            if chosen_backup.project != client.project() {
+                let from = &chosen_backup.project;
                 let to = client.project();
-                output::note(format!(
+                output::eprint_line(format!(
                     "Warning: restoring a backup of project {from} into project {to}; --project selects another"
                 ));
             }
-            let wanted = RestorePost {
+            let request = RestorePost {
                 instance_only,
                 share_disks,
                 name: new_name.unwrap_or_default(),
                 pool: storage.unwrap_or_default(),
             };
-            let (id, old_name) = select_backup(found, volume.as_deref())?;
-            let operation = client.restore_stored(&backup_target, id, &wanted).await?;
+            let (id, old_name) = select_backup(chosen_backup, volume.as_deref())?;
+            let operation = client.restore_stored_backup(&backup_target, id, &request).await?;
             context
-                .follow(&client, &operation, "Restoring")
+                .wait_for(&client, &operation, "Restoring")
                 .await
                 .map_err(|error| explain_lost_contact(error, &operation.location))?;
             let created = super::import::created_name(&operation).unwrap_or_else(|| old_name.to_owned());
-            context.say(format!("Created {created} from {}", names.label(found)))
+            context.report(format!("Created {created} from {}", names.label(chosen_backup)))
         }
         Command::Verify { backup_target, name, storage, target } => {
-            let client = context.client()?.at(target.as_deref());
-            let mut wanted = VerifyPost { backup: String::new(), pool: storage.unwrap_or_default() };
+            let client = context.client()?.with_target(target.as_deref());
+            let mut request = VerifyPost { backup: String::new(), pool: storage.unwrap_or_default() };
             if let Some(name) = name {
-                let all = client.stored_backups(&backup_target).await?;
-                wanted.backup = Names::of(&all).newest(&name, client.project())?.id.clone();
+                let stored_backups = client.stored_backups(&backup_target).await?;
+                request.backup = BackupNames::new(&stored_backups).find_newest(&name, client.project())?.id.clone();
             }
-            let operation = client.verify_stored(&backup_target, &wanted).await?;
-            let ended = context.follow(&client, &operation, "Verifying").await?;
-            let id = ended.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
-            let all = client.stored_backups(&backup_target).await.unwrap_or_default();
-            let Some(verified_backup) = all.iter().find(|backup| Some(backup.id.as_str()) == id) else {
-                return context.say("The backup can be restored");
+            let operation = client.verify_stored_backup(&backup_target, &request).await?;
+            let finished = context.wait_for(&client, &operation, "Verifying").await?;
+            let id = finished.metadata.as_ref().and_then(|metadata| metadata.get("backup")?.as_str());
+            let stored_backups = client.stored_backups(&backup_target).await.unwrap_or_default();
+            let Some(verified_backup) = stored_backups.iter().find(|backup| Some(backup.id.as_str()) == id) else {
+                return context.report("The backup can be restored");
             };
-            let with = if verified_backup.volumes.is_empty() { "" } else { ", with " };
-            context.say(format!(
-                "Backup {} can be restored{with}{}",
-                Names::of(&all).label(verified_backup),
-                volumes(verified_backup)
+            let volumes_prefix = if verified_backup.volumes.is_empty() { "" } else { ", with " };
+            context.report(format!(
+                "Backup {} can be restored{volumes_prefix}{}",
+                BackupNames::new(&stored_backups).label(verified_backup),
+                volume_names(verified_backup)
             ))
         }
         Command::Delete { backup_target, backups } => {
             let client = context.client()?;
-            let all = client.stored_backups(&backup_target).await?;
-            let names = Names::of(&all);
+            let stored_backups = client.stored_backups(&backup_target).await?;
+            let names = BackupNames::new(&stored_backups);
             for name in backups {
-                let found = names.exact(&name, client.project())?;
-                client.delete_stored(&backup_target, &found.id).await?;
-                context.say(format!("Deleted backup {name}"))?;
+                let chosen_backup = names.find_exact(&name, client.project())?;
+                client.delete_stored_backup(&backup_target, &chosen_backup.id).await?;
+                context.report(format!("Deleted backup {name}"))?;
             }
             Ok(())
         }
@@ -221,19 +221,19 @@ fn explain_lost_contact(error: anyhow::Error, member: &str) -> anyhow::Error {
 
 /// Returns the id and the name of a backup, or of one of the volumes in it.
 fn select_backup<'a>(backup: &'a StoredBackup, volume: Option<&str>) -> Result<(&'a String, &'a String)> {
-    let Some(wanted) = volume else { return Ok((&backup.id, &backup.name)) };
-    let found = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == wanted);
-    let found = found.with_context(|| format!("the backup has no volume {wanted}: see `basalt backup list`"))?;
+    let Some(volume_name) = volume else { return Ok((&backup.id, &backup.name)) };
+    let found = backup.volumes.iter().find(|volume| format!("{}/{}", volume.pool, volume.name) == volume_name);
+    let found = found.with_context(|| format!("the backup has no volume {volume_name}: see `basalt backup list`"))?;
     Ok((&found.id, &found.name))
 }
 
-fn volumes(backup: &StoredBackup) -> String {
+fn volume_names(backup: &StoredBackup) -> String {
     let names: Vec<String> = backup.volumes.iter().map(|volume| format!("{}/{}", volume.pool, volume.name)).collect();
     names.join(" ")
 }
 
 /// Formats the time elapsed since an RFC 3339 timestamp.
-fn age(at: &str, now: OffsetDateTime) -> String {
+fn age_text(at: &str, now: OffsetDateTime) -> String {
     match OffsetDateTime::parse(at, &Rfc3339).map(|at| (now - at).whole_minutes().max(0)) {
         Ok(minutes @ ..120) => format!("{minutes}m ago"),
         Ok(minutes @ 120..2880) => format!("{}h ago", minutes / 60),
@@ -256,7 +256,7 @@ fn create_key(file: &Path) -> Result<()> {
 }
 
 /// Parses `INSTANCE` or `POOL/VOLUME`. Instance names cannot contain a slash.
-fn source(name: &str) -> RunPost {
+fn parse_backup_source(name: &str) -> RunPost {
     match name.split_once('/') {
         Some((pool, volume)) => RunPost { name: volume.to_owned(), pool: pool.to_owned() },
         None => RunPost { name: name.to_owned(), pool: String::new() },
@@ -265,37 +265,38 @@ fn source(name: &str) -> RunPost {
 
 async fn list(client: &Client, target: &str, name: Option<String>, output: Output) -> Result<()> {
     let stored = client.stored_backups(target).await?;
-    let names = Names::of(&stored);
-    let mut all = stored.clone();
-    all.retain(|backup| name.as_ref().is_none_or(|name| names::is_backup_of(backup, name)));
-    output.list(&all, || {
+    let names = BackupNames::new(&stored);
+    let mut stored_backups = stored.clone();
+    stored_backups.retain(|backup| name.as_ref().is_none_or(|name| names::is_backup_of(backup, name)));
+    output.print_list(&stored_backups, || {
         // Scripts read CSV by position, so it keeps its six columns and their values.
         let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
         let headings =
             ["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT", "VOLUMES", "LAST GOOD", "VERIFIED"];
         let mut table = Table::new(headings.into_iter().take(if is_csv { 6 } else { headings.len() }));
         // The list is oldest first, so the last entry of each series remains.
-        let newest: BTreeMap<_, _> = all.iter().map(|backup| (&backup.series, &backup.id)).collect();
-        let good = all.iter().filter(|backup| !backup.damaged);
-        let good: BTreeMap<_, _> = good.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
-        for backup in &all {
+        let newest: BTreeMap<_, _> = stored_backups.iter().map(|backup| (&backup.series, &backup.id)).collect();
+        let last_good = stored_backups.iter().filter(|backup| !backup.damaged);
+        let last_good: BTreeMap<_, _> = last_good.map(|backup| (&backup.series, backup.created_at.as_str())).collect();
+        for backup in &stored_backups {
             let content = if backup.incremental { "CHANGES" } else { "WHOLE" };
             let content = String::from(if backup.damaged && !is_csv { "DAMAGED" } else { content });
             let is_newest = newest.get(&backup.series) == Some(&&backup.id);
-            let [good, verified] = [good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
-                .map(|at| if is_newest { age(at, OffsetDateTime::now_utc()) } else { String::new() });
-            let at = output::time(&backup.created_at);
-            let size = output::bytes(backup.size);
+            let [last_good, verified] =
+                [last_good.get(&backup.series).copied().unwrap_or_default(), backup.verified_at.as_str()]
+                    .map(|at| if is_newest { age_text(at, OffsetDateTime::now_utc()) } else { String::new() });
+            let at = output::format_date_time(&backup.created_at);
+            let size = output::format_bytes(backup.size);
             let kind = backup.kind.to_uppercase();
-            table.row([
+            table.add_row([
                 &names.label(backup),
                 &backup.project,
                 &kind,
                 &at,
                 &size,
                 &content,
-                &volumes(backup),
-                &good,
+                &volume_names(backup),
+                &last_good,
                 &verified,
             ]);
         }

@@ -17,7 +17,7 @@ use crate::cmd::property::{Key, Pairs};
 use crate::cmd::{init, token};
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::retry::retried;
+use crate::retry::retry_on_conflict;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
@@ -68,7 +68,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::Saved,
+        saved: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -79,7 +79,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::Saved,
+        saved: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -97,7 +97,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "from_plan")]
         plan: bool,
         #[command(flatten)]
-        saved: plan::Saved,
+        saved: plan::SavedPlanArgs,
         #[command(flatten)]
         output: Output,
     },
@@ -173,10 +173,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::Join { token, address } => {
             let plan = init::join_plan(&token, address.as_deref())?;
-            return Box::pin(init::execute(context, &context.conf.local(), plan)).await;
+            return Box::pin(init::execute(context, &context.conf.local_client(), plan)).await;
         }
         Command::Group(command) => return group::run(context, command).await,
-        Command::Role(command) => return role(context, command).await,
+        Command::Role(command) => return run_role_command(context, command).await,
         Command::Fence(command) => return fence::run(context, command).await,
         Command::UpgradeCheck { output } => return Box::pin(upgrade_check::run(context, output)).await,
         Command::List { output } => return list(context, output).await,
@@ -186,17 +186,19 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::RevokeToken { name } => {
             token::revoke(&context.client()?, token::TokenKind::Member, &name).await?;
-            return context.say(format!("Revoked the token for {name}"));
+            return context.report(format!("Revoked the token for {name}"));
         }
         Command::RotateCa => return rotate_ca(context).await,
         Command::UpdateCertificate { certificate, private_key } => {
             return update_certificate(context, &certificate, &private_key).await;
         }
         Command::UpdateWebCertificate { certificate, private_key } => {
-            let wanted =
-                WebCertificate { certificate: crate::edit::file(&certificate)?, key: crate::edit::file(&private_key)? };
-            context.client()?.replace(Path::of("cluster/web-certificate"), &wanted, None).await?;
-            return context.say("Replaced the web certificate");
+            let request = WebCertificate {
+                certificate: crate::edit::read_file(&certificate)?,
+                key: crate::edit::read_file(&private_key)?,
+            };
+            context.client()?.replace(Path::of("cluster/web-certificate"), &request, None).await?;
+            return context.report("Replaced the web certificate");
         }
         Command::Token { .. }
         | Command::Show { .. }
@@ -217,53 +219,68 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Token { name } => {
-            let token = client.join_token(&name).await?;
+            let token = client.create_join_token(&name).await?;
             if !context.is_quiet() {
-                output::note(format!("Single-use token for {name}, valid until {}:", output::time(&token.expires_at)));
+                output::eprint_line(format!(
+                    "Single-use token for {name}, valid until {}:",
+                    output::format_date_time(&token.expires_at)
+                ));
             }
-            output::line(token.encode())
+            output::print_line(token.encode())
         }
-        Command::Show { name } => output::print(&output::yaml(&client.member(&name).await?.value)?),
-        Command::Info { name } => output::print(&output::yaml(&client.member_state(&name).await?)?),
+        Command::Show { name } => output::print(&output::to_yaml(&client.member(&name).await?.value)?),
+        Command::Info { name } => output::print(&output::to_yaml(&client.member_state(&name).await?)?),
         Command::Remove { name, force } => {
             client.remove_member(&name, force).await?;
-            context.say(format!("Removed {name}"))
+            context.report(format!("Removed {name}"))
         }
         Command::Evacuate { name, action, plan, saved, output } => {
             let mode = action.unwrap_or_default();
             if plan {
                 return plan::list(client.plan_evacuation(&name, &mode).await?, output);
             }
-            let operation = client.member_action(&name, "evacuate", &mode, saved.read().await?).await?;
-            evacuation::follow(context, &operation, &format!("Evacuating {name}"), &format!("Evacuated {name}"), output)
-                .await
+            let operation = client.start_member_action(&name, "evacuate", &mode, saved.read().await?).await?;
+            evacuation::wait_and_report(
+                context,
+                &operation,
+                &format!("Evacuating {name}"),
+                &format!("Evacuated {name}"),
+                output,
+            )
+            .await
         }
         Command::Restore { name, plan: true, output, .. } => plan::list(client.plan_restore(&name).await?, output),
         Command::Restore { name, saved, output, .. } => {
-            let operation = client.member_action(&name, "restore", "", saved.read().await?).await?;
-            evacuation::follow(context, &operation, &format!("Restoring {name}"), &format!("Restored {name}"), output)
-                .await
+            let operation = client.start_member_action(&name, "restore", "", saved.read().await?).await?;
+            evacuation::wait_and_report(
+                context,
+                &operation,
+                &format!("Restoring {name}"),
+                &format!("Restored {name}"),
+                output,
+            )
+            .await
         }
         Command::Rename { name, new_name } => Ok(client.rename_member(&name, &new_name).await?),
         Command::Edit { name } => {
             let current = client.member(&name).await?;
-            let wanted =
+            let request =
                 crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
-            Ok(client.replace_member(&name, &wanted, current.etag.as_deref()).await?)
+            Ok(client.replace_member(&name, &request, current.etag.as_deref()).await?)
         }
         Command::Get { name, key } => {
             let current = client.member(&name).await?.value;
             key.print(&current, &current.config)
         }
         Command::Set { name, pairs } => {
-            let Some(keys) = pairs.keys(&client, path(&name)).await? else { return Ok(()) };
-            change(context, &name, |member| member.config.extend(keys)).await
+            let Some(keys) = pairs.keys_or_set_properties(&client, member_path(&name)).await? else { return Ok(()) };
+            modify_member(context, &name, |member| member.config.extend(keys)).await
         }
         Command::Unset { name, key } => {
-            if key.unset(&client, path(&name)).await? {
+            if key.unset_if_property(&client, member_path(&name)).await? {
                 return Ok(());
             }
-            change(context, &name, |member| key.remove(&mut member.config)).await?
+            modify_member(context, &name, |member| key.remove(&mut member.config)).await?
         }
         Command::Join { .. }
         | Command::ListTokens { .. }
@@ -282,87 +299,87 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
 
 async fn rotate_ca(context: &Context) -> Result<()> {
     let client = context.client()?;
-    let started = client.start(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
-    context.follow(&client, &started, "Replacing the CA").await?;
-    context.say(
+    let started = client.start_operation(basalt_client::Method::POST, Path::of("cluster/ca"), None::<&()>).await?;
+    context.wait_for(&client, &started, "Replacing the CA").await?;
+    context.report(
         "Replaced the CA and the keys of all members; save the state again. If a state backup has leaked, also run \
          `basalt cluster update-certificate`",
     )
 }
 
 async fn update_certificate(context: &Context, certificate: &FilePath, private_key: &FilePath) -> Result<()> {
-    let cluster_certificate = crate::edit::file(certificate)?;
-    let cluster_certificate_key = crate::edit::file(private_key)?;
+    let cluster_certificate = crate::edit::read_file(certificate)?;
+    let cluster_certificate_key = crate::edit::read_file(private_key)?;
     let fingerprint = basalt_client::pem_fingerprint(&cluster_certificate)?;
-    let wanted = Certificate { cluster_certificate, cluster_certificate_key };
-    context.client()?.replace(Path::of("cluster/certificate"), &wanted, None).await?;
+    let request = Certificate { cluster_certificate, cluster_certificate_key };
+    context.client()?.replace(Path::of("cluster/certificate"), &request, None).await?;
     // Pin the new fingerprint, or this client would refuse the new certificate.
     let mut remotes = context.conf.remotes()?;
     let name = context.remote_name(&remotes);
     if let Some(remote) = remotes.remotes.get_mut(&name) {
         remote.fingerprint = fingerprint;
-        context.conf.save(&remotes)?;
+        context.conf.save_remotes(&remotes)?;
     }
-    context.say("Replaced the certificate; other clients must add this remote again")
+    context.report("Replaced the certificate; other clients must add this remote again")
 }
 
 async fn list(context: &Context, output: Output) -> Result<()> {
     let mut members = context.client()?.members().await?;
     members.sort_by(|a, b| a.server_name.cmp(&b.server_name));
-    output.list(&members, || {
+    output.print_list(&members, || {
         let headings = ["NAME", "URL", "ROLES", "ARCHITECTURE", "FAILURE DOMAIN", "DESCRIPTION", "STATE", "MESSAGE"];
         let mut table = Table::new(headings);
         for m in &members {
             let roles = m.roles.join("\n");
             let status = m.status.to_uppercase();
             let row = [&m.server_name, &m.url, &roles, &m.architecture, &m.failure_domain, &m.description, &status];
-            table.row(row.into_iter().chain([&m.message]));
+            table.add_row(row.into_iter().chain([&m.message]));
         }
         table
     })
 }
 
-async fn rebalance(context: &Context, plan: bool, saved: &plan::Saved, output: Output) -> Result<()> {
+async fn rebalance(context: &Context, is_plan_only: bool, saved: &plan::SavedPlanArgs, output: Output) -> Result<()> {
     let client = context.client()?;
-    if plan {
+    if is_plan_only {
         return plan::list(client.plan_rebalance().await?, output);
     }
     let operation = client.rebalance(saved.read().await?).await?;
-    let ended = context.follow(&client, &operation, "Rebalancing").await?;
+    let ended = context.wait_for(&client, &operation, "Rebalancing").await?;
     match ended.metadata.as_ref().and_then(|metadata| metadata.get("moved")?.as_u64()) {
-        Some(1..) => context.say("Moved instances: see `basalt list`"),
-        Some(0) | None => context.say("There is nothing to move"),
+        Some(1..) => context.report("Moved instances: see `basalt list`"),
+        Some(0) | None => context.report("There is nothing to move"),
     }
 }
 
-async fn role(context: &Context, command: RoleCommand) -> Result<()> {
+async fn run_role_command(context: &Context, command: RoleCommand) -> Result<()> {
     match command {
         RoleCommand::Add { member, roles } => {
-            change(context, &member, |member| {
+            modify_member(context, &member, |member| {
                 let new: Vec<String> = roles.into_iter().filter(|role| !member.roles.contains(role)).collect();
                 member.roles.extend(new);
             })
             .await
         }
         RoleCommand::Remove { member, roles } => {
-            change(context, &member, |member| member.roles.retain(|role| !roles.contains(role))).await
+            modify_member(context, &member, |member| member.roles.retain(|role| !roles.contains(role))).await
         }
     }
 }
 
-fn path(member: &str) -> Path {
+fn member_path(member: &str) -> Path {
     Path::of("cluster/members").segment(member)
 }
 
 /// Reads a member, applies `change` and writes it back. Returns the result of `change`.
-async fn change<T>(context: &Context, name: &str, change: impl Clone + FnOnce(&mut Member) -> T) -> Result<T> {
+async fn modify_member<T>(context: &Context, name: &str, change: impl Clone + FnOnce(&mut Member) -> T) -> Result<T> {
     let client = context.client()?;
-    retried(async || {
+    retry_on_conflict(async || {
         let current = client.member(name).await?;
         let mut member = current.value;
-        let done = change.clone()(&mut member);
+        let result = change.clone()(&mut member);
         client.replace_member(name, &writable_fields(member), current.etag.as_deref()).await?;
-        Ok(done)
+        Ok(result)
     })
     .await
 }

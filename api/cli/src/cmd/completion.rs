@@ -12,7 +12,7 @@ use clap_complete::env::{Bash, Elvish, EnvCompleter, Fish, Powershell, Shells, Z
 use crate::output;
 
 /// With the name of a shell in this variable, the program prints candidates instead of running a command.
-pub(crate) const VARIABLE: &str = "BASALT_COMPLETE";
+pub(crate) const COMPLETION_VARIABLE: &str = "BASALT_COMPLETE";
 
 /// The shells that support dynamic completion.
 pub(crate) const SHELLS: Shells<'static> = Shells(&[
@@ -34,12 +34,12 @@ pub(crate) fn completion(args: &Completion) -> Result<()> {
     let shells = SHELLS;
     let shell = shells.completer(&args.shell.to_string()).context("this shell is not supported")?;
     let mut script = Vec::new();
-    shell.write_registration(VARIABLE, "basalt", "basalt", &program()?, &mut script)?;
+    shell.write_registration(COMPLETION_VARIABLE, "basalt", "basalt", &program_path()?, &mut script)?;
     output::print(&String::from_utf8_lossy(&script))
 }
 
 /// Returns the name or path by which this program was started. A relative path is made absolute.
-fn program() -> Result<String> {
+fn program_path() -> Result<String> {
     let name = std::env::args_os().next().unwrap_or_else(|| "basalt".into());
     let path = if Path::new(&name).components().count() > 1 { absolute(&name)? } else { name.into() };
     Ok(path.to_string_lossy().into_owned())

@@ -8,11 +8,11 @@ use basalt_types::instance::{Instance, Put};
 use basalt_types::{Map, server};
 use clap::{Args, Subcommand};
 
-use super::put_instance::put;
+use super::put_instance::writable_fields;
 use crate::cmd::{device, metadata, property, state, trust};
 use crate::context::Context;
-use crate::reference::{self, INSTANCE};
-use crate::retry::retried;
+use crate::reference::{self, INSTANCE_KEYS};
+use crate::retry::retry_on_conflict;
 use crate::{output, pairs};
 
 #[derive(Debug, Subcommand)]
@@ -28,7 +28,7 @@ pub(crate) enum Command {
         #[arg(short, long, conflicts_with = "expanded")]
         property: bool,
         #[command(flatten)]
-        member: Member,
+        member: MemberArgs,
     },
     /// Set configuration keys of an instance or the server
     Set {
@@ -39,7 +39,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         property: bool,
         #[command(flatten)]
-        member: Member,
+        member: MemberArgs,
     },
     /// Unset an instance or server configuration key
     Unset {
@@ -49,7 +49,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         property: bool,
         #[command(flatten)]
-        member: Member,
+        member: MemberArgs,
     },
     /// Print the configuration of an instance or of the server as YAML
     Show {
@@ -58,13 +58,13 @@ pub(crate) enum Command {
         #[arg(short, long)]
         expanded: bool,
         #[command(flatten)]
-        member: Member,
+        member: MemberArgs,
     },
     /// Edit the configuration of an instance or of the server as YAML
     Edit {
         instance: Option<String>,
         #[command(flatten)]
-        member: Member,
+        member: MemberArgs,
     },
     /// Manage devices of an instance
     #[command(subcommand)]
@@ -81,7 +81,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Member {
+pub(crate) struct MemberArgs {
     /// Member whose own server keys, such as core.web_address, are meant [default: the one that answers]
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
@@ -105,12 +105,12 @@ fn target(command: &Command) -> Result<Option<&str>> {
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let command = match command {
         Command::Trust(command) => return trust::run(context, command).await,
-        Command::Device(command) => return device::run(context, command, device::Owner::Instance).await,
+        Command::Device(command) => return device::run(context, command, device::DeviceParent::Instance).await,
         Command::Metadata(command) => return metadata::run(context, command).await,
         Command::Template(command) => return metadata::run_template(context, command).await,
         other => other,
     };
-    let client = context.client()?.at(target(&command)?);
+    let client = context.client()?.with_target(target(&command)?);
     match command {
         Command::Get { words, property: true, .. } => {
             let (instance, names) = split_instance(&words)?;
@@ -119,12 +119,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Set { words, property: true, .. } => {
             let (instance, pairs) = split_instance(&words)?;
-            property::set(&client, path(instance), pairs::settings(pairs)?).await
+            property::set(&client, instance_path(instance), pairs::parse_set_arguments(pairs)?).await
         }
         Command::Unset { words, property: true, .. } => {
             let (instance, names) = split_instance(&words)?;
             let empty = names.iter().map(|name| (name.clone(), String::new()));
-            property::set(&client, path(instance), empty.collect()).await
+            property::set(&client, instance_path(instance), empty.collect()).await
         }
         Command::Get { words, expanded, property: false, .. } => {
             let config = match &words[..] {
@@ -135,17 +135,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 _ => client.server().await?.value.config,
             };
             let key = words.last().map_or("", String::as_str);
-            output::line(config.get(key).map_or("", String::as_str))
+            output::print_line(config.get(key).map_or("", String::as_str))
         }
         Command::Set { words, property: false, .. } => {
-            let (instance, pairs) = split(&words)?;
-            change(context, &client, instance, |config| config.extend(pairs)).await
+            let (instance, pairs) = parse_instance_and_keys(&words)?;
+            modify_config(context, &client, instance, |config| config.extend(pairs)).await
         }
         Command::Unset { words, property: false, .. } => {
             let key = words.last().cloned().unwrap_or_default();
             let instance = (words.len() == 2).then(|| words[0].as_str());
-            let found = change(context, &client, instance, |config| config.remove(&key).is_some()).await?;
-            if found { Ok(()) } else { bail!("{key} is not set") }
+            let was_set = modify_config(context, &client, instance, |config| config.remove(&key).is_some()).await?;
+            if was_set { Ok(()) } else { bail!("{key} is not set") }
         }
         Command::Show { instance: Some(name), expanded, .. } => {
             let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?.value;
@@ -153,26 +153,26 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 let shown = Put {
                     config: Some(current.expanded_config.clone()),
                     devices: Some(current.expanded_devices.clone()),
-                    ..put(current)
+                    ..writable_fields(current)
                 };
-                return output::print(&output::yaml(&shown)?);
+                return output::print(&output::to_yaml(&shown)?);
             }
-            output::print(&output::yaml(&put(current))?)
+            output::print(&output::to_yaml(&writable_fields(current))?)
         }
-        Command::Show { instance: None, .. } => output::print(&output::yaml(&client.server().await?.value.config)?),
+        Command::Show { instance: None, .. } => output::print(&output::to_yaml(&client.server().await?.value.config)?),
         Command::Edit { instance: Some(name), .. } => {
             let current = client.instance(&name).await.map_err(state::name_if_not_found(&name))?;
-            let wanted: Put =
-                crate::edit::edit(&put(current.value.clone()), &current.value, context.editor.as_deref())?;
-            client.replace_instance(&name, &wanted, current.etag.as_deref()).await?;
-            report_deferred_keys(context, &client, &current.value, wanted.config.as_ref()).await;
+            let new_value: Put =
+                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
+            client.replace_instance(&name, &new_value, current.etag.as_deref()).await?;
+            report_deferred_keys(context, &client, &current.value, new_value.config.as_ref()).await;
             Ok(())
         }
         Command::Edit { instance: None, .. } => {
             let current = client.server().await?;
             let keys = &current.value.config;
-            let wanted: Map = crate::edit::edit(keys, keys, context.editor.as_deref())?;
-            replace_server(context, &client, wanted, current.etag.as_deref()).await
+            let new_value: Map = crate::edit::edit(keys, keys, context.editor.as_deref())?;
+            replace_server(context, &client, new_value, current.etag.as_deref()).await
         }
         Command::Device(_) | Command::Metadata(_) | Command::Template(_) | Command::Trust(_) => {
             unreachable!("handled above")
@@ -188,37 +188,37 @@ fn split_instance(words: &[String]) -> Result<(&str, &[String])> {
     }
 }
 
-fn path(instance: &str) -> Path {
+fn instance_path(instance: &str) -> Path {
     Path::of("instances").segment(instance)
 }
 
 /// Applies `change` to the configuration of an instance or of the server. Returns the result of `change`.
-async fn change<T>(
+async fn modify_config<T>(
     context: &Context,
     client: &Client,
     instance: Option<&str>,
     change: impl Clone + FnOnce(&mut Map) -> T,
 ) -> Result<T> {
     let Some(name) = instance else {
-        return retried(async || {
+        return retry_on_conflict(async || {
             let mut current = client.server().await?;
-            let done = change.clone()(&mut current.value.config);
+            let result = change.clone()(&mut current.value.config);
             replace_server(context, client, current.value.config, current.etag.as_deref()).await?;
-            Ok(done)
+            Ok(result)
         })
         .await;
     };
-    let (before, wanted, done) = retried(async || {
+    let (before, new_value, result) = retry_on_conflict(async || {
         let Tagged { value: before, etag } = client.instance(name).await.map_err(state::name_if_not_found(name))?;
         let mut after = before.clone();
-        let done = change.clone()(&mut after.config);
-        let wanted = put(after);
-        client.replace_instance(name, &wanted, etag.as_deref()).await?;
-        Ok((before, wanted, done))
+        let result = change.clone()(&mut after.config);
+        let new_value = writable_fields(after);
+        client.replace_instance(name, &new_value, etag.as_deref()).await?;
+        Ok((before, new_value, result))
     })
     .await?;
-    report_deferred_keys(context, client, &before, wanted.config.as_ref()).await;
-    Ok(done)
+    report_deferred_keys(context, client, &before, new_value.config.as_ref()).await;
+    Ok(result)
 }
 
 /// Prints the changed keys that take effect only at the next start of a running instance.
@@ -236,15 +236,15 @@ async fn report_deferred_keys(context: &Context, client: &Client, before: &Insta
     // `boot.*` keys obviously apply to the next start, so they need no note.
     let is_deferred = |key: &&String| {
         !key.starts_with("boot.")
-            && reference::find(&tables, INSTANCE, key).is_some_and(|entry| entry.liveupdate == "no")
+            && reference::find(&tables, INSTANCE_KEYS, key).is_some_and(|entry| entry.liveupdate == "no")
     };
     for key in changed.into_iter().filter(is_deferred) {
-        output::note(format!("{key} takes effect at the next start of {}", before.name));
+        output::eprint_line(format!("{key} takes effect at the next start of {}", before.name));
     }
 }
 
 async fn replace_server(context: &Context, client: &Client, config: Map, etag: Option<&str>) -> Result<()> {
-    if let Some(project) = context.named_project() {
+    if let Some(project) = context.explicit_project() {
         bail!("--project does not limit the server's keys: name an instance, or use `basalt project set {project}`");
     }
     let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
@@ -252,11 +252,13 @@ async fn replace_server(context: &Context, client: &Client, config: Map, etag: O
 }
 
 /// Splits `[INSTANCE] KEY=VALUE...` or `[INSTANCE] KEY VALUE`. Server keys contain a dot, and instance names do not.
-fn split(words: &[String]) -> Result<(Option<&str>, Map)> {
+fn parse_instance_and_keys(words: &[String]) -> Result<(Option<&str>, Map)> {
     match words {
-        [key, _] if key.contains('.') && !key.contains('=') => Ok((None, pairs::settings(words)?)),
-        [name, rest @ ..] if !name.contains('=') && !rest.is_empty() => Ok((Some(name), pairs::settings(rest)?)),
-        _ => Ok((None, pairs::map(words)?)),
+        [key, _] if key.contains('.') && !key.contains('=') => Ok((None, pairs::parse_set_arguments(words)?)),
+        [name, rest @ ..] if !name.contains('=') && !rest.is_empty() => {
+            Ok((Some(name), pairs::parse_set_arguments(rest)?))
+        }
+        _ => Ok((None, pairs::parse(words)?)),
     }
 }
 
@@ -271,13 +273,16 @@ mod tests {
     #[test]
     fn the_first_word_without_equals_sign_is_an_instance() {
         let both = words("c1 limits.cpu=2 user.a=b=c");
-        let (name, map) = split(&both).unwrap();
+        let (name, map) = parse_instance_and_keys(&both).unwrap();
         assert_eq!((name, map["user.a"].as_str(), map.len()), (Some("c1"), "b=c", 2));
-        assert_eq!(split(&words("cluster.max_voters=5")).unwrap().0, None);
-        assert_eq!(split(&words("c1 limits.cpu 2")).unwrap().1["limits.cpu"], "2");
+        assert_eq!(parse_instance_and_keys(&words("cluster.max_voters=5")).unwrap().0, None);
+        assert_eq!(parse_instance_and_keys(&words("c1 limits.cpu 2")).unwrap().1["limits.cpu"], "2");
         let server = words("cluster.max_voters 5");
-        assert_eq!(split(&server).unwrap(), (None, Map::from([("cluster.max_voters".into(), "5".into())])));
-        assert!(split(&words("c1")).is_err());
-        assert!(split(&words("c1 limits.cpu")).is_err());
+        assert_eq!(
+            parse_instance_and_keys(&server).unwrap(),
+            (None, Map::from([("cluster.max_voters".into(), "5".into())]))
+        );
+        assert!(parse_instance_and_keys(&words("c1")).is_err());
+        assert!(parse_instance_and_keys(&words("c1 limits.cpu")).is_err());
     }
 }

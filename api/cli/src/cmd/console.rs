@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::cmd::state;
 use crate::context::Context;
 use crate::output;
-use crate::terminal::{self, Detachable, Raw};
+use crate::terminal::{self, DetachableInput, ModeGuard};
 
 /// The consoles of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -73,7 +73,7 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
         Kind::Vnc => Some(ScreenProtocol::Vnc),
     };
     if let Some(protocol) = protocol {
-        let screen = client.screen(&args.name, protocol, args.force).await?;
+        let screen = client.attach_screen(&args.name, protocol, args.force).await?;
         return match args.port {
             Some(port) => viewer::serve_on_port(screen, protocol, port).await,
             None => viewer::show(screen, protocol).await,
@@ -86,18 +86,18 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
         bail!("the console needs a terminal: use `basalt exec` to run a program, or --show-log to print the log");
     }
     let (width, height) = terminal::size();
-    let wanted = instance::Console { width, height, kind: "console".to_owned(), force: args.force };
-    let session = client.console(&args.name, &wanted).await.map_err(state::name_if_not_found(&args.name))?;
-    output::note("Attached to the console. Press Ctrl-A q to detach.");
+    let request = instance::Console { width, height, kind: "console".to_owned(), force: args.force };
+    let session = client.attach_console(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
+    output::eprint_line("Attached to the console. Press Ctrl-A q to detach.");
     let (sender, control) = mpsc::channel(16);
-    let (input, left) = Detachable::new(tokio::io::stdin());
-    let raw = Raw::enter()?;
+    let (input, detached) = DetachableInput::new(tokio::io::stdin());
+    let raw_mode = ModeGuard::enter_raw_mode()?;
     let ended = tokio::select! {
         ended = Box::pin(session.run(input, tokio::io::stdout(), tokio::io::sink(), control)) => ended.map(drop),
-        _ = left => Ok(()),
-        stopped = terminal::follow_size(sender) => { stopped?; unreachable!("it returns only on error") }
+        _ = detached => Ok(()),
+        stopped = terminal::forward_size_changes(sender) => { stopped?; unreachable!("it returns only on error") }
     };
-    drop(raw);
-    output::note("");
+    drop(raw_mode);
+    output::eprint_line("");
     Ok(ended?)
 }

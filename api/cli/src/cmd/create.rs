@@ -14,7 +14,7 @@ use clap::Args;
 use super::image::{self, remote};
 use crate::context::Context;
 use crate::{edit, flags, output, pairs};
-use vm::{Extras, OS_KEY};
+use vm::{OS_KEY, VmOptions};
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
@@ -74,37 +74,38 @@ pub(crate) struct Create {
 pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> Result<()> {
     args.empty |= args.iso.is_some();
     args.vm |= args.iso.is_some() || args.windows;
-    let client = context.client()?.at(args.target.as_deref());
+    let client = context.client()?.with_target(args.target.as_deref());
     let (source, image) = if args.empty {
         (Source { kind: "none".to_owned(), ..Source::default() }, None)
     } else {
-        match find(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await {
+        match resolve_image(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await {
             Ok(found) => found,
-            Err(error) => return Err(Box::pin(with_other_refusal(&client, args, error)).await),
+            Err(error) => return Err(Box::pin(add_other_errors(&client, args, error)).await),
         }
     };
-    let system = if args.vm { image.and_then(|mut image| image.properties.remove("os")) } else { None };
+    let image_os = if args.vm { image.and_then(|mut image| image.properties.remove("os")) } else { None };
     let iso = args.iso.take();
     let target = args.target.take();
     let is_windows = args.windows;
     let only_plans = args.plan;
-    let mut wanted = request(&client, args, source, start).await?;
+    let mut request_body = build_request(&client, args, source, start).await?;
     // Users who set `image.os` themselves also choose the virtual hardware.
-    let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(OS_KEY));
-    let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
+    let windows_from_image =
+        image_os.filter(|os| os.to_lowercase().contains("windows") && !request_body.config.contains_key(OS_KEY));
+    let windows = windows_from_image.or_else(|| is_windows.then(|| "Windows".to_owned()));
     let notes = if iso.is_some() || windows.is_some() {
-        Box::pin(vm::add_extras(context, &mut wanted, &Extras { iso, windows, target })).await?
+        Box::pin(vm::apply_options(context, &mut request_body, &VmOptions { iso, windows_os: windows, target })).await?
     } else {
-        vm::Notes::default()
+        vm::PendingWarnings::default()
     };
     if only_plans {
-        return output::print(&output::yaml(&client.plan_instance(&wanted).await?)?);
+        return output::print(&output::to_yaml(&client.plan_instance(&request_body).await?)?);
     }
     let created = Box::pin(async {
-        let operation = client.create_instance(&wanted).await?;
-        let name = instance_name(&operation).unwrap_or_else(|| wanted.name.clone());
+        let operation = client.create_instance(&request_body).await?;
+        let name = instance_name(&operation).unwrap_or_else(|| request_body.name.clone());
         let activity = if start { format!("Launching {name}") } else { format!("Creating {name}") };
-        context.follow(&client, &operation, &activity).await?;
+        context.wait_for(&client, &operation, &activity).await?;
         anyhow::Ok(name)
     })
     .await;
@@ -112,33 +113,35 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
         context.warn(&warning);
     }
     let name = created?;
-    context.say(format!("{} {name}", if start { "Launched" } else { "Created" }))
+    context.report(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 
 /// Extends the error for a missing image with any other reason for which the server would refuse the instance.
-async fn with_other_refusal(client: &Client, args: Create, error: anyhow::Error) -> anyhow::Error {
+async fn add_other_errors(client: &Client, args: Create, error: anyhow::Error) -> anyhow::Error {
     if !error.downcast_ref::<basalt_client::Error>().is_some_and(basalt_client::Error::is_not_found) {
         return error;
     }
     let empty = Source { kind: "none".to_owned(), ..Source::default() };
-    let Ok(wanted) = request(client, args, empty, false).await else { return error };
-    match client.plan_instance(&wanted).await {
-        Err(other) if other.code() == Some(400) => anyhow!("{error}\nAlso: {}", flags::reworded(&other.to_string())),
+    let Ok(request_body) = build_request(client, args, empty, false).await else { return error };
+    match client.plan_instance(&request_body).await {
+        Err(other) if other.code() == Some(400) => {
+            anyhow!("{error}\nAlso: {}", flags::reword_error(&other.to_string()))
+        }
         Ok(_) | Err(_) => error,
     }
 }
 
-async fn request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
+async fn build_request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
     let name = if args.empty { args.image } else { args.name };
-    let mut config = pairs::map(&args.config)?;
-    let given: Put = edit::read_optional_object(&Instance::default())?;
+    let mut config = pairs::parse(&args.config)?;
+    let input: Put = edit::read_optional_object(&Instance::default())?;
     // The input may be the `config show` of another instance, whose `volatile.*` keys must not be copied.
-    let own = given.config.unwrap_or_default().into_iter().filter(|(key, _)| !key.starts_with("volatile."));
-    for (key, value) in own {
+    let input_keys = input.config.unwrap_or_default().into_iter().filter(|(key, _)| !key.starts_with("volatile."));
+    for (key, value) in input_keys {
         config.entry(key).or_insert(value);
     }
-    let mut devices = given.devices.unwrap_or_default();
-    for (name, keys) in pairs::devices(&args.devices)? {
+    let mut devices = input.devices.unwrap_or_default();
+    for (name, keys) in pairs::parse_devices(&args.devices)? {
         devices.entry(name).or_default().extend(keys);
     }
     if let Some(network) = &args.network {
@@ -150,18 +153,18 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
     let profiles = if args.no_profiles {
         Some(Vec::new())
     } else {
-        Some(args.profiles).filter(|names| !names.is_empty()).or(given.profiles)
+        Some(args.profiles).filter(|names| !names.is_empty()).or(input.profiles)
     };
     inherit_devices(client, profiles.as_deref(), &mut devices).await?;
-    let mut set = |device: &str, pairs: &[(&str, &str)]| {
+    let mut set_device_keys = |device: &str, pairs: &[(&str, &str)]| {
         let device = devices.entry(device.to_owned()).or_default();
         device.extend(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
     };
     if args.network.is_some() {
-        set("eth0", &[("type", "nic"), ("name", "eth0")]);
+        set_device_keys("eth0", &[("type", "nic"), ("name", "eth0")]);
     }
     if args.storage.is_some() {
-        set("root", &[("type", "disk"), ("path", "/")]);
+        set_device_keys("root", &[("type", "disk"), ("path", "/")]);
     }
     Ok(Post {
         name: name.unwrap_or_default(),
@@ -169,13 +172,13 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
         source,
         start,
         instance_type: args.instance_type,
-        architecture: given.architecture.unwrap_or_default(),
+        architecture: input.architecture.unwrap_or_default(),
         config,
         devices,
-        ephemeral: args.ephemeral || given.ephemeral.unwrap_or_default(),
+        ephemeral: args.ephemeral || input.ephemeral.unwrap_or_default(),
         profiles,
-        stateful: given.stateful.unwrap_or_default(),
-        description: args.description.or(given.description).unwrap_or_default(),
+        stateful: input.stateful.unwrap_or_default(),
+        description: args.description.or(input.description).unwrap_or_default(),
     })
 }
 
@@ -200,15 +203,20 @@ async fn inherit_devices(client: &Client, profiles: Option<&[String]>, devices: 
     Ok(())
 }
 
-pub(super) async fn source(context: &Context, client: &Client, image: &str, vm: bool) -> Result<Source> {
-    Ok(find(context, client, image, vm).await?.0)
+pub(super) async fn image_source(context: &Context, client: &Client, image: &str, is_vm: bool) -> Result<Source> {
+    Ok(resolve_image(context, client, image, is_vm).await?.0)
 }
 
 /// Resolves an image name to an instance source. Also returns the image, unless it is on an image server.
-async fn find(context: &Context, client: &Client, image: &str, vm: bool) -> Result<(Source, Option<Image>)> {
+async fn resolve_image(
+    context: &Context,
+    client: &Client,
+    image: &str,
+    is_vm: bool,
+) -> Result<(Source, Option<Image>)> {
     let kind = "image".to_owned();
     let image = remote::strip_current_remote(context, image)?;
-    if let Some(remote_image) = remote::find(context, image, vm).await? {
+    if let Some(remote_image) = remote::find(context, image, is_vm).await? {
         let PostSource { mode, server, protocol, alias, fingerprint, certificate, secret, .. } = remote_image.source;
         let source =
             Source { kind, mode, server, protocol, alias, fingerprint, certificate, secret, ..Source::default() };

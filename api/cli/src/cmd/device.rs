@@ -9,7 +9,7 @@ use clap::Subcommand;
 use super::put_instance;
 use crate::cmd::state;
 use crate::context::Context;
-use crate::retry::retried;
+use crate::retry::retry_on_conflict;
 use crate::{output, pairs};
 
 #[derive(Debug, Subcommand)]
@@ -78,31 +78,33 @@ pub(crate) enum Command {
 
 /// Kind of object that has the devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Owner {
+pub(crate) enum DeviceParent {
     Instance,
     Profile,
 }
 
 /// Changes the placeholder `INSTANCE` to `PROFILE` in the help of a command.
-pub(crate) fn of_profile(argument: clap::Arg) -> clap::Arg {
+pub(crate) fn use_profile_placeholder(argument: clap::Arg) -> clap::Arg {
     let is_owner = argument.get_id().as_str() == "owner";
     if is_owner { argument.value_name("PROFILE") } else { argument }
 }
 
-pub(crate) async fn run(context: &Context, command: Command, owner: Owner) -> Result<()> {
+pub(crate) async fn run(context: &Context, command: Command, owner: DeviceParent) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { owner: owner_name } => {
             let devices = read(&client, owner, &owner_name).await?;
-            devices.keys().try_for_each(output::line)
+            devices.keys().try_for_each(output::print_line)
         }
-        Command::Show { owner: owner_name } => output::print(&output::yaml(&read(&client, owner, &owner_name).await?)?),
+        Command::Show { owner: owner_name } => {
+            output::print(&output::to_yaml(&read(&client, owner, &owner_name).await?)?)
+        }
         Command::Get { owner: owner_name, name, key } => {
             let devices = read(&client, owner, &owner_name).await?;
-            output::line(find(&devices, &name)?.get(&key).map_or("", String::as_str))
+            output::print_line(find(&devices, &name)?.get(&key).map_or("", String::as_str))
         }
         Command::Add { owner: owner_name, name, kind, pairs } => {
-            let mut device = pairs::map(&pairs)?;
+            let mut device = pairs::parse(&pairs)?;
             device.insert("type".to_owned(), kind);
             change(&client, owner, &owner_name, |devices| {
                 if devices.contains_key(&name) {
@@ -114,7 +116,7 @@ pub(crate) async fn run(context: &Context, command: Command, owner: Owner) -> Re
             .await
         }
         Command::Set { owner: owner_name, name, pairs } => {
-            let pairs = pairs::settings(&pairs)?;
+            let pairs = pairs::parse_set_arguments(&pairs)?;
             change(&client, owner, &owner_name, |devices| {
                 find_mut(devices, &name)?.extend(pairs);
                 Ok(())
@@ -137,13 +139,19 @@ pub(crate) async fn run(context: &Context, command: Command, owner: Owner) -> Re
             .await
         }
         Command::Override { owner: owner_name, name, pairs } => {
-            override_device(&client, owner, &owner_name, name, pairs::map(&pairs)?).await
+            override_device(&client, owner, &owner_name, name, pairs::parse(&pairs)?).await
         }
     }
 }
 
-async fn override_device(client: &Client, owner: Owner, owner_name: &str, name: String, pairs: Map) -> Result<()> {
-    if owner == Owner::Profile {
+async fn override_device(
+    client: &Client,
+    owner: DeviceParent,
+    owner_name: &str,
+    name: String,
+    pairs: Map,
+) -> Result<()> {
+    if owner == DeviceParent::Profile {
         bail!("only instances can override devices from profiles");
     }
     let inherited =
@@ -160,29 +168,31 @@ async fn override_device(client: &Client, owner: Owner, owner_name: &str, name: 
     .await
 }
 
-async fn read(client: &Client, owner: Owner, owner_name: &str) -> Result<Devices> {
+async fn read(client: &Client, owner: DeviceParent, owner_name: &str) -> Result<Devices> {
     Ok(match owner {
-        Owner::Instance => {
+        DeviceParent::Instance => {
             client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?.value.devices
         }
-        Owner::Profile => client.object::<Profile>(owner_name).await?.value.devices,
+        DeviceParent::Profile => client.object::<Profile>(owner_name).await?.value.devices,
     })
 }
 
 /// Changes the devices of an instance or profile.
 pub(super) async fn change(
     client: &Client,
-    owner: Owner,
+    owner: DeviceParent,
     owner_name: &str,
     change: impl Clone + FnOnce(&mut Devices) -> Result<()>,
 ) -> Result<()> {
-    retried(async || match owner {
-        Owner::Instance => {
+    retry_on_conflict(async || match owner {
+        DeviceParent::Instance => {
             let mut current = client.instance(owner_name).await.map_err(state::name_if_not_found(owner_name))?;
             change.clone()(&mut current.value.devices)?;
-            Ok(client.replace_instance(owner_name, &put_instance::put(current.value), current.etag.as_deref()).await?)
+            Ok(client
+                .replace_instance(owner_name, &put_instance::writable_fields(current.value), current.etag.as_deref())
+                .await?)
         }
-        Owner::Profile => {
+        DeviceParent::Profile => {
             let current = client.object::<Profile>(owner_name).await?;
             let Profile { description, config, mut devices, .. } = current.value;
             change.clone()(&mut devices)?;

@@ -17,7 +17,7 @@ use crate::output::{self, Format, Output};
 use crate::table::Table;
 
 /// Timeout of the request. It includes the 5 seconds that the answering member waits for the other members.
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
@@ -33,27 +33,30 @@ pub(crate) struct Doctor {
 
 pub(crate) async fn doctor(context: &Context, args: Doctor) -> Result<u8> {
     let file = args.bundle.as_deref().map(archive::output_path).transpose()?;
-    let client = context.client()?.in_project(None).at(args.target.as_deref());
-    let found = match tokio::time::timeout(DEADLINE, fetch_report(&client, file.is_some())).await {
-        Ok(Ok(found)) => found,
-        Err(_) => unreachable_report(&client, &format!("no response within {} s", DEADLINE.as_secs()), None),
+    let client = context.client()?.in_project(None).with_target(args.target.as_deref());
+    let bundle = match tokio::time::timeout(REQUEST_TIMEOUT, fetch_report(&client, file.is_some())).await {
+        Ok(Ok(bundle)) => bundle,
+        Err(_) => unreachable_report(&client, &format!("no response within {} s", REQUEST_TIMEOUT.as_secs()), None),
         Ok(Err(error @ (Error::Connect { .. } | Error::Transport { .. }))) => {
-            let hint = if matches!(error, Error::Connect { .. }) { error.next_step() } else { None };
+            let hint = if matches!(error, Error::Connect { .. }) { error.hint() } else { None };
             unreachable_report(&client, &anyhow::Error::new(error).root_cause().to_string(), hint)
         }
         Ok(Err(error)) => return Err(error.into()),
     };
     // Write the archive first: printing fails if the reader of the report closes its pipe.
     if let Some(file) = &file {
-        archive::write(file, &found)?;
+        archive::write(file, &bundle)?;
     }
-    print(args.output, &found.checkup, &found.checkup.findings, || found.checkup.text())?;
+    print_findings(args.output, &bundle.checkup, &bundle.checkup.findings, || bundle.checkup.text())?;
     if let Some(file) = file
         && !context.is_quiet()
     {
-        output::note(format!("Wrote {}. It has names and addresses: read it before you send it.", file.display()));
+        output::eprint_line(format!(
+            "Wrote {}. It has names and addresses: read it before you send it.",
+            file.display()
+        ));
     }
-    Ok(u8::from(!found.checkup.healthy))
+    Ok(u8::from(!bundle.checkup.healthy))
 }
 
 async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error> {
@@ -64,15 +67,15 @@ async fn fetch_report(client: &Client, with_files: bool) -> Result<Bundle, Error
 }
 
 fn unreachable_report(client: &Client, why: &str, hint: Option<String>) -> Bundle {
-    let what = format!("the agent at {} does not answer: {why}", client.endpoint());
+    let problem = format!("the agent at {} does not answer: {why}", client.endpoint());
     let steps = "on its host, run `systemctl status basaltd`, `journalctl -u basaltd -n 50` and `basaltd --doctor`";
     let remedy = hint.map_or_else(|| steps.to_owned(), |hint| format!("{steps}. Hint: {hint}"));
-    let checkup = Checkup { findings: vec![Finding::new(ERROR, "agent", what, remedy)], ..Checkup::default() };
+    let checkup = Checkup { findings: vec![Finding::new(ERROR, "agent", problem, remedy)], ..Checkup::default() };
     Bundle { checkup, ..Bundle::default() }
 }
 
 /// Prints a whole `result` for programs, its findings as rows, or its `report` for people.
-pub(super) fn print(
+pub(super) fn print_findings(
     output: Output,
     result: &impl Serialize,
     findings: &[Finding],
@@ -80,11 +83,11 @@ pub(super) fn print(
 ) -> Result<()> {
     match output.format {
         Format::Json => output::print(&(serde_json::to_string(result)? + "\n")),
-        Format::Yaml => output::print(&output::yaml(result)?),
-        Format::Csv | Format::Compact | Format::BareCompact | Format::HeadedCsv => output.list(findings, || {
+        Format::Yaml => output::print(&output::to_yaml(result)?),
+        Format::Csv | Format::Compact | Format::BareCompact | Format::HeadedCsv => output.print_list(findings, || {
             let mut table = Table::new(["SEVERITY", "COMPONENT", "LOCATION", "FINDING", "REMEDY"]);
             for f in findings {
-                table.row([&f.severity, &f.station, &f.location, &f.what, &f.remedy]);
+                table.add_row([&f.severity, &f.station, &f.location, &f.what, &f.remedy]);
             }
             table
         }),

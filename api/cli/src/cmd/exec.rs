@@ -13,10 +13,10 @@ use crate::cmd::state;
 use crate::context::Context;
 use crate::number::number;
 use crate::pairs;
-use crate::terminal::{self, Raw};
+use crate::terminal::{self, ModeGuard};
 
 /// Starts a login shell: bash if the guest has it, else sh.
-const SHELL: &str = "cd; if command -v bash >/dev/null 2>&1; then exec bash -l; else exec sh -l; fi";
+const LOGIN_SHELL_SCRIPT: &str = "cd; if command -v bash >/dev/null 2>&1; then exec bash -l; else exec sh -l; fi";
 
 /// Whether the program gets a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -73,12 +73,12 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         (Mode::NonInteractive, ..) | (_, _, true) => false,
         (Mode::Auto, false, false) => terminal::is_interactive() && !args.disable_stdin,
     };
-    let mut environment = pairs::plain(&args.env)?;
+    let mut environment = pairs::parse_verbatim(&args.env)?;
     if interactive && let Some(term) = &context.term {
         environment.entry("TERM".to_owned()).or_insert_with(|| term.clone());
     }
     let (width, height) = if interactive { terminal::size() } else { (0, 0) };
-    let wanted = instance::Exec {
+    let request = instance::Exec {
         command: args.command,
         wait_for_websocket: true,
         interactive,
@@ -90,12 +90,12 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         cwd: args.cwd.unwrap_or_default(),
         ..instance::Exec::default()
     };
-    let session = context.client()?.exec(&args.name, &wanted).await.map_err(state::name_if_not_found(&args.name))?;
+    let session = context.client()?.exec(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
     attach(session, interactive, args.disable_stdin).await
 }
 
 pub(crate) async fn shell(context: &Context, args: Shell) -> Result<u8> {
-    let command = ["sh", "-c", SHELL].map(str::to_owned).to_vec();
+    let command = ["sh", "-c", LOGIN_SHELL_SCRIPT].map(str::to_owned).to_vec();
     let env = vec!["HOME=/root".to_owned()];
     let exec = Exec {
         name: args.name,
@@ -116,9 +116,9 @@ async fn attach(session: Session, interactive: bool, no_input: bool) -> Result<u
     let (sender, control) = mpsc::channel(16);
     let out = tokio::io::stdout();
     let err = tokio::io::stderr();
-    let raw = (interactive && io::stdin().is_terminal()).then(Raw::enter).transpose()?;
-    let follow = async {
-        if interactive { terminal::follow_size(sender).await } else { terminal::follow_signals(sender).await }
+    let raw_mode = (interactive && io::stdin().is_terminal()).then(ModeGuard::enter_raw_mode).transpose()?;
+    let forward_controls = async {
+        if interactive { terminal::forward_size_changes(sender).await } else { terminal::forward_signals(sender).await }
     };
     let run = async {
         if no_input {
@@ -129,9 +129,9 @@ async fn attach(session: Session, interactive: bool, no_input: bool) -> Result<u
     };
     let ended = tokio::select! {
         ended = Box::pin(run) => ended?,
-        stopped = follow => { stopped?; unreachable!("it returns only on error") }
+        stopped = forward_controls => { stopped?; unreachable!("it returns only on error") }
     };
-    drop(raw);
+    drop(raw_mode);
     let code = basalt_client::exit_code(&ended)?;
     Ok(u8::try_from(code).unwrap_or(u8::MAX))
 }

@@ -4,7 +4,7 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use basalt_client::{Client, Path};
-use basalt_types::backup::{EXPORTING, Post};
+use basalt_types::backup::{EXPORT_DESCRIPTION, Post};
 use basalt_types::backup_file::AttachedVolume;
 use basalt_types::operation::Operation;
 use clap::Args;
@@ -32,12 +32,12 @@ pub(crate) struct Export {
     #[arg(long, conflicts_with = "without_volumes")]
     with_volumes: bool,
     #[command(flatten)]
-    format: Format,
+    format: FormatArgs,
 }
 
 // Options of the file. A doc comment here would replace the description of the command.
 #[derive(Debug, Args)]
-pub(crate) struct Format {
+pub(crate) struct FormatArgs {
     /// Use the native format of the pool's file system, if available
     #[arg(long)]
     optimized_storage: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Format {
     compression: Option<String>,
 }
 
-impl Format {
+impl FormatArgs {
     /// The request for a backup of that format, with all snapshots.
     pub(crate) fn request(self) -> Post {
         Post {
@@ -62,75 +62,76 @@ pub(crate) async fn export(context: &Context, args: Export) -> Result<()> {
     if args.with_volumes && args.file.as_deref() == Some(FilePath::new(STDIO)) {
         bail!("--with-volumes writes several files: specify a directory instead of standard output");
     }
-    let wanted = Post {
+    let request = Post {
         instance_only: args.instance_only,
         with_volumes: args.with_volumes,
         without_volumes: args.without_volumes,
         ..args.format.request()
     };
-    let of = Path::of("instances").segment(&args.instance);
-    save(context, &client, of, args.instance.as_str(), args.file.as_deref(), wanted).await
+    let source_path = Path::of("instances").segment(&args.instance);
+    back_up_and_download(context, &client, source_path, args.instance.as_str(), args.file.as_deref(), request).await
 }
 
 /// Returns the expiry time of a temporary backup, so that the server deletes it if this client is interrupted.
-pub(crate) fn expiry() -> Result<String> {
+pub(crate) fn temporary_backup_expiry() -> Result<String> {
     let tomorrow = OffsetDateTime::now_utc() + Duration::DAY;
     tomorrow.format(&Rfc3339).context("the clock of this host is wrong")
 }
 
-/// Creates a temporary backup of the instance or volume at the API path `of`, and downloads it to `file`.
-pub(crate) async fn save(
+/// Creates a temporary backup of the instance or volume at the API path `source_path`, and downloads it to `file`.
+pub(crate) async fn back_up_and_download(
     context: &Context,
     client: &Client,
-    of: Path,
+    source_path: Path,
     name: &str,
     file: Option<&FilePath>,
-    mut wanted: Post,
+    mut request: Post,
 ) -> Result<()> {
     if let Some(file) = file.filter(|file| !file.is_dir() && file.symlink_metadata().is_ok()) {
         bail!("{} exists already: remove it, or choose another name", file.display());
     }
-    wanted.expires_at = Some(expiry()?);
-    let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
-    let creation = context.follow(client, &started, &format!("Backing up {name}")).await?;
+    request.expires_at = Some(temporary_backup_expiry()?);
+    let started = client.create_backup(source_path.clone(), &request).await.with_context(|| name.to_owned())?;
+    let creation = context.wait_for(client, &started, &format!("Backing up {name}")).await?;
     let backup = &Client::backup_name(&creation)?;
     let mut volumes = Vec::new();
     let saved = async {
-        if wanted.with_volumes {
+        if request.with_volumes {
             download_volumes(client, name, &creation, file, &mut volumes).await?;
         }
-        let own = of.clone().with_some("without-volumes", wanted.with_volumes.then_some("true"));
-        download(client, own, backup, file, "").await
+        let download_path =
+            source_path.clone().with_optional_query("without-volumes", request.with_volumes.then_some("true"));
+        download(client, download_path, backup, file, "").await
     };
     let saved = match Box::pin(saved).await {
         Err(error) => {
-            Err(server_reason(client, &creation).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
+            Err(find_server_error(client, &creation).await.map_or(error, |why| anyhow!("cannot export {name}: {why}")))
         }
         saved => saved,
     };
     for (volume, file) in volumes {
         if saved.is_ok() {
-            context.say(format!("Exported {volume} to {}", file.display()))?;
+            context.report(format!("Exported {volume} to {}", file.display()))?;
         } else if let Err(error) = std::fs::remove_file(&file) {
             context.warn(&format!("cannot remove {} of the incomplete export: {error}", file.display()));
         }
     }
     let deleted = async {
-        let deletion = client.delete_backup(of, backup).await?;
-        context.follow(client, &deletion, "Cleaning up").await
+        let deletion = client.delete_backup(source_path, backup).await?;
+        context.wait_for(client, &deletion, "Cleaning up").await
     };
     let deleted = deleted.await;
     let saved = saved?;
     deleted.with_context(|| format!("the file is complete, but the server keeps backup {backup} until tomorrow"))?;
     match saved {
-        Some(file) => context.say(format!("Exported {name} to {}", file.display())),
+        Some(file) => context.report(format!("Exported {name} to {}", file.display())),
         None => Ok(()),
     }
 }
 
 /// Returns the server's error for a failed download of a backup or its volumes. `creation` is the operation that
 /// created the backup.
-async fn server_reason(client: &Client, creation: &Operation) -> Option<String> {
+async fn find_server_error(client: &Client, creation: &Operation) -> Option<String> {
     let volumes = creation.metadata.as_ref().and_then(|metadata| metadata.get("volumes")?.as_array());
     let is_of_volume = |operation: &Operation| {
         let name = Client::backup_name(operation).unwrap_or_default();
@@ -138,9 +139,11 @@ async fn server_reason(client: &Client, creation: &Operation) -> Option<String> 
     };
     // An earlier backup may have had the same name.
     let time = |operation: &Operation| OffsetDateTime::parse(&operation.created_at, &Rfc3339).ok();
-    let is_own = |operation: &Operation| operation.resources == creation.resources && time(operation) >= time(creation);
+    let is_of_backup =
+        |operation: &Operation| operation.resources == creation.resources && time(operation) >= time(creation);
     let mut all = client.operations(false).await.ok()?.into_iter();
-    let failed = all.find(|found| found.description == EXPORTING && (is_own(found) || is_of_volume(found)));
+    let failed =
+        all.find(|found| found.description == EXPORT_DESCRIPTION && (is_of_backup(found) || is_of_volume(found)));
     failed.map(|found| found.err)
 }
 
@@ -159,12 +162,12 @@ async fn download_volumes(
     let own_file = file.filter(|file| !file.is_dir()).unwrap_or(FilePath::new(instance));
     // Other members may have volumes of the same names.
     let location = client.instance_full(instance).await?.instance.location;
-    let client = client.at(Some(location.as_str()).filter(|member| *member != "none"));
+    let client = client.with_target(Some(location.as_str()).filter(|member| *member != "none"));
     for volume in volumes {
         let prefix = volume_prefix(own_file, &volume);
         let AttachedVolume { id, pool, name, .. } = volume;
-        let of = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
-        let file = download(&client, of, &id, directory, &prefix).await?;
+        let source_path = Path::of("storage-pools").segment(&pool).segment("volumes").segment("custom").segment(&name);
+        let file = download(&client, source_path, &id, directory, &prefix).await?;
         saved.extend(file.map(|file| (format!("{pool}/{name}"), file)));
     }
     Ok(())
@@ -183,22 +186,22 @@ pub(super) fn volume_prefix(instance: &FilePath, volume: &AttachedVolume) -> Str
 /// that the server proposes.
 async fn download(
     client: &Client,
-    of: Path,
+    source_path: Path,
     backup: &str,
     file: Option<&FilePath>,
     prefix: &str,
 ) -> Result<Option<PathBuf>> {
-    let place = |proposed: &str| match file {
+    let choose_file = |proposed: &str| match file {
         Some(directory) if directory.is_dir() => directory.join(format!("{prefix}{proposed}")),
         Some(file) => file.to_owned(),
         None => format!("{prefix}{proposed}").into(),
     };
-    let (bar, on_progress) = progress::transfer("Exporting");
+    let (bar, on_progress) = progress::transfer_bar("Exporting");
     let save = async {
         if file == Some(FilePath::new(STDIO)) {
-            client.stream_backup(of, backup, tokio::io::stdout(), on_progress).await.map(|()| None)
+            client.stream_backup(source_path, backup, tokio::io::stdout(), on_progress).await.map(|()| None)
         } else {
-            client.download_backup(of, backup, place, on_progress).await.map(Some)
+            client.download_backup(source_path, backup, choose_file, on_progress).await.map(Some)
         }
     };
     // Dropping the download removes its partial file.

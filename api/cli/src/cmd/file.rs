@@ -31,9 +31,9 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        directories: Directories,
+        directories: DirectoryArgs,
         #[command(flatten)]
-        set: Set,
+        set: AttributeArgs,
     },
     /// Copy files from instances; the target `-` is standard output
     Pull {
@@ -41,43 +41,43 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        directories: Directories,
+        directories: DirectoryArgs,
         #[command(flatten)]
-        dereference: Dereference,
+        dereference: DereferenceArgs,
         #[command(flatten)]
-        from: FromSnapshot,
+        from: SnapshotArgs,
     },
     /// Edit a file in an instance, or replace its contents with standard input
     Edit {
         #[arg(value_name = "INSTANCE/PATH")]
-        file: Place,
+        file: RemotePath,
     },
     /// Delete files and empty directories
     #[command(visible_alias = "rm")]
     Delete {
         #[arg(value_name = "INSTANCE/PATH", required = true)]
-        files: Vec<Place>,
+        files: Vec<RemotePath>,
     },
     /// Create an empty file, a directory or a symbolic link
     Create {
         #[arg(value_name = "INSTANCE/PATH")]
-        file: Place,
+        file: RemotePath,
         #[command(flatten)]
-        new: New,
+        new: CreateArgs,
     },
     /// List a directory in an instance
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "INSTANCE/PATH")]
-        directory: Place,
+        directory: RemotePath,
         #[command(flatten)]
-        from: FromSnapshot,
+        from: SnapshotArgs,
     },
 }
 
 // Options of `push` and `pull`. A doc comment here would replace the description of the command.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Directories {
+pub(crate) struct DirectoryArgs {
     /// Copy directories recursively
     #[arg(short, long)]
     recursive: bool,
@@ -88,38 +88,38 @@ pub(crate) struct Directories {
 
 // Option of `pull`.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Dereference {
+pub(crate) struct DereferenceArgs {
     /// Copy a named symbolic link itself, not the file that it leads to. Links within directories always stay links
     #[arg(short = 'P', long)]
     no_dereference: bool,
 }
 
-impl From<Dereference> for Links {
-    fn from(option: Dereference) -> Self {
+impl From<DereferenceArgs> for Links {
+    fn from(option: DereferenceArgs) -> Self {
         if option.no_dereference { Links::Keep } else { Links::Follow }
     }
 }
 
 // Option of `pull` and `list`.
 #[derive(Debug, Args)]
-pub(crate) struct FromSnapshot {
+pub(crate) struct SnapshotArgs {
     /// Read from this snapshot
     #[arg(id = "from_snapshot", long = "snapshot", value_name = "NAME")]
     snapshot: Option<String>,
 }
 
-impl FromSnapshot {
-    pub(crate) fn select(&self, place: Place) -> Place {
+impl SnapshotArgs {
+    pub(crate) fn apply_to(&self, remote_path: RemotePath) -> RemotePath {
         match self.snapshot.clone() {
-            Some(name) => Place { tree: Tree::Snapshot { of: Box::new(place.tree), name }, ..place },
-            None => place,
+            Some(name) => RemotePath { tree: Tree::Snapshot { of: Box::new(remote_path.tree), name }, ..remote_path },
+            None => remote_path,
         }
     }
 }
 
 // What `create` makes.
 #[derive(Debug, Args)]
-pub(crate) struct New {
+pub(crate) struct CreateArgs {
     /// Target of a symbolic link
     #[arg(required_if_eq("kind", "symlink"))]
     target: Option<String>,
@@ -130,7 +130,7 @@ pub(crate) struct New {
     #[arg(short = 'p', long)]
     create_dirs: bool,
     #[command(flatten)]
-    set: Set,
+    set: AttributeArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -143,13 +143,13 @@ pub(crate) enum Kind {
 
 /// `INSTANCE/PATH`, or `VOLUME/PATH` in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RemotePath {
     pub(crate) tree: Tree,
     /// Absolute path within `tree`.
     pub(crate) path: String,
 }
 
-impl std::str::FromStr for Place {
+impl std::str::FromStr for RemotePath {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -162,7 +162,7 @@ impl std::str::FromStr for Place {
     }
 }
 
-impl Place {
+impl RemotePath {
     /// `VOLUME/PATH` in a pool. A volume alone is its top directory.
     pub(crate) fn in_pool(pool: &str, text: &str) -> Self {
         let (name, path) = text.split_once('/').unwrap_or((text, ""));
@@ -173,21 +173,21 @@ impl Place {
     /// Reads a file that the user has named. If it does not exist, the path is tried as `SNAPSHOT/PATH`.
     async fn open(self, client: &Client, links: Links) -> Result<(Self, RemoteFile)> {
         let spinner = matches!(self.tree, Tree::Backup { .. }).then(|| progress::spinner("Indexing the backup"));
-        let found = client.read_file(&self.tree, &self.path, links).await;
+        let remote_file = client.read_file(&self.tree, &self.path, links).await;
         if let Some(spinner) = spinner {
             spinner.finish_and_clear();
         }
         let is_live = matches!(self.tree, Tree::Instance(_) | Tree::Volume { .. });
-        if is_live && found.as_ref().is_err_and(|error| error.is_not_found()) {
+        if is_live && remote_file.as_ref().is_err_and(|error| error.is_not_found()) {
             let path = self.path.trim_start_matches('/');
             let (name, path) = path.split_once('/').unwrap_or((path, ""));
             let tree = Tree::Snapshot { of: Box::new(self.tree.clone()), name: name.to_owned() };
             let path = format!("/{path}");
-            if let Ok(found) = client.read_file(&tree, &path, links).await {
-                return Ok((Self { tree, path }, found));
+            if let Ok(remote_file) = client.read_file(&tree, &path, links).await {
+                return Ok((Self { tree, path }, remote_file));
             }
         }
-        Ok((self, found?))
+        Ok((self, remote_file?))
     }
 
     /// The file `name` in this directory.
@@ -196,7 +196,7 @@ impl Place {
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for RemotePath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let path = &file_name::display(&self.path);
         match &self.tree {
@@ -211,7 +211,7 @@ impl std::fmt::Display for Place {
 
 /// Options for owner and permissions.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Set {
+pub(crate) struct AttributeArgs {
     /// Permissions in octal
     #[arg(long, value_parser = octal)]
     mode: Option<u32>,
@@ -223,8 +223,8 @@ pub(crate) struct Set {
     gid: Option<u32>,
 }
 
-impl From<Set> for Attributes {
-    fn from(set: Set) -> Self {
+impl From<AttributeArgs> for Attributes {
+    fn from(set: AttributeArgs) -> Self {
         Self { mode: set.mode, uid: set.uid, gid: set.gid }
     }
 }
@@ -235,76 +235,76 @@ fn octal(text: &str) -> Result<u32, String> {
 }
 
 pub(crate) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
-    let read = |text: &String| text.parse::<Place>().map_err(anyhow::Error::msg);
+    let parse_path = |text: &String| text.parse::<RemotePath>().map_err(anyhow::Error::msg);
     match command {
         Command::Push { mut paths, directories, set } => {
-            let target = read(&paths.pop().unwrap_or_default())?;
+            let target = parse_path(&paths.pop().unwrap_or_default())?;
             Box::pin(push(context, client, &paths, target, directories, set)).await
         }
         Command::Pull { mut paths, directories, dereference, from } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| Ok(from.select(read(path)?))).collect::<Result<_>>()?;
+            let sources = paths.iter().map(|path| Ok(from.apply_to(parse_path(path)?))).collect::<Result<_>>()?;
             Box::pin(pull(context, client, sources, &target, directories, dereference.into())).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
         Command::Delete { files } => {
             for file in files {
                 client.delete_file(&file.tree, &file.path).await?;
-                context.say(format!("Deleted {file}"))?;
+                context.report(format!("Deleted {file}"))?;
             }
             Ok(())
         }
         Command::Create { file, new } => create(context, client, &file, new).await,
-        Command::List { directory, from } => list(client, from.select(directory)).await,
+        Command::List { directory, from } => list(client, from.apply_to(directory)).await,
     }
 }
 
 /// Prints the names in a directory.
-pub(crate) async fn list(client: &Client, directory: Place) -> Result<()> {
-    let (directory, found) = directory.open(client, Links::Follow).await?;
-    match found.content {
-        Content::Directory(names) => names.iter().try_for_each(|name| output::line(file_name::display(name))),
+pub(crate) async fn list(client: &Client, directory: RemotePath) -> Result<()> {
+    let (directory, remote_file) = directory.open(client, Links::Follow).await?;
+    match remote_file.content {
+        Content::Directory(names) => names.iter().try_for_each(|name| output::print_line(file_name::display(name))),
         Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
     }
 }
 
-async fn create(context: &Context, client: &Client, file: &Place, new: New) -> Result<()> {
-    if new.kind != Kind::Symlink && new.target.is_some() {
+async fn create(context: &Context, client: &Client, file: &RemotePath, args: CreateArgs) -> Result<()> {
+    if args.kind != Kind::Symlink && args.target.is_some() {
         bail!("only a symbolic link has a target: use --type symlink");
     }
-    let source = match new.kind {
+    let source = match args.kind {
         Kind::File => Source::Bytes(Vec::new()),
         Kind::Directory => Source::Directory,
-        Kind::Symlink => Source::Symlink(new.target.unwrap_or_default().into()),
+        Kind::Symlink => Source::Symlink(args.target.unwrap_or_default().into()),
     };
-    if new.create_dirs {
+    if args.create_dirs {
         push::make_directories(client, &file.tree, push::parent(&file.path)).await?;
     }
-    if new.kind == Kind::File && client.read_file(&file.tree, &file.path, Links::Keep).await.is_ok() {
+    if args.kind == Kind::File && client.read_file(&file.tree, &file.path, Links::Keep).await.is_ok() {
         bail!("{file} already exists: use `push` or `edit` to change it");
     }
-    write(client, file, new.set.into(), source).await?;
-    context.say(format!("Created {file}"))
+    write(client, file, args.set.into(), source).await?;
+    context.report(format!("Created {file}"))
 }
 
 /// Writes a file without a progress bar.
-async fn write(client: &Client, file: &Place, attributes: Attributes, source: Source) -> Result<()> {
-    let new = NewFile { attributes, source };
-    Ok(client.write_file(&file.tree, &file.path, new, Box::new(|_, _| {})).await?)
+async fn write(client: &Client, file: &RemotePath, attributes: Attributes, source: Source) -> Result<()> {
+    let new_file = NewFile { attributes, source };
+    Ok(client.write_file(&file.tree, &file.path, new_file, Box::new(|_, _| {})).await?)
 }
 
-async fn edit_file(context: &Context, client: &Client, file: &Place) -> Result<()> {
+async fn edit_file(context: &Context, client: &Client, file: &RemotePath) -> Result<()> {
     if !io::stdin().is_terminal() {
         let input = Source::Reader(Box::new(tokio::io::stdin()));
         return write(client, file, Attributes::default(), input).await;
     }
-    let found = client.read_file(&file.tree, &file.path, Links::Follow).await?;
-    let Content::File(content) = found.content else { bail!("{file} is not a regular file") };
+    let remote_file = client.read_file(&file.tree, &file.path, Links::Follow).await?;
+    let Content::File(content) = remote_file.content else { bail!("{file} is not a regular file") };
     let mut before = Vec::new();
     content.write_to(&mut before, Box::new(|_, _| {})).await.context("cannot read the file")?;
-    let after = edit::bytes(&before, context.editor.as_deref())?;
+    let after = edit::edit_bytes(&before, context.editor.as_deref())?;
     if after == before {
-        return context.say(format!("{file} was not changed"));
+        return context.report(format!("{file} was not changed"));
     }
     // Without attributes, the file keeps its own.
     write(client, file, Attributes::default(), Source::Bytes(after)).await
@@ -316,14 +316,14 @@ mod tests {
 
     #[test]
     fn paths_in_guests_have_two_parts() {
-        let hosts: Place = "c1/etc/hosts".parse().unwrap();
+        let hosts: RemotePath = "c1/etc/hosts".parse().unwrap();
         assert_eq!((&hosts.tree, hosts.path.as_str()), (&Tree::Instance("c1".into()), "/etc/hosts"));
         assert_eq!(hosts.join("x").to_string(), "c1/etc/hosts/x");
-        assert_eq!("c1/".parse::<Place>().unwrap().join("x").path, "/x");
+        assert_eq!("c1/".parse::<RemotePath>().unwrap().join("x").path, "/x");
         for bad in ["c1", "/etc", ""] {
-            assert!(bad.parse::<Place>().is_err(), "{bad}");
+            assert!(bad.parse::<RemotePath>().is_err(), "{bad}");
         }
-        let top = Place::in_pool("default", "data");
+        let top = RemotePath::in_pool("default", "data");
         assert_eq!((top.to_string(), top.join("x").to_string()), ("data/".to_owned(), "data/x".to_owned()));
         assert_eq!(octal("0640"), Ok(0o640));
         assert!(octal("9").is_err() && octal("17777").is_err());

@@ -14,40 +14,40 @@ const BUFFER_SIZE: usize = 1 << 20;
 
 /// Which end of a move is a Basalt server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum MoveDirection {
     /// Both are Basalt, or neither is.
     Direct,
     ToBasalt,
     FromBasalt,
 }
 
-impl Route {
-    pub(crate) async fn between(from: &Client, to: &Client) -> Result<Route> {
+impl MoveDirection {
+    pub(crate) async fn detect(from: &Client, to: &Client) -> Result<MoveDirection> {
         let is_from_basalt = has_extension(from, "backup_import_volumes").await?;
         let is_to_basalt = has_extension(to, "backup_import_volumes").await?;
         if is_from_basalt == is_to_basalt {
-            return Ok(Route::Direct);
+            return Ok(MoveDirection::Direct);
         }
         if is_from_basalt {
-            return Ok(Route::FromBasalt);
+            return Ok(MoveDirection::FromBasalt);
         }
         if !has_extension(to, "backup_import_move").await? {
             bail!("the target cannot check that a move is complete: upgrade it, or copy and then delete the original");
         }
-        Ok(Route::ToBasalt)
+        Ok(MoveDirection::ToBasalt)
     }
 }
 
 async fn has_extension(client: &Client, extension: &str) -> Result<bool> {
-    Ok(client.at(None).server().await?.value.api_extensions.iter().any(|name| name == extension))
+    Ok(client.with_target(None).server().await?.value.api_extensions.iter().any(|name| name == extension))
 }
 
 /// The transfer of an instance or volume to another server.
 pub(crate) struct FileTransfer<'a> {
-    pub(crate) from: &'a Client,
+    pub(crate) source_client: &'a Client,
     pub(crate) source: Path,
-    pub(crate) to: &'a Client,
-    pub(crate) collection: Path,
+    pub(crate) target_client: &'a Client,
+    pub(crate) target_collection: Path,
     pub(crate) name: &'a str,
     /// The target pool of an instance. For a volume, the pool is part of `collection`.
     pub(crate) pool: Option<&'a str>,
@@ -57,26 +57,34 @@ pub(crate) struct FileTransfer<'a> {
 impl FileTransfer<'_> {
     /// Exports the source and imports it at the same time. The file is not stored on this host.
     pub(crate) async fn run(self, context: &Context) -> Result<()> {
-        let FileTransfer { from, source, to, collection, name, pool, without_snapshots } = self;
-        let wanted = Post {
+        let FileTransfer {
+            source_client: from,
+            source,
+            target_client: to,
+            target_collection: collection,
+            name,
+            pool,
+            without_snapshots,
+        } = self;
+        let request = Post {
             instance_only: without_snapshots,
             without_volumes: true,
             compression_algorithm: "gzip".to_owned(),
-            expires_at: Some(export::expiry()?),
+            expires_at: Some(export::temporary_backup_expiry()?),
             ..Post::default()
         };
-        let started = from.create_backup(source.clone(), &wanted).await?;
-        let creation = context.follow(from, &started, &format!("Backing up {name}")).await?;
+        let started = from.create_backup(source.clone(), &request).await?;
+        let creation = context.wait_for(from, &started, &format!("Backing up {name}")).await?;
         let backup = Client::backup_name(&creation)?;
         let (writer, reader) = tokio::io::duplex(BUFFER_SIZE);
-        let (bar, on_progress) = progress::transfer("Moving");
+        let (bar, on_progress) = progress::transfer_bar("Moving");
         let download = Box::pin(from.stream_backup(source.clone(), &backup, writer, on_progress));
         let file = Source::Reader(Box::new(reader));
         let upload = Box::pin(to.upload_backup(collection, file, Some(name), pool, Box::new(|_, _| ())));
         let (downloaded, uploaded) = tokio::join!(download, upload);
         bar.finish_and_clear();
         let imported = match (downloaded, uploaded) {
-            (Ok(()), Ok(operation)) => context.follow(to, &operation, "Importing").await.map(drop),
+            (Ok(()), Ok(operation)) => context.wait_for(to, &operation, "Importing").await.map(drop),
             // The download cannot write once the upload is refused.
             (Ok(()) | Err(Error::Io { .. }), Err(error)) => Err(error.into()),
             (Err(Error::Io { .. }), Ok(operation)) if operation.is_final() && !operation.succeeded() => {

@@ -48,7 +48,7 @@ struct Point {
 }
 
 pub(crate) async fn history(context: &Context, args: History) -> Result<()> {
-    let client = context.client()?.at(args.target.as_deref());
+    let client = context.client()?.with_target(args.target.as_deref());
     let name = args.name.unwrap_or_default();
     let history = match (&args.member, &args.pool) {
         (Some(member), _) => client.history("cluster/members", member, &args.range).await?,
@@ -57,17 +57,17 @@ pub(crate) async fn history(context: &Context, args: History) -> Result<()> {
             client.history("instances", &name, &args.range).await.map_err(state::name_if_not_found(&name))?
         }
     };
-    let points = points(&history);
-    let plain = matches!(args.output.format, Format::Csv | Format::HeadedCsv);
-    args.output.list(&points, || table(&points, plain))
+    let points = to_points(&history);
+    let is_raw = matches!(args.output.format, Format::Csv | Format::HeadedCsv);
+    args.output.print_list(&points, || table(&points, is_raw))
 }
 
-fn points(history: &basalt_types::history::History) -> Vec<Point> {
+fn to_points(history: &basalt_types::history::History) -> Vec<Point> {
     let basalt_types::history::History { start, step, cpu, cpu_peak, memory, disk, read, written, received, sent } =
         history;
-    let point = |at: usize| {
-        let values = [cpu, cpu_peak, memory, disk, read, written, received, sent].map(|all| *all.get(at)?);
-        let seconds = i64::try_from(start.checked_add(step.checked_mul(at as u64)?)?).ok()?;
+    let point = |index: usize| {
+        let values = [cpu, cpu_peak, memory, disk, read, written, received, sent].map(|all| *all.get(index)?);
+        let seconds = i64::try_from(start.checked_add(step.checked_mul(index as u64)?)?).ok()?;
         let time = OffsetDateTime::from_unix_timestamp(seconds).ok()?.format(&Rfc3339).ok()?;
         let [cpu, cpu_peak, memory, disk, read, written, received, sent] = values;
         let point = Point { time, cpu, cpu_peak, memory, disk, read, written, received, sent };
@@ -76,15 +76,15 @@ fn points(history: &basalt_types::history::History) -> Vec<Point> {
     (0..cpu.len()).filter_map(point).collect()
 }
 
-/// With `plain`, bytes have no units.
-fn table(points: &[Point], plain: bool) -> Table {
+/// With `is_raw`, bytes have no units.
+fn table(points: &[Point], is_raw: bool) -> Table {
     let mut table =
         Table::new(["TIME", "CPU %", "PEAK %", "MEMORY", "DISK", "READ/S", "WRITTEN/S", "RECEIVED/S", "SENT/S"]);
-    let bytes = |value: f32| if plain { format!("{value:.0}") } else { output::bytes(value as u64) };
+    let bytes = |value: f32| if is_raw { format!("{value:.0}") } else { output::format_bytes(value as u64) };
     for Point { time, cpu, cpu_peak, memory, disk, read, written, received, sent } in points {
         let shares = [cpu, cpu_peak].map(|cpus| cpus.map(|cpus| format!("{:.1}", cpus * 100.0)));
         let sizes = [memory, disk, read, written, received, sent].map(|value| value.map(bytes));
-        table.row([Some(time.clone())].into_iter().chain(shares).chain(sizes).map(Option::unwrap_or_default));
+        table.add_row([Some(time.clone())].into_iter().chain(shares).chain(sizes).map(Option::unwrap_or_default));
     }
     table
 }
@@ -97,7 +97,8 @@ mod tests {
     fn gaps_are_left_out() {
         let cpu = vec![None, Some(0.25), None];
         let memory = vec![None, Some(2048.0), None];
-        let points = points(&basalt_types::history::History { start: 60, step: 10, cpu, memory, ..Default::default() });
-        assert_eq!(table(&points, true).csv(), "1970-01-01T00:01:10Z,25.0,,2048,,,,,\n");
+        let points =
+            to_points(&basalt_types::history::History { start: 60, step: 10, cpu, memory, ..Default::default() });
+        assert_eq!(table(&points, true).render_csv(), "1970-01-01T00:01:10Z,25.0,,2048,,,,,\n");
     }
 }

@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::retry::retried;
+use crate::retry::retry_on_conflict;
 use crate::table::Table;
 use crate::{pairs, progress};
 
@@ -125,10 +125,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             for image in images {
                 let fingerprint = find(&client, &image).await?.value.fingerprint;
                 let refresh = path(&fingerprint).segment("refresh");
-                let operation = client.start(Method::POST, refresh, None::<&()>).await?;
-                let ended = context.follow(&client, &operation, &format!("Refreshing {image}")).await?;
-                let newer = ended.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
-                context.say(match newer {
+                let operation = client.start_operation(Method::POST, refresh, None::<&()>).await?;
+                let finished = context.wait_for(&client, &operation, &format!("Refreshing {image}")).await?;
+                let newer = finished.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
+                context.report(match newer {
                     Some(newer) => format!("Updated {image} to {newer}"),
                     None => format!("{image} is up to date"),
                 })?;
@@ -137,24 +137,25 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Import(args) => Box::pin(import(context, &client, args)).await,
         Command::List(args) => list::list(context, &args).await,
-        Command::Info { image } => output::print(&output::yaml(&find(&client, &image).await?.value)?),
+        Command::Info { image } => output::print(&output::to_yaml(&find(&client, &image).await?.value)?),
         Command::Export { image, target } => {
             let fingerprint = find(&client, &image).await?.value.fingerprint;
             let files = Box::pin(export::export(&client, &fingerprint, &target)).await?;
-            files.iter().try_for_each(|file| context.say(file.display().to_string()))
+            files.iter().try_for_each(|file| context.report(file.display().to_string()))
         }
         Command::Edit { image } => {
             let current = find(&client, &image).await?;
-            let wanted = crate::edit::edit(&put(current.value.clone()), &current.value, context.editor.as_deref())?;
-            Ok(client.replace(path(&current.value.fingerprint), &wanted, current.etag.as_deref()).await?)
+            let edited =
+                crate::edit::edit(&writable_fields(current.value.clone()), &current.value, context.editor.as_deref())?;
+            Ok(client.replace(path(&current.value.fingerprint), &edited, current.etag.as_deref()).await?)
         }
         Command::GetProperty { image, key } => {
             let properties = find(&client, &image).await?.value.properties;
-            output::line(properties.get(&key).map_or("", String::as_str))
+            output::print_line(properties.get(&key).map_or("", String::as_str))
         }
         Command::SetProperty { image, pairs } => {
-            let pairs = pairs::settings(&pairs)?;
-            change(&client, &image, |properties| {
+            let pairs = pairs::parse_set_arguments(&pairs)?;
+            modify_properties(&client, &image, |properties| {
                 properties.extend(pairs);
                 Ok(())
             })
@@ -162,17 +163,18 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::UnsetProperty { image, key } => {
             let missing = || format!("{key} is not set");
-            change(&client, &image, |properties| properties.remove(&key).map(drop).with_context(missing)).await
+            modify_properties(&client, &image, |properties| properties.remove(&key).map(drop).with_context(missing))
+                .await
         }
         Command::Delete { images } => {
             for image in images {
                 let fingerprint = find(&client, &image).await?.value.fingerprint;
                 let operation = client.delete_image(&fingerprint).await.with_context(|| image.clone())?;
-                context.follow(&client, &operation, &format!("Deleting {image}")).await?;
+                context.wait_for(&client, &operation, &format!("Deleting {image}")).await?;
             }
             Ok(())
         }
-        Command::Alias(command) => alias(&client, command).await,
+        Command::Alias(command) => run_alias_command(&client, command).await,
     }
 }
 
@@ -181,7 +183,7 @@ fn path(fingerprint: &str) -> Path {
 }
 
 /// The writable fields of an image.
-fn put(image: Image) -> Put {
+fn writable_fields(image: Image) -> Put {
     Put {
         auto_update: Some(image.auto_update),
         properties: Some(image.properties),
@@ -192,12 +194,16 @@ fn put(image: Image) -> Put {
 }
 
 /// Changes the properties of an image.
-async fn change(client: &Client, name: &str, change: impl Clone + FnOnce(&mut Map) -> Result<()>) -> Result<()> {
-    retried(async || {
+async fn modify_properties(
+    client: &Client,
+    name: &str,
+    change: impl Clone + FnOnce(&mut Map) -> Result<()>,
+) -> Result<()> {
+    retry_on_conflict(async || {
         let mut current = find(client, name).await?;
         change.clone()(&mut current.value.properties)?;
         let path = path(&current.value.fingerprint);
-        Ok(client.replace(path, &put(current.value), current.etag.as_deref()).await?)
+        Ok(client.replace(path, &writable_fields(current.value), current.etag.as_deref()).await?)
     })
     .await
 }
@@ -221,19 +227,19 @@ pub(super) async fn find(client: &Client, name: &str) -> Result<Tagged<Image>> {
 async fn import(context: &Context, client: &Client, args: Import) -> Result<()> {
     if let Some(url) = args.file.to_str().filter(|text| text.starts_with("https://")) {
         let mut post = remote::url_request(url, &args.alias, args.public);
-        post.properties = pairs::map(&args.property)?;
+        post.properties = pairs::parse(&args.property)?;
         return remote::pull(context, &post, "Importing").await;
     }
     let source = match args.rootfs {
         Some(rootfs) => ImageSource::Split { metadata: args.file, rootfs, disk: args.vm },
         None => ImageSource::Unified(args.file),
     };
-    let upload = ImageUpload { source, public: args.public, properties: pairs::map(&args.property)? };
-    let (bar, on_progress) = progress::transfer("Sending");
+    let upload = ImageUpload { source, public: args.public, properties: pairs::parse(&args.property)? };
+    let (bar, on_progress) = progress::transfer_bar("Sending");
     let started = Box::pin(client.upload_image(&upload, on_progress)).await;
     bar.finish_and_clear();
-    let fingerprint = match context.follow(client, &started?, "Unpacking").await {
-        Ok(ended) => fingerprint_of(&ended)?,
+    let fingerprint = match context.wait_for(client, &started?, "Unpacking").await {
+        Ok(finished) => fingerprint_of(&finished)?,
         // The server refuses an image that it has already.
         Err(error) if args.reuse => match upload.source.fingerprint() {
             Ok(fingerprint) if client.image(&fingerprint).await.is_ok() => fingerprint,
@@ -242,7 +248,7 @@ async fn import(context: &Context, client: &Client, args: Import) -> Result<()> 
         Err(error) => return Err(error),
     };
     set_aliases(client, &fingerprint, &args.alias, args.reuse).await?;
-    context.say(format!("Imported {fingerprint}"))
+    context.report(format!("Imported {fingerprint}"))
 }
 
 /// Creates aliases of an image. With `reuse`, they may exist and belong to another one.
@@ -260,20 +266,20 @@ pub(super) async fn set_aliases(client: &Client, fingerprint: &str, names: &[Str
     Ok(())
 }
 
-pub(super) fn fingerprint_of(ended: &Operation) -> Result<String> {
-    let fingerprint = ended.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
+pub(super) fn fingerprint_of(finished: &Operation) -> Result<String> {
+    let fingerprint = finished.metadata.as_ref().and_then(|m| m.get("fingerprint")).and_then(|f| f.as_str());
     Ok(fingerprint.context("the server did not return the fingerprint of the image")?.to_owned())
 }
 
-async fn alias(client: &Client, command: AliasCommand) -> Result<()> {
+async fn run_alias_command(client: &Client, command: AliasCommand) -> Result<()> {
     match command {
         AliasCommand::List { output } => {
             let aliases = client.image_aliases().await?;
-            output.list(&aliases, || {
+            output.print_list(&aliases, || {
                 let mut table = Table::new(["ALIAS", "FINGERPRINT", "TYPE", "DESCRIPTION"]);
                 for alias in &aliases {
                     let short = alias.target.get(..12).unwrap_or(&alias.target);
-                    table.row([&alias.name, short, &alias.kind.to_uppercase(), &alias.description]);
+                    table.add_row([&alias.name, short, &alias.kind.to_uppercase(), &alias.description]);
                 }
                 table
             })

@@ -34,31 +34,31 @@ pub(crate) struct Import {
 }
 
 pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
-    let client = context.client()?.at(args.target.as_deref());
+    let client = context.client()?.with_target(args.target.as_deref());
     let new_name = args.name.as_deref();
     let pool = args.storage.as_deref();
     let skips_volumes = args.without_volumes || args.file == FilePath::new(STDIO);
     let instances = Path::of("instances")
-        .with_some("without-volumes", args.without_volumes.then_some("true"))
-        .with_some("share-disks", args.share_disks.then_some("true"));
+        .with_optional_query("without-volumes", args.without_volumes.then_some("true"))
+        .with_optional_query("share-disks", args.share_disks.then_some("true"));
     let name = match if skips_volumes { None } else { volumes::find(&args.file)? } {
         Some((instance, volumes)) => {
-            send(context, &client, new_name, |on_progress| {
+            upload_with_progress(context, &client, new_name, |on_progress| {
                 client.upload_with_volumes(instances, &instance, &volumes, new_name, pool, on_progress)
             })
             .await?
         }
         None => upload(context, &client, instances, &args.file, new_name, pool).await?,
     };
-    context.say(format!("Created instance {name}"))
+    context.report(format!("Created instance {name}"))
 }
 
-/// Uploads a backup file to the collection `to`, and returns the name of the new object. `pool` is only for collections
+/// Uploads a backup file to the collection `collection`, and returns the name of the new object. `pool` is only for collections
 /// whose path names no pool.
 pub(crate) async fn upload(
     context: &Context,
     client: &Client,
-    to: Path,
+    collection: Path,
     file: &FilePath,
     name: Option<&str>,
     pool: Option<&str>,
@@ -68,11 +68,14 @@ pub(crate) async fn upload(
     } else {
         Source::File(file.to_owned())
     };
-    send(context, client, name, |on_progress| client.upload_backup(to, file, name, pool, on_progress)).await
+    upload_with_progress(context, client, name, |on_progress| {
+        client.upload_backup(collection, file, name, pool, on_progress)
+    })
+    .await
 }
 
 /// Shows the progress of an `upload`, and returns the name of what it has created.
-async fn send<Fut>(
+async fn upload_with_progress<Fut>(
     context: &Context,
     client: &Client,
     name: Option<&str>,
@@ -81,11 +84,11 @@ async fn send<Fut>(
 where
     Fut: Future<Output = basalt_client::Result<Operation>>,
 {
-    let (bar, on_progress) = progress::transfer("Importing");
+    let (bar, on_progress) = progress::transfer_bar("Importing");
     // The server unpacks the file as it arrives.
     let started = Box::pin(upload(on_progress)).await;
     bar.finish_and_clear();
-    let operation = context.follow(client, &started?, "Importing").await?;
+    let operation = context.wait_for(client, &started?, "Importing").await?;
     Ok(name.map(str::to_owned).or_else(|| created_name(&operation)).unwrap_or_default())
 }
 

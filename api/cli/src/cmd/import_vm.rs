@@ -39,14 +39,14 @@ use clap::Args;
 use futures_util::future::try_join;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
-use self::image::Image;
+use self::image::DiskImage;
 use self::manifest::Checksum;
-use self::plan::{Cluster, ImportOptions, Plan};
-use self::reader::Reader;
-use self::runs::Runs;
-use self::source::Source;
-use self::vm::{Bus, Firmware, PROTECTED, Vm};
-use crate::cmd::device::{self, Owner};
+use self::plan::{ClusterInfo, ImportOptions, Plan};
+use self::reader::DiskReader;
+use self::runs::Extents;
+use self::source::SourceVm;
+use self::vm::{Bus, DELETE_PROTECTION_KEY, Firmware, Vm};
+use crate::cmd::device::{self, DeviceParent};
 use crate::context::Context;
 use crate::{output, pairs, progress, reference, terminal};
 
@@ -100,7 +100,7 @@ struct CreatedObjects {
 
 /// How Ctrl-C is handled at the current stage of the import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Interrupt {
+enum InterruptMode {
     /// Ctrl-C aborts the import at once. The server discards an incomplete disk.
     Abort,
     /// Ctrl-C is deferred: the server has a whole disk, and will create an instance or volume from it.
@@ -110,26 +110,26 @@ enum Interrupt {
 }
 
 pub(crate) async fn import(context: &Context, args: ImportVm) -> Result<()> {
-    let client = context.client()?.at(args.target.as_deref());
+    let client = context.client()?.with_target(args.target.as_deref());
     let mut created = CreatedObjects::default();
-    let interrupt = Cell::new(Interrupt::Abort);
-    let done = {
+    let interrupt = Cell::new(InterruptMode::Abort);
+    let result = {
         let mut work = Box::pin(run(context, &client, args, &mut created, &interrupt));
         tokio::select! {
-            done = &mut work => done,
+            result = &mut work => result,
             ended = terminal::termination_signal() => match interrupt.get() {
-                Interrupt::Abort => ended.and_then(|()| bail!(INTERRUPTED)),
-                Interrupt::Defer | Interrupt::Pending => {
-                    interrupt.set(Interrupt::Pending);
+                InterruptMode::Abort => ended.and_then(|()| bail!(INTERRUPTED)),
+                InterruptMode::Defer | InterruptMode::Pending => {
+                    interrupt.set(InterruptMode::Pending);
                     work.await
                 }
             },
         }
     };
-    if done.is_err() {
+    if result.is_err() {
         created.remove(context, &client).await;
     }
-    done
+    result
 }
 
 async fn run(
@@ -137,9 +137,9 @@ async fn run(
     client: &Client,
     args: ImportVm,
     created: &mut CreatedObjects,
-    interrupt: &Cell<Interrupt>,
+    interrupt: &Cell<InterruptMode>,
 ) -> Result<()> {
-    let mut source = Source::read(&args.file, &pairs::plain(&args.disks)?)?;
+    let mut source = SourceVm::read(&args.file, &pairs::parse_verbatim(&args.disks)?)?;
     let mut disks = Vec::new();
     let mut sizes = Vec::new();
     for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
@@ -148,7 +148,7 @@ async fn run(
             disks.push(None);
             continue;
         };
-        let reader = Reader::open(Image::new(file.clone())?).await?;
+        let reader = DiskReader::open(DiskImage::new(file.clone())?).await?;
         source::check_size(disk, &file.path, reader.size)?;
         sizes.push(reader.size);
         disks.push(Some(reader));
@@ -156,42 +156,49 @@ async fn run(
     let firmware = detect_boot_settings(&mut source.vm, args.firmware, &mut disks).await?;
     let profiles = if args.profiles.is_empty() { vec!["default".to_owned()] } else { args.profiles };
     // `--target` applies only to the creation of the instance.
-    let any = client.at(None);
-    let cluster = Cluster { keys: reference::read(&any).await?, devices: profile_devices(&any, &profiles).await? };
+    let untargeted_client = client.with_target(None);
+    let cluster = ClusterInfo {
+        supported_keys: reference::read(&untargeted_client).await?,
+        profile_devices: profile_devices(&untargeted_client, &profiles).await?,
+    };
     let networks = args.networks.iter().map(|text| {
         let (source, network) = text.rsplit_once('=').unwrap_or(("", text.as_str()));
         (source.to_owned(), network.to_owned())
     });
-    let wanted = ImportOptions {
+    let options = ImportOptions {
         name: args.name,
         profiles,
         pool: args.storage.clone(),
         networks: networks.collect(),
         bus: args.bus,
     };
-    check_networks(&any, &wanted.networks).await?;
+    check_networks(&untargeted_client, &options.networks).await?;
     let mut warnings = Vec::new();
-    let plan = Plan::new(&source.vm, firmware, &sizes, wanted, &cluster, &mut warnings)?;
+    let plan = Plan::new(&source.vm, firmware, &sizes, options, &cluster, &mut warnings)?;
     warnings.iter().for_each(|text| context.warn(text));
     if args.plan {
         if let Some(target) = &args.target {
-            check_target(&any, target).await?;
+            check_target(&untargeted_client, target).await?;
         }
-        return output::print(&output::yaml(&plan)?);
+        return output::print(&output::to_yaml(&plan)?);
     }
-    verify(source.sums).await?;
-    Box::pin(create(client, args.storage.as_deref(), &plan, disks, created, interrupt)).await?;
-    context.say(format!("Created instance {}", plan.name))
+    verify_checksums(source.checksums).await?;
+    Box::pin(create_instance_and_volumes(client, args.storage.as_deref(), &plan, disks, created, interrupt)).await?;
+    context.report(format!("Created instance {}", plan.name))
 }
 
 /// Detects the VM's unspecified properties from its first disk. Returns its firmware.
-async fn detect_boot_settings(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Option<Reader>]) -> Result<Firmware> {
+async fn detect_boot_settings(
+    vm: &mut Vm,
+    chosen_firmware: Option<Firmware>,
+    disks: &mut [Option<DiskReader>],
+) -> Result<Firmware> {
     let disk = disks.first_mut().and_then(Option::as_mut).context("the VM has no disk")?;
-    let head = disk.head(boot::HEAD).await?;
+    let head = disk.read_head(boot::DETECTION_BYTES).await?;
     vm.is_windows |= boot::is_windows(&head);
-    let found = wanted.or(vm.firmware).or_else(|| boot::firmware(&head));
+    let found = chosen_firmware.or(vm.firmware).or_else(|| boot::detect_firmware(&head));
     ensure!(
-        found.is_some() || !boot::is_cd(&head),
+        found.is_some() || !boot::is_iso_image(&head),
         "this is an ISO image, not a disk: install from it with `basalt create NAME --iso FILE`"
     );
     found.context("the first disk is not bootable: if it is, add --firmware uefi or --firmware bios")
@@ -223,86 +230,86 @@ async fn check_target(client: &Client, target: &str) -> Result<()> {
     found.map(drop).with_context(|| format!("--target {target}"))
 }
 
-async fn verify(sums: Vec<Checksum>) -> Result<()> {
-    let (bar, on_progress) = progress::transfer("Checking");
+async fn verify_checksums(sums: Vec<Checksum>) -> Result<()> {
+    let (bar, on_progress) = progress::transfer_bar("Checking");
     let verified = tokio::task::spawn_blocking(move || manifest::verify(&sums, on_progress)).await;
     bar.finish_and_clear();
     verified?
 }
 
 /// Creates the instance with its first disk, then the volumes for the others, on the same member.
-async fn create(
+async fn create_instance_and_volumes(
     client: &Client,
     pool: Option<&str>,
     plan: &Plan,
-    disks: Vec<Option<Reader>>,
+    disks: Vec<Option<DiskReader>>,
     created: &mut CreatedObjects,
-    interrupt: &Cell<Interrupt>,
+    interrupt: &Cell<InterruptMode>,
 ) -> Result<()> {
     let mut disks = disks.into_iter();
     let first = disks.next().flatten().context("the VM has no disk")?;
-    Box::pin(send(client, Path::of("instances"), pool, plan.index(), first, interrupt)).await?;
+    Box::pin(upload_disk(client, Path::of("instances"), pool, plan.backup_index(), first, interrupt)).await?;
     created.instance = Some(plan.name.clone());
     created.is_protected = plan.is_protected();
     check_interrupt(interrupt)?;
     if plan.volumes.is_empty() {
         return Ok(());
     }
-    let client = client.at(None);
+    let client = client.with_target(None);
     let instance = client.instance(&plan.name).await?.value;
     let root = instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     let pool = root.and_then(|root| root.get("pool")).context("the new instance has no root disk")?;
     // A single member reports the location `none`, which is not a valid target.
-    let owner = client.at(Some(instance.location.as_str()).filter(|owner| *owner != "none"));
+    let owner = client.with_target(Some(instance.location.as_str()).filter(|owner| *owner != "none"));
     let mut attached = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
         if let Some(disk) = disk {
-            Box::pin(send(&owner, Path::volumes(pool), None, volume.index(), disk, interrupt)).await?;
+            Box::pin(upload_disk(&owner, Path::volumes(pool), None, volume.backup_index(), disk, interrupt)).await?;
         } else {
-            interrupt.set(Interrupt::Defer);
-            owner.create_volume(pool, &volume.empty()).await?;
+            interrupt.set(InterruptMode::Defer);
+            owner.create_volume(pool, &volume.empty_volume_request()).await?;
         }
         created.volumes.push((owner.clone(), Path::volumes(pool).segment(&volume.volume)));
         check_interrupt(interrupt)?;
-        attached.insert(volume.device.clone(), volume.disk(pool));
+        attached.insert(volume.device.clone(), volume.disk_device(pool));
     }
     let attach = |devices: &mut Devices| {
         devices.extend(attached);
         Ok(())
     };
-    Box::pin(device::change(&client, Owner::Instance, &plan.name, attach)).await
+    Box::pin(device::change(&client, DeviceParent::Instance, &plan.name, attach)).await
 }
 
 /// Called after each disk: fails if Ctrl-C was pressed while it was deferred.
-fn check_interrupt(interrupt: &Cell<Interrupt>) -> Result<()> {
-    ensure!(interrupt.replace(Interrupt::Abort) != Interrupt::Pending, INTERRUPTED);
+fn check_interrupt(interrupt: &Cell<InterruptMode>) -> Result<()> {
+    ensure!(interrupt.replace(InterruptMode::Abort) != InterruptMode::Pending, INTERRUPTED);
     Ok(())
 }
 
 /// Sends a disk with its index to a collection, as a backup file.
-async fn send(
+async fn upload_disk(
     client: &Client,
-    to: Path,
+    collection: Path,
     pool: Option<&str>,
     index: Index,
-    mut disk: Reader,
-    interrupt: &Cell<Interrupt>,
+    mut disk: DiskReader,
+    interrupt: &Cell<InterruptMode>,
 ) -> Result<()> {
-    let runs = disk.runs().await?;
+    let extents = disk.find_data_extents().await?;
     let (out, file) = tokio::io::duplex(BUFFER_SIZE);
-    let (bar, mut on_progress) = progress::transfer(&format!("Importing {}", index.name));
+    let (bar, mut on_progress) = progress::transfer_bar(&format!("Importing {}", index.name));
     let write = async {
-        match write(out, &index, &mut disk, &runs, &mut on_progress).await {
+        match write(out, &index, &mut disk, &extents, &mut on_progress).await {
             // The server has closed the upload, and its response has the reason.
             Err(error) if is_broken_pipe(&error) => {}
             written => written?,
         }
-        interrupt.set(Interrupt::Defer);
+        interrupt.set(InterruptMode::Defer);
         anyhow::Ok(())
     };
     let upload = async {
         let file = Content::Reader(Box::new(file));
-        let sent = client.upload_backup(to, file, None, pool, Box::new(|_, _| {})).await;
+        let sent = client.upload_backup(collection, file, None, pool, Box::new(|_, _| {})).await;
         sent.map_err(anyhow::Error::from)
     };
     let sent = try_join(write, Box::pin(upload)).await;
@@ -318,13 +325,13 @@ async fn send(
 async fn write(
     mut out: DuplexStream,
     index: &Index,
-    disk: &mut Reader,
-    runs: &Runs,
+    disk: &mut DiskReader,
+    extents: &Extents,
     on_progress: &mut basalt_client::Progress,
 ) -> Result<()> {
-    out.write_all(&pack::archive_prefix(index, runs)?).await?;
-    disk.copy(runs, &mut out, on_progress).await?;
-    Ok(out.write_all(&pack::archive_suffix(runs)).await?)
+    out.write_all(&pack::archive_prefix(index, extents)?).await?;
+    disk.copy(extents, &mut out, on_progress).await?;
+    Ok(out.write_all(&pack::archive_suffix(extents)).await?)
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
@@ -334,11 +341,11 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 impl CreatedObjects {
     /// Deletes the created objects, and warns about each one that cannot be deleted.
     async fn remove(self, context: &Context, client: &Client) {
-        let client = client.at(None);
+        let client = client.with_target(None);
         if let Some(name) = self.instance {
             let deleted = async {
                 if self.is_protected {
-                    let unset = serde_json::json!({ "config": { PROTECTED: "" } });
+                    let unset = serde_json::json!({ "config": { DELETE_PROTECTION_KEY: "" } });
                     client
                         .apply(basalt_client::Method::PATCH, Path::of("instances").segment(&name), Some(&unset))
                         .await?;

@@ -16,11 +16,11 @@ use crate::context::Context;
 use crate::output;
 
 /// Key that marks snapshots that were taken while the guest's file systems were frozen.
-const QUIESCED: &str = "volatile.quiesced";
+const QUIESCED_KEY: &str = "volatile.quiesced";
 /// Status of a warning whose cause is gone.
-const RESOLVED: &str = "resolved";
+const RESOLVED_STATUS: &str = "resolved";
 /// Type of warnings about instances that have failed.
-const FAILURE: &str = "Instance failure";
+const FAILURE_WARNING_TYPE: &str = "Instance failure";
 
 #[derive(Debug, Args)]
 pub(crate) struct Info {
@@ -38,12 +38,12 @@ pub(crate) struct Info {
 }
 
 pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
-    let client = context.client()?.at(args.target.as_deref());
+    let client = context.client()?.with_target(args.target.as_deref());
     let Some(name) = &args.name else {
         if args.resources {
-            return output::print(&output::yaml(&client.resources().await?)?);
+            return output::print(&output::to_yaml(&client.resources().await?)?);
         }
-        return output::print(&output::yaml(&client.server().await?.value)?);
+        return output::print(&output::to_yaml(&client.server().await?.value)?);
     };
     let instance = client.instance_full(name).await.map_err(state::name_if_not_found(name))?;
     output::print(&describe(&instance)?)?;
@@ -53,8 +53,8 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     {
         output::print(&format!("\nWarning: {why}\n"))?;
     }
-    for warning in warnings(&client, &instance).await {
-        let title = if warning.status == RESOLVED {
+    for warning in read_relevant_warnings(&client, &instance).await {
+        let title = if warning.status == RESOLVED_STATUS {
             format!("Before it left {}", warning.location)
         } else {
             "Warning".to_owned()
@@ -76,7 +76,7 @@ fn offline_warning(owner: &Member) -> Option<String> {
 }
 
 /// Warnings that concern the instance; none for clients that are not allowed to read warnings.
-async fn warnings(client: &Client, full: &Full) -> Vec<Warning> {
+async fn read_relevant_warnings(client: &Client, full: &Full) -> Vec<Warning> {
     let all = warning::all(client).await.unwrap_or_default();
     all.into_iter().filter(|warning| is_relevant(warning, &full.instance)).collect()
 }
@@ -87,10 +87,10 @@ fn is_relevant(warning: &Warning, instance: &Instance) -> bool {
     let path = format!("/1.0/instances/{}", instance.name);
     let is_about = warning.entity_url.split('?').next() == Some(&path) && warning.project == instance.project;
     let may_explain_stop = instance.status_code == state::STOPPED
-        && warning.kind == FAILURE
+        && warning.kind == FAILURE_WARNING_TYPE
         && warning.location != instance.location
         && warning.last_seen_at > instance.last_used_at;
-    is_about && (warning.status != RESOLVED || may_explain_stop)
+    is_about && (warning.status != RESOLVED_STATUS || may_explain_stop)
 }
 
 fn describe(full: &Full) -> Result<String> {
@@ -113,8 +113,8 @@ fn describe(full: &Full) -> Result<String> {
         line("Placement", &format!("{}{colon}{}", placement.message, placement.reason))?;
     }
     line("Profiles", &instance.profiles.join(", "))?;
-    line("Created", &output::time(&instance.created_at))?;
-    line("Last used", &output::time(&instance.last_used_at))?;
+    line("Created", &output::format_date_time(&instance.created_at))?;
+    line("Last used", &output::format_date_time(&instance.last_used_at))?;
     line("Standby copy", &state.standby_age.map_or_else(String::new, |age| format!("{age}s old")))?;
     let mut reasons = Vec::new();
     if let Some(protection) = &full.protection {
@@ -137,17 +137,22 @@ fn describe(full: &Full) -> Result<String> {
     }
     if state.pid > 0 {
         line("PID", &state.pid.to_string())?;
-        line("Started", &output::time(&state.started_at))?;
-        let count = |value: i64| output::bytes(u64::try_from(value).unwrap_or(0));
+        line("Started", &output::format_date_time(&state.started_at))?;
+        let format_bytes = |value: i64| output::format_bytes(u64::try_from(value).unwrap_or(0));
         writeln!(text, "\nResources:")?;
         // Unknown for a virtual machine without its agent.
         if state.processes >= 0 {
             writeln!(text, "  Processes: {}", state.processes)?;
         }
         writeln!(text, "  CPU time: {:.2} s", state.cpu.usage as f64 / 1e9)?;
-        writeln!(text, "  Memory: {} (peak {})", count(state.memory.usage), count(state.memory.usage_peak))?;
+        writeln!(
+            text,
+            "  Memory: {} (peak {})",
+            format_bytes(state.memory.usage),
+            format_bytes(state.memory.usage_peak)
+        )?;
         for (name, disk) in &state.disk {
-            writeln!(text, "  Disk {name}: {}", count(disk.usage))?;
+            writeln!(text, "  Disk {name}: {}", format_bytes(disk.usage))?;
         }
         for (name, interface) in &state.network {
             describe_interface(&mut text, name, interface)?;
@@ -156,23 +161,28 @@ fn describe(full: &Full) -> Result<String> {
     if !full.snapshots.is_empty() {
         writeln!(text, "\nSnapshots:")?;
         for snapshot in &full.snapshots {
-            let is_quiesced = snapshot.config.get(QUIESCED).is_some_and(|value| value == "true");
+            let is_quiesced = snapshot.config.get(QUIESCED_KEY).is_some_and(|value| value == "true");
             let details = match (snapshot.stateful, is_quiesced) {
                 (true, _) => ", with memory",
                 (false, true) => ", file systems were frozen",
                 (false, false) => "",
             };
-            writeln!(text, "  {} ({}{details})", snapshot.name, output::time(&snapshot.created_at))?;
+            writeln!(text, "  {} ({}{details})", snapshot.name, output::format_date_time(&snapshot.created_at))?;
         }
     }
     Ok(text)
 }
 
 fn describe_interface(text: &mut String, name: &str, interface: &Interface) -> std::fmt::Result {
-    let count = |value: i64| output::bytes(u64::try_from(value).unwrap_or(0));
+    let format_bytes = |value: i64| output::format_bytes(u64::try_from(value).unwrap_or(0));
     writeln!(text, "  Interface {name}: {} {}", interface.state.to_uppercase(), interface.hwaddr)?;
     let counters = &interface.counters;
-    writeln!(text, "    Received: {}, sent: {}", count(counters.bytes_received), count(counters.bytes_sent))?;
+    writeln!(
+        text,
+        "    Received: {}, sent: {}",
+        format_bytes(counters.bytes_received),
+        format_bytes(counters.bytes_sent)
+    )?;
     for address in &interface.addresses {
         writeln!(text, "    {}: {}/{} ({})", address.family, address.address, address.netmask, address.scope)?;
     }
@@ -191,8 +201,8 @@ mod tests {
         let location = "node2".to_owned();
         let moved = Instance { name, location, status_code: state::STOPPED, last_used_at: used, ..Instance::default() };
         let warning = Warning {
-            kind: FAILURE.into(),
-            status: RESOLVED.into(),
+            kind: FAILURE_WARNING_TYPE.into(),
+            status: RESOLVED_STATUS.into(),
             location: "node1".into(),
             entity_url: "/1.0/instances/v1".into(),
             last_seen_at: failed,

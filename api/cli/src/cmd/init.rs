@@ -23,7 +23,7 @@ use clap::Args;
 
 use crate::context::Context;
 use crate::{edit, output};
-use plan::{Membership, OwnedNetwork, Plan, Resources, Volume};
+use plan::{Membership, Plan, ProjectNetwork, Resources, Volume};
 
 /// Time limit until a new cluster responds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ pub(crate) struct Init {
 }
 
 pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
-    let client = context.conf.local();
+    let client = context.conf.local_client();
     let plan = if let Some(path) = &args.preseed {
         preseed::Preseed::read(&read(path)?)?.into_plan(&client).await?
     } else if let Some(token) = &args.join {
@@ -78,7 +78,7 @@ pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
         bail!("init needs a terminal for its prompts: use --auto, --preseed FILE or --join TOKEN instead");
     };
     execute(context, &client, plan).await?;
-    context.say("Run `basalt web` to log in to the web console")
+    context.report("Run `basalt web` to log in to the web console")
 }
 
 fn has_settings(args: &Init) -> bool {
@@ -88,16 +88,16 @@ fn has_settings(args: &Init) -> bool {
 
 fn read(path: &std::path::Path) -> Result<String> {
     if path == std::path::Path::new("-") {
-        return edit::input();
+        return edit::read_stdin();
     }
-    edit::file(path)
+    edit::read_file(path)
 }
 
 /// The plan for joining with a token.
 pub(crate) fn join_plan(token: &str, address: Option<&str>) -> Result<Plan> {
     let token = JoinToken::decode(token)?;
-    let address = address.map_or_else(|| address::towards(&token.addresses), address::with_default_port);
-    Ok(Plan { begin: Membership::Join { token, address }, resources: Resources::default() })
+    let address = address.map_or_else(|| address::local_address_towards(&token.addresses), address::with_default_port);
+    Ok(Plan { membership: Membership::Join { token, address }, resources: Resources::default() })
 }
 
 async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
@@ -111,8 +111,11 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
         None => plan::best_driver(client).await?,
     };
     let mut pool = plan::default_pool(&driver);
-    let keys =
-        [("size", &args.storage_size), ("source", &args.storage_source), (plan::CEPH_USER, &args.storage_ceph_user)];
+    let keys = [
+        ("size", &args.storage_size),
+        ("source", &args.storage_source),
+        (plan::CEPH_USER_KEY, &args.storage_ceph_user),
+    ];
     pool.config.extend(keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))));
     let mut network = plan::default_network();
     if let Some(address) = &args.network_address {
@@ -126,30 +129,30 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
         profiles: vec![profile],
         ..Resources::default()
     };
-    Ok(Plan { begin: Membership::Bootstrap { name, address }, resources })
+    Ok(Plan { membership: Membership::Bootstrap { name, address }, resources })
 }
 
 /// Executes the steps of the plan that are not complete yet.
 pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> Result<()> {
     let initialised = is_initialised(client).await?;
-    match (&plan.begin, initialised) {
+    match (&plan.membership, initialised) {
         (Membership::Join { .. }, true) => bail!("this host is already part of a cluster: see `basalt cluster list`"),
         (Membership::Join { token, address }, false) => {
             let operation = client.join(token, address).await?;
             let name = &token.server_name;
-            context.follow(client, &operation, &format!("Joining as {name}")).await?;
+            context.wait_for(client, &operation, &format!("Joining as {name}")).await?;
             wait_for_cluster(context, client).await?;
-            context.say(format!("Joined the cluster as {name}, API at https://{address}"))?;
+            context.report(format!("Joined the cluster as {name}, API at https://{address}"))?;
         }
         (Membership::Bootstrap { name, address }, false) => {
             let operation = client.bootstrap(name, address).await?;
-            context.follow(client, &operation, "Creating the cluster").await?;
+            context.wait_for(client, &operation, "Creating the cluster").await?;
             wait_for_cluster(context, client).await?;
-            context.say(format!("Created a cluster with the member {name}, API at https://{address}"))?;
+            context.report(format!("Created a cluster with the member {name}, API at https://{address}"))?;
         }
         (Membership::Bootstrap { .. }, true) => {
             if !context.is_quiet() {
-                output::note("This host is already part of a cluster; adding missing resources.");
+                output::eprint_line("This host is already part of a cluster; adding missing resources.");
             }
         }
     }
@@ -181,68 +184,72 @@ async fn wait_for_cluster(context: &Context, client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn create_resources(context: &Context, client: &Client, wanted: Resources) -> Result<()> {
-    if !wanted.config.is_empty() {
+async fn create_resources(context: &Context, client: &Client, desired: Resources) -> Result<()> {
+    if !desired.config.is_empty() {
         let current = client.server().await?;
         let mut config = current.value.config;
-        config.extend(wanted.config);
+        config.extend(desired.config);
         let config = config.into_iter().map(|(key, value)| (key, value.into())).collect();
         client.replace_server(&server::Put { config }, current.etag.as_deref()).await?;
     }
-    for project in wanted.projects {
+    for project in desired.projects {
         let replace =
             network::Put { description: Some(project.description.clone()), config: Some(project.config.clone()) };
-        ensure::<Project>(client, "project", &project.name.clone(), &project, Some(replace)).await?;
+        create_or_update::<Project>(client, "project", &project.name.clone(), &project, Some(replace)).await?;
     }
-    for pool in wanted.pools {
-        let created = ensure::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
+    for pool in desired.pools {
+        let created = create_or_update::<Pool>(client, "storage pool", &pool.name, &pool, None).await?;
         wait_until_created(&format!("storage pool {}", pool.name), async || {
             let current = client.object::<Pool>(&pool.name).await?.value;
             let why =
-                if current.status == "Errored" { why_unavailable(client, &pool.name).await } else { String::new() };
+                if current.status == "Errored" { pool_failure_reason(client, &pool.name).await } else { String::new() };
             Ok((current.status, why))
         })
         .await?;
         if created {
-            context.say(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
+            context.report(format!("Created storage pool {} ({})", pool.name, pool.driver))?;
         } else {
             let current = client.object::<Pool>(&pool.name).await?.value.driver;
-            let other = !pool.driver.is_empty() && pool.driver != current;
-            warn_about_kept_values(context, &format!("storage pool {}", pool.name), other.then_some("driver"));
+            let has_other_driver = !pool.driver.is_empty() && pool.driver != current;
+            warn_about_kept_values(
+                context,
+                &format!("storage pool {}", pool.name),
+                has_other_driver.then_some("driver"),
+            );
         }
     }
-    for OwnedNetwork { project, network } in wanted.networks {
+    for ProjectNetwork { project, network } in desired.networks {
         let client = &project.map_or_else(|| client.clone(), |project| client.in_project(Some(&project)));
-        let created = ensure::<Network>(client, "network", &network.name, &network, None).await?;
+        let created = create_or_update::<Network>(client, "network", &network.name, &network, None).await?;
         wait_until_created(&format!("network {}", network.name), async || {
             Ok((client.object::<Network>(&network.name).await?.value.status, String::new()))
         })
         .await?;
         if created {
-            context.say(format!("Created network {}", network.name))?;
+            context.report(format!("Created network {}", network.name))?;
         } else {
             let current = client.object::<Network>(&network.name).await?.value.config;
             // The cluster replaces `auto` with the value that it chooses, so that is no difference.
-            let set =
+            let differing_keys =
                 differences(&network.config, &current).filter(|(_, value)| !matches!(value.as_str(), "" | "auto"));
-            warn_about_kept_values(context, &format!("network {}", network.name), set.map(|(key, _)| key));
+            warn_about_kept_values(context, &format!("network {}", network.name), differing_keys.map(|(key, _)| key));
         }
     }
     // Volumes come before the profiles, which may attach them.
-    for volume in wanted.volumes {
+    for volume in desired.volumes {
         ensure_volume(context, client, volume).await?;
     }
-    for profile in wanted.profiles {
+    for profile in desired.profiles {
         ensure_profile(context, &in_project(client, &profile.project), profile).await?;
     }
-    for group in wanted.groups {
+    for group in desired.groups {
         match client.group(&group.name).await {
             Err(error) if error.is_not_found() => client.create_group(&group).await,
             found => found.map(drop),
         }
         .with_context(|| format!("cluster group {}", group.name))?;
     }
-    for certificate in wanted.certificates {
+    for certificate in desired.certificates {
         match client.add_certificate(&certificate).await {
             // It is trusted already.
             Err(error) if error.code() == Some(409) => {}
@@ -258,43 +265,43 @@ fn in_project(client: &Client, project: &str) -> Client {
 }
 
 /// Creates a storage volume, unless it exists.
-async fn ensure_volume(context: &Context, client: &Client, wanted: Volume) -> Result<()> {
-    let Volume { pool, project, name, kind, content_type, description, config, source, .. } = wanted;
+async fn ensure_volume(context: &Context, client: &Client, desired: Volume) -> Result<()> {
+    let Volume { pool, project, name, kind, content_type, description, config, source, .. } = desired;
     let client = in_project(client, &project);
-    let what = format!("storage volume {pool}/{name}");
+    let label = format!("storage volume {pool}/{name}");
     match client.get::<volume::Volume>(Path::volumes(&pool).segment(&name)).await {
         Ok(current) => {
-            warn_about_kept_values(context, &what, differences(&config, &current.config).map(|(key, _)| key));
+            warn_about_kept_values(context, &label, differences(&config, &current.config).map(|(key, _)| key));
             Ok(())
         }
         Err(error) if error.is_not_found() => {
-            let wanted = volume::Post { name, kind, content_type, description, config, source };
-            client.create_volume(&pool, &wanted).await.with_context(|| what.clone())?;
-            context.say(format!("Created {what}"))
+            let desired = volume::Post { name, kind, content_type, description, config, source };
+            client.create_volume(&pool, &desired).await.with_context(|| label.clone())?;
+            context.report(format!("Created {label}"))
         }
-        Err(error) => Err(error).context(what),
+        Err(error) => Err(error).context(label),
     }
 }
 
-/// Returns the entries of `wanted` that are different or missing in `current`.
+/// Returns the entries of `desired` that are different or missing in `current`.
 fn differences<'a, V: PartialEq>(
-    wanted: &'a BTreeMap<String, V>,
+    desired: &'a BTreeMap<String, V>,
     current: &BTreeMap<String, V>,
 ) -> impl Iterator<Item = (&'a str, &'a V)> {
     let differs = move |(name, value): &(&String, &V)| current.get(*name) != Some(*value);
-    wanted.iter().filter(differs).map(|(name, value)| (name.as_str(), value))
+    desired.iter().filter(differs).map(|(name, value)| (name.as_str(), value))
 }
 
 /// Warns that an object already exists, and keeps its own values of `names`.
-fn warn_about_kept_values<'a>(context: &Context, what: &str, names: impl IntoIterator<Item = &'a str>) {
+fn warn_about_kept_values<'a>(context: &Context, label: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     if !names.is_empty() {
-        context.warn(&format!("{what} already exists and keeps its own {}", names.join(", ")));
+        context.warn(&format!("{label} already exists and keeps its own {}", names.join(", ")));
     }
 }
 
 /// Returns the reason why a pool is not available on this member.
-async fn why_unavailable(client: &Client, pool: &str) -> String {
+async fn pool_failure_reason(client: &Client, pool: &str) -> String {
     let path = Path::of("storage-pools").segment(pool).segment("resources");
     match client.get::<pool::Resources>(path).await {
         Err(error) => error.to_string(),
@@ -303,19 +310,19 @@ async fn why_unavailable(client: &Client, pool: &str) -> String {
 }
 
 /// Waits until all members have created an object. `read_status` returns its status, and the reason for a failure.
-async fn wait_until_created(what: &str, read_status: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
+async fn wait_until_created(label: &str, read_status: impl AsyncFn() -> Result<(String, String)>) -> Result<()> {
     let settled = async {
         loop {
             match read_status().await? {
                 (status, _) if status == "Pending" => tokio::time::sleep(Duration::from_millis(100)).await,
-                (status, why) if status == "Errored" => bail!("{what} is not available: {why}"),
+                (status, why) if status == "Errored" => bail!("{label} is not available: {why}"),
                 _ => return Ok(()),
             }
         }
     };
     let timeout_message = || {
         format!(
-            "{what} is not ready after {} s: check `basalt storage list` and `basalt network list`",
+            "{label} is not ready after {} s: check `basalt storage list` and `basalt network list`",
             CREATE_TIMEOUT.as_secs()
         )
     };
@@ -323,45 +330,50 @@ async fn wait_until_created(what: &str, read_status: impl AsyncFn() -> Result<(S
 }
 
 /// Creates an object, or updates an existing one with `replace`. Returns whether it was created.
-async fn ensure<T: Object>(
+async fn create_or_update<T: Object>(
     client: &Client,
-    what: &str,
+    label: &str,
     name: &str,
-    wanted: &T::Create,
+    desired: &T::Create,
     replace: Option<T::Replace>,
 ) -> Result<bool> {
-    let activity = || format!("{what} {name}");
+    let error_context = || format!("{label} {name}");
     match client.object::<T>(name).await {
         Ok(current) => {
             if let Some(replace) = replace {
-                client.replace_object::<T>(name, &replace, current.etag.as_deref()).await.with_context(activity)?;
+                client
+                    .replace_object::<T>(name, &replace, current.etag.as_deref())
+                    .await
+                    .with_context(error_context)?;
             }
             Ok(false)
         }
         Err(error) if error.is_not_found() => {
-            client.create::<T>(wanted).await.with_context(activity)?;
+            client.create::<T>(desired).await.with_context(error_context)?;
             Ok(true)
         }
-        Err(error) => Err(error).with_context(activity),
+        Err(error) => Err(error).with_context(error_context),
     }
 }
 
 /// Creates a profile, or adds missing keys and devices to an existing one, such as the built-in default profile.
-async fn ensure_profile(context: &Context, client: &Client, wanted: Profile) -> Result<()> {
-    let activity = || format!("profile {}", wanted.name);
-    let mut current = match client.object::<Profile>(&wanted.name).await {
+async fn ensure_profile(context: &Context, client: &Client, desired: Profile) -> Result<()> {
+    let error_context = || format!("profile {}", desired.name);
+    let mut current = match client.object::<Profile>(&desired.name).await {
         Ok(current) => current,
-        Err(error) if error.is_not_found() => return client.create::<Profile>(&wanted).await.with_context(activity),
-        Err(error) => return Err(error).with_context(activity),
+        Err(error) if error.is_not_found() => {
+            return client.create::<Profile>(&desired).await.with_context(error_context);
+        }
+        Err(error) => return Err(error).with_context(error_context),
     };
-    let mut devices = wanted.devices.clone();
+    let mut devices = desired.devices.clone();
     devices.append(&mut current.value.devices);
-    let mut config = wanted.config.clone();
+    let mut config = desired.config.clone();
     config.append(&mut current.value.config);
-    let keys = differences(&wanted.config, &config);
-    let names = differences(&wanted.devices, &devices);
-    warn_about_kept_values(context, &activity(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
+    let keys = differences(&desired.config, &config);
+    let names = differences(&desired.devices, &devices);
+    warn_about_kept_values(context, &error_context(), keys.map(|(key, _)| key).chain(names.map(|(name, _)| name)));
     let put =
         profile::Put { description: Some(current.value.description), config: Some(config), devices: Some(devices) };
-    client.replace_object::<Profile>(&wanted.name, &put, current.etag.as_deref()).await.with_context(activity)
+    client.replace_object::<Profile>(&desired.name, &put, current.etag.as_deref()).await.with_context(error_context)
 }

@@ -42,10 +42,10 @@ pub(crate) async fn list(context: &Context, args: &List) -> Result<()> {
     let default_columns =
         format!("{}ns46tS{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
     let columns = column::parse(args.columns.as_deref().unwrap_or(&default_columns))?;
-    args.output.list(&instances, || {
+    args.output.print_list(&instances, || {
         let mut table = Table::new(columns.iter().map(|column| column.heading.clone()));
         for instance in &instances {
-            table.row(columns.iter().map(|column| column.cell(instance)));
+            table.add_row(columns.iter().map(|column| column.cell(instance)));
         }
         table
     })

@@ -42,82 +42,83 @@ pub(crate) async fn login(context: &Context, args: Login) -> Result<()> {
     ensure!(args.target != LOCAL, "the unix socket needs no login: name a remote or an address");
     let (name, mut remote) = match remotes.remotes.get(&args.target) {
         Some(remote) => (args.target.clone(), remote.clone()),
-        None => Box::pin(by_address(context, &args)).await?,
+        None => Box::pin(find_or_make_remote(context, &args)).await?,
     };
     ensure!(remote.protocol.is_none(), "{name} is an image server, not a cluster");
     let credential = match (&args.user, &context.conf.token) {
-        (Some(user), _) => with_password(&context.conf.client_with(&remote, None)?, user).await?,
+        (Some(user), _) => log_in_with_password(&context.conf.client_with_credential(&remote, None)?, user).await?,
         (None, Some(token)) => token.clone(),
         (None, None) => {
-            let token = terminal::secret("API token (or use --user for a password)")?;
+            let token = terminal::read_secret("API token (or use --user for a password)")?;
             Credential::Token { token: token.trim().to_owned() }
         }
     };
-    let client = context.conf.client_with(&remote, Some(&credential))?;
-    let who: Identity = client.get(Path::of("auth/identities/current")).await?;
+    let client = context.conf.client_with_credential(&remote, Some(&credential))?;
+    let identity: Identity = client.get(Path::of("auth/identities/current")).await?;
     if !remotes.remotes.contains_key(&name) {
-        remote.project = super::remote::first_project(context, &client).await;
+        remote.project = super::remote::initial_project(context, &client).await;
     }
     if args.switch {
         remotes.default = Some(name.clone());
     }
     let hint = (remotes.default.as_ref() != Some(&name)).then(|| format!("; use it with --remote {name}"));
     remotes.remotes.insert(name.clone(), remote);
-    context.conf.save(&remotes)?;
+    context.conf.save_remotes(&remotes)?;
     context.conf.set_credential(&name, Some(credential))?;
-    let method = who.authentication_method;
+    let method = identity.authentication_method;
     let hint = hint.unwrap_or_default();
-    context.say(format!("Logged in to {name} as {method}/{}{hint}", who.name))
+    context.report(format!("Logged in to {name} as {method}/{}{hint}", identity.name))
 }
 
 /// Returns the remote with this address, or a new one.
-async fn by_address(context: &Context, args: &Login) -> Result<(String, Remote)> {
+async fn find_or_make_remote(context: &Context, args: &Login) -> Result<(String, Remote)> {
     let target = &args.target;
     let remotes = context.conf.remotes()?;
     ensure!(target.contains([':', '.']), "there is no remote {target:?}: see `basalt remote list`, or give a URL");
     let fingerprint = basalt_client::pem_fingerprint(&basalt_client::server_certificate(target).await?)?;
     let address = Client::https(target, &fingerprint, None)?.endpoint();
-    let same = |(name, remote): &(&String, &Remote)| {
+    let is_same_remote = |(name, remote): &(&String, &Remote)| {
         remote.address == address && args.name.as_ref().is_none_or(|wanted| wanted == *name)
     };
     // An existing remote keeps its pinned certificate, even if the server has just presented another one.
-    if let Some((name, remote)) = remotes.remotes.iter().find(same) {
+    if let Some((name, remote)) = remotes.remotes.iter().find(is_same_remote) {
         return Ok((name.clone(), remote.clone()));
     }
     let host = address.trim_start_matches("https://").rsplit_once(':').map(|(host, _)| host).unwrap_or_default();
     let name = args.name.clone().unwrap_or_else(|| host.trim_matches(['[', ']']).replace(':', "-"));
     ensure!(!remotes.contains(&name), "remote {name:?} already exists: choose another name with --name");
     if !args.accept_certificate {
-        super::remote::confirm(target, &fingerprint)?;
+        super::remote::confirm_certificate(target, &fingerprint)?;
     }
     Ok((name, Remote { address, fingerprint, protocol: None, project: None }))
 }
 
-async fn with_password(client: &Client, user: &str) -> Result<Credential> {
-    let mut wanted = LoginPost { name: user.into(), password: terminal::secret("Password")?, ..LoginPost::default() };
-    let (mut result, mut credential) = client.log_in(&wanted).await?;
+async fn log_in_with_password(client: &Client, user: &str) -> Result<Credential> {
+    let mut request =
+        LoginPost { name: user.into(), password: terminal::read_secret("Password")?, ..LoginPost::default() };
+    let (mut result, mut credential) = client.log_in(&request).await?;
     if credential.is_none() {
-        (wanted.totp_secret, wanted.code) = match result.totp {
-            Some(totp) => enrol(totp)?,
-            None => (String::new(), terminal::secret("Code from your authenticator app, or a recovery code")?),
+        (request.totp_secret, request.code) = match result.totp {
+            Some(totp) => enrol_totp(totp)?,
+            None => (String::new(), terminal::read_secret("Code from your authenticator app, or a recovery code")?),
         };
-        (result, credential) = client.log_in(&wanted).await?;
+        (result, credential) = client.log_in(&request).await?;
     }
     print_recovery_codes(&result.recovery_codes)?;
     credential.context("the server has started no login")
 }
 
 /// Shows a new TOTP secret, and returns it with the code that the user enters.
-pub(super) fn enrol(totp: TotpSecret) -> Result<(String, String)> {
-    output::note(format!("Add this secret to your authenticator app: {}\n{}", totp.secret, totp.uri));
-    Ok((totp.secret, terminal::secret("Code from the app")?))
+pub(super) fn enrol_totp(totp: TotpSecret) -> Result<(String, String)> {
+    output::eprint_line(format!("Add this secret to your authenticator app: {}\n{}", totp.secret, totp.uri));
+    Ok((totp.secret, terminal::read_secret("Code from the app")?))
 }
 
 pub(super) fn print_recovery_codes(codes: &[String]) -> Result<()> {
     if !codes.is_empty() {
-        output::note("Store these recovery codes. Each replaces a code once, and they are not shown again:");
+        output::eprint_line("Store these recovery codes. Each replaces a code once, and they are not shown again:");
     }
-    codes.iter().try_for_each(output::line)
+    codes.iter().try_for_each(output::print_line)
 }
 
 pub(crate) async fn logout(context: &Context, args: Logout) -> Result<()> {
@@ -128,11 +129,11 @@ pub(crate) async fn logout(context: &Context, args: Logout) -> Result<()> {
     };
     context.conf.set_credential(&name, None)?;
     if let Credential::Login { .. } = credential {
-        let client = context.conf.client_with(remote, Some(&credential))?;
+        let client = context.conf.client_with_credential(remote, Some(&credential))?;
         let ended = client.apply(Method::DELETE, Path::of("auth/logins/current"), None::<&()>).await;
         if let Some(error) = ended.err().filter(|error| error.code() != Some(401)) {
             context.warn(&format!("the server keeps the login until it expires: {error}"));
         }
     }
-    context.say(format!("Logged out of {name}"))
+    context.report(format!("Logged out of {name}"))
 }

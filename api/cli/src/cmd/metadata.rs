@@ -57,24 +57,24 @@ struct Template {
     properties: Map,
 }
 
-fn metadata(instance: &str) -> Path {
+fn metadata_path(instance: &str) -> Path {
     Path::of("instances").segment(instance).segment("metadata")
 }
 
-fn template(instance: &str, name: &str) -> Path {
-    metadata(instance).segment("templates").with("path", name)
+fn template_path(instance: &str, name: &str) -> Path {
+    metadata_path(instance).segment("templates").with_query("path", name)
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Show { instance } => {
-            output::print(&output::yaml(&client.get::<Metadata>(metadata(&instance)).await?)?)
+            output::print(&output::to_yaml(&client.get::<Metadata>(metadata_path(&instance)).await?)?)
         }
         Command::Edit { instance } => {
-            let current = client.get_tagged::<Metadata>(metadata(&instance)).await?;
-            let wanted: Metadata = edit::edit(&current.value, &current.value, context.editor.as_deref())?;
-            Ok(client.replace(metadata(&instance), &wanted, current.etag.as_deref()).await?)
+            let current = client.get_tagged::<Metadata>(metadata_path(&instance)).await?;
+            let edited: Metadata = edit::edit(&current.value, &current.value, context.editor.as_deref())?;
+            Ok(client.replace(metadata_path(&instance), &edited, current.etag.as_deref()).await?)
         }
     }
 }
@@ -83,21 +83,21 @@ pub(super) async fn run_template(context: &Context, command: TemplateCommand) ->
     let client = context.client()?;
     match command {
         TemplateCommand::List { instance } => {
-            let names: Vec<String> = client.get(metadata(&instance).segment("templates")).await?;
-            names.iter().try_for_each(output::line)
+            let names: Vec<String> = client.get(metadata_path(&instance).segment("templates")).await?;
+            names.iter().try_for_each(output::print_line)
         }
         TemplateCommand::Show { instance, name } => {
-            let content = client.get_bytes(template(&instance, &name)).await?;
+            let content = client.get_bytes(template_path(&instance, &name)).await?;
             output::print(&String::from_utf8_lossy(&content))
         }
         TemplateCommand::Create { instance, name } => {
-            client.post_bytes(template(&instance, &name), Vec::new()).await?;
-            context.say(format!("Created template {name}"))
+            client.post_bytes(template_path(&instance, &name), Vec::new()).await?;
+            context.report(format!("Created template {name}"))
         }
         TemplateCommand::Edit { instance, name } => {
-            let path = template(&instance, &name);
+            let path = template_path(&instance, &name);
             let content = if io::stdin().is_terminal() {
-                edit::bytes(&client.get_bytes(path.clone()).await?, context.editor.as_deref())?
+                edit::edit_bytes(&client.get_bytes(path.clone()).await?, context.editor.as_deref())?
             } else {
                 let mut content = Vec::new();
                 io::stdin().read_to_end(&mut content).context("cannot read standard input")?;
@@ -106,8 +106,8 @@ pub(super) async fn run_template(context: &Context, command: TemplateCommand) ->
             Ok(client.post_bytes(path, content).await?)
         }
         TemplateCommand::Delete { instance, name } => {
-            client.apply(Method::DELETE, template(&instance, &name), None::<&()>).await?;
-            context.say(format!("Deleted template {name}"))
+            client.apply(Method::DELETE, template_path(&instance, &name), None::<&()>).await?;
+            context.report(format!("Deleted template {name}"))
         }
     }
 }

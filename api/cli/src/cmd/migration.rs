@@ -32,20 +32,20 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { all_projects, output } => {
             let mut moves = client.migrations(all_projects).await?;
             moves.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
-            output.list(&moves, || {
+            output.print_list(&moves, || {
                 let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "STATUS", "PROGRESS", "SINCE"]);
                 for m in &moves {
                     let status = m.status.to_uppercase();
-                    let since = output::time(&m.since);
-                    table.row([&m.instance, &m.project, &m.from, &m.to, &status, &m.progress, &since]);
+                    let since = output::format_date_time(&m.since);
+                    table.add_row([&m.instance, &m.project, &m.from, &m.to, &status, &m.progress, &since]);
                 }
                 table
             })
         }
-        Command::Show { name } => output::print(&output::yaml(&client.migration(&name).await?)?),
+        Command::Show { name } => output::print(&output::to_yaml(&client.migration(&name).await?)?),
         Command::Cancel { name } => {
             client.cancel_migration(&name).await?;
-            context.say(format!("Cancelled the move of {name}"))
+            context.report(format!("Cancelled the move of {name}"))
         }
     }
 }

@@ -36,28 +36,28 @@ pub(crate) async fn monitor(context: &Context, args: Monitor) -> Result<()> {
     while let Some(event) = events.next().await {
         let event = event?;
         match args.format {
-            Format::Pretty => output::line(pretty(&event))?,
-            Format::Json => output::line(serde_json::to_string(&event)?)?,
-            Format::Yaml => output::print(&format!("{}---\n", output::yaml(&event)?))?,
+            Format::Pretty => output::print_line(format_event(&event))?,
+            Format::Json => output::print_line(serde_json::to_string(&event)?)?,
+            Format::Yaml => output::print(&format!("{}---\n", output::to_yaml(&event)?))?,
         }
     }
     bail!("the member closed the event stream")
 }
 
-fn pretty(event: &Event) -> String {
-    let clock = output::time_of_day(&event.timestamp);
+fn format_event(event: &Event) -> String {
+    let clock = output::format_time_of_day(&event.timestamp);
     let text = |key: &str| event.metadata.get(key).and_then(Value::as_str).unwrap_or_default();
-    let (kind, what) = match event.kind {
+    let (kind, details) = match event.kind {
         Kind::Operation => {
             let error = text("err");
-            let blank = if error.is_empty() { "" } else { ": " };
-            ("operation", format!("{} {}{blank}{error} ({})", text("description"), text("status"), text("id")))
+            let separator = if error.is_empty() { "" } else { ": " };
+            ("operation", format!("{} {}{separator}{error} ({})", text("description"), text("status"), text("id")))
         }
         Kind::Lifecycle => ("lifecycle", format!("{} {}", text("action"), text("source"))),
         Kind::Logging => ("logging", format!("{} {}", text("level"), text("message"))),
         Kind::NetworkAcl => ("network-acl", event.metadata.to_string()),
     };
-    format!("{clock} {:<10} {kind:<11} {what}", event.location)
+    format!("{clock} {:<10} {kind:<11} {details}", event.location)
 }
 
 #[cfg(test)]
@@ -69,6 +69,6 @@ mod tests {
         let text = r#"{"type":"lifecycle","timestamp":"2026-11-23T01:02:03.5Z","location":"node1",
             "metadata":{"action":"instance-started","source":"/1.0/instances/c1"}}"#;
         let event: Event = serde_json::from_str(text).unwrap();
-        assert_eq!(pretty(&event), "01:02:03 node1      lifecycle   instance-started /1.0/instances/c1");
+        assert_eq!(format_event(&event), "01:02:03 node1      lifecycle   instance-started /1.0/instances/c1");
     }
 }

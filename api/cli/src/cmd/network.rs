@@ -16,7 +16,7 @@ use basalt_client::{Client, Object, Path};
 use basalt_types::network::{Allocation, Network, Post};
 use clap::Subcommand;
 
-use crate::cmd::device::{self, Owner};
+use crate::cmd::device::{self, DeviceParent};
 use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
@@ -24,7 +24,7 @@ use crate::pairs;
 use crate::table::Table;
 
 /// The default type of a new network.
-const BRIDGE: &str = "bridge";
+const DEFAULT_TYPE: &str = "bridge";
 
 #[derive(Debug, Subcommand)]
 #[command(mut_subcommands(object::help("a network", "Delete an unused network")))]
@@ -54,12 +54,12 @@ pub(crate) enum Command {
     /// Connect an instance to a network
     Attach(attach::Attach),
     /// Connect the instances of a profile to a network
-    #[command(mut_args(device::of_profile))]
+    #[command(mut_args(device::use_profile_placeholder))]
     AttachProfile(attach::Attach),
     /// Disconnect an instance from a network
     Detach(attach::Detach),
     /// Disconnect the instances of a profile from a network
-    #[command(mut_args(device::of_profile))]
+    #[command(mut_args(device::use_profile_placeholder))]
     DetachProfile(attach::Detach),
     /// List the addresses of instances on a network
     #[command(visible_alias = "list-leases")]
@@ -83,7 +83,7 @@ pub(crate) enum Command {
         output: Output,
     },
     /// Trace the path of a packet from an instance through logical networks
-    Trace(doctor::Question),
+    Trace(doctor::TraceArgs),
     /// Manage access control lists
     #[command(subcommand)]
     Acl(acl::Command),
@@ -114,31 +114,32 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
             list.run(&client, Path::of(Network::COLLECTION), |networks| table(networks, false)).await
         }
         Command::List { all_projects: true, list } => {
-            let collection = Path::of(Network::COLLECTION).with("all-projects", "true");
+            let collection = Path::of(Network::COLLECTION).with_query("all-projects", "true");
             list.run(&client.in_project(None), collection, |networks| table(networks, true)).await
         }
         Command::Create { name, pairs, kind, description } => {
-            let pairs = pairs::map(&pairs)?;
-            let mut wanted: Post = crate::edit::read_optional_object(&Network::default())?;
-            wanted.name.clone_from(&name);
-            wanted.config.extend(pairs);
-            wanted.kind = kind.or(Some(wanted.kind).filter(|kind| !kind.is_empty())).unwrap_or_else(|| BRIDGE.into());
+            let pairs = pairs::parse(&pairs)?;
+            let mut request: Post = crate::edit::read_optional_object(&Network::default())?;
+            request.name.clone_from(&name);
+            request.config.extend(pairs);
+            request.kind =
+                kind.or(Some(request.kind).filter(|kind| !kind.is_empty())).unwrap_or_else(|| DEFAULT_TYPE.into());
             if !description.is_empty() {
-                wanted.description = description;
+                request.description = description;
             }
-            client.create::<Network>(&wanted).await?;
-            context.say(format!("Created network {name}"))
+            client.create::<Network>(&request).await?;
+            context.report(format!("Created network {name}"))
         }
         Command::Object(command) => {
             command.run::<Network>(context, |id| Network::path(&id.name), |id| format!("network {}", id.name)).await
         }
         Command::Rename(rename) => rename.run(&client, Network::path).await,
-        Command::Attach(wanted) => attach::attach(&client, wanted, Owner::Instance).await,
-        Command::AttachProfile(wanted) => attach::attach(&client, wanted, Owner::Profile).await,
-        Command::Detach(wanted) => attach::detach(&client, wanted, Owner::Instance).await,
-        Command::DetachProfile(wanted) => attach::detach(&client, wanted, Owner::Profile).await,
-        Command::Leases { name, output } => leases(&client, &name, output).await,
-        Command::Allocations { output } => allocations(&client, output).await,
+        Command::Attach(request) => attach::attach(&client, request, DeviceParent::Instance).await,
+        Command::AttachProfile(request) => attach::attach(&client, request, DeviceParent::Profile).await,
+        Command::Detach(request) => attach::detach(&client, request, DeviceParent::Instance).await,
+        Command::DetachProfile(request) => attach::detach(&client, request, DeviceParent::Profile).await,
+        Command::Leases { name, output } => list_leases(&client, &name, output).await,
+        Command::Allocations { output } => list_allocations(&client, output).await,
         Command::Info { name } => info::info(&client, &name).await,
         Command::Acl(command) => acl::run(context, command).await,
         Command::AddressSet(command) => address_set::run(context, command).await,
@@ -152,40 +153,41 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
 
 fn table(networks: &[Network], all_projects: bool) -> Table {
     let headings = ["PROJECT", "NAME", "TYPE", "MANAGED", "IPV4", "IPV6", "DESCRIPTION", "USED BY", "STATE"];
-    let left_out = usize::from(!all_projects);
-    let mut table = Table::new(headings.into_iter().skip(left_out));
-    for n in networks {
-        let key = |key: &str| n.config.get(key).map_or("", String::as_str);
-        let managed = if n.managed { "YES" } else { "NO" };
-        let used = n.used_by.len().to_string();
-        let state = n.status.to_uppercase();
+    let skipped_columns = usize::from(!all_projects);
+    let mut table = Table::new(headings.into_iter().skip(skipped_columns));
+    for network in networks {
+        let key = |key: &str| network.config.get(key).map_or("", String::as_str);
+        let managed = if network.managed { "YES" } else { "NO" };
+        let used = network.used_by.len().to_string();
+        let state = network.status.to_uppercase();
         let v4 = key("ipv4.address");
         let v6 = key("ipv6.address");
-        let cells = [&n.project, &n.name, &n.kind, managed, v4, v6, &n.description, &used, &state];
-        table.row(cells.into_iter().skip(left_out));
+        let cells =
+            [&network.project, &network.name, &network.kind, managed, v4, v6, &network.description, &used, &state];
+        table.add_row(cells.into_iter().skip(skipped_columns));
     }
     table
 }
 
-async fn leases(client: &Client, name: &str, output: Output) -> Result<()> {
+async fn list_leases(client: &Client, name: &str, output: Output) -> Result<()> {
     let leases = client.leases(name).await?;
-    output.list(&leases, || {
+    output.print_list(&leases, || {
         let mut table = Table::new(["HOSTNAME", "MAC ADDRESS", "IP ADDRESS", "TYPE", "LOCATION"]);
         for lease in &leases {
             let kind = lease.kind.to_uppercase();
-            table.row([&lease.hostname, &lease.hwaddr, &lease.address, &kind, &lease.location]);
+            table.add_row([&lease.hostname, &lease.hwaddr, &lease.address, &kind, &lease.location]);
         }
         table
     })
 }
 
-async fn allocations(client: &Client, output: Output) -> Result<()> {
+async fn list_allocations(client: &Client, output: Output) -> Result<()> {
     let all: Vec<Allocation> = client.get(Path::of("network-allocations")).await?;
-    output.list(&all, || {
+    output.print_list(&all, || {
         let mut table = Table::new(["USED BY", "ADDRESS", "TYPE", "NAT", "MAC ADDRESS", "NETWORK"]);
         for a in &all {
             let nat = if a.nat { "YES" } else { "NO" };
-            table.row([&a.used_by, &a.addresses, &a.kind, nat, &a.hwaddr, &a.network]);
+            table.add_row([&a.used_by, &a.addresses, &a.kind, nat, &a.hwaddr, &a.network]);
         }
         table
     })

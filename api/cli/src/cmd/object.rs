@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::retry::retried;
+use crate::retry::retry_on_conflict;
 use crate::table::Table;
 
 /// An object with a description and keys.
-pub(crate) trait Keyed: DeserializeOwned + Serialize {
+pub(crate) trait Configurable: DeserializeOwned + Serialize {
     fn config(&mut self) -> &mut Map;
     fn description(&mut self) -> &mut String;
     /// Returns the body of the `PUT` request that stores the object.
@@ -33,7 +33,7 @@ pub(crate) trait Keyed: DeserializeOwned + Serialize {
 
 macro_rules! keyed {
     ($($kind:ty),+ => $put:expr, $edit:expr) => {$(
-        impl Keyed for $kind {
+        impl Configurable for $kind {
             fn config(&mut self) -> &mut Map {
                 &mut self.config
             }
@@ -63,7 +63,7 @@ fn profile_put(from: profile::Profile) -> profile::Put {
     profile::Put { description: Some(from.description), config: Some(from.config), devices: Some(from.devices) }
 }
 
-fn description_and_keys(mut object: impl Keyed) -> Put {
+fn description_and_keys(mut object: impl Configurable) -> Put {
     Put { description: Some(object.description().clone()), config: Some(object.config().clone()) }
 }
 
@@ -87,8 +87,8 @@ impl ListArgs {
         collection: Path,
         table: impl FnOnce(&[T]) -> Table,
     ) -> Result<()> {
-        let objects: Vec<T> = client.get(collection.with("recursion", "1")).await?;
-        self.output.list(&objects, || table(&objects))
+        let objects: Vec<T> = client.get(collection.with_query("recursion", "1")).await?;
+        self.output.print_list(&objects, || table(&objects))
     }
 }
 
@@ -118,7 +118,7 @@ pub(crate) enum Command<A: Args> {
 
 impl<A: Args> Command<A> {
     /// `label` returns the kind and the name of the object for messages, such as "profile web".
-    pub(crate) async fn run<T: Keyed>(
+    pub(crate) async fn run<T: Configurable>(
         self,
         context: &Context,
         path: impl FnOnce(&A) -> Path,
@@ -134,11 +134,11 @@ impl<A: Args> Command<A> {
 }
 
 /// Returns the function for `mut_subcommands` that describes a [`Command`]. The `noun` has its article: "a profile".
-pub(crate) fn help(noun: &'static str, delete: &'static str) -> impl Fn(clap::Command) -> clap::Command {
+pub(crate) fn help(noun: &'static str, delete_help: &'static str) -> impl Fn(clap::Command) -> clap::Command {
     move |command| match command.get_name() {
         "show" => command.about(format!("Print {noun} as YAML")),
         "edit" => command.about(format!("Edit {noun} as YAML")),
-        "delete" => command.about(delete),
+        "delete" => command.about(delete_help),
         _ => command,
     }
 }
@@ -170,7 +170,7 @@ pub(crate) enum KeyCommand<A: Args> {
 }
 
 impl<A: Args> KeyCommand<A> {
-    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: impl FnOnce(&A) -> Path) -> Result<()> {
+    pub(crate) async fn run<T: Configurable>(self, client: &Client, path: impl FnOnce(&A) -> Path) -> Result<()> {
         match self {
             KeyCommand::Get { object, key } => get::<T>(client, path(&object), &key).await,
             KeyCommand::Set { object, pairs } => set::<T>(client, path(&object), &pairs).await,
@@ -191,29 +191,29 @@ struct Editable {
 }
 
 impl Editable {
-    /// Returns a warning if the user has changed the location in `shown`.
-    fn location_warning(&self, shown: &serde_json::Value) -> Option<String> {
-        let present = shown["location"].as_str().unwrap_or("none");
-        let wanted = self.location.as_deref().filter(|wanted| !wanted.is_empty() && *wanted != present)?;
-        Some(format!("Warning: an edit cannot change the location to {wanted}: it stays {present}"))
+    /// Returns a warning if the user has changed the location in `full_object`.
+    fn location_warning(&self, full_object: &serde_json::Value) -> Option<String> {
+        let current = full_object["location"].as_str().unwrap_or("none");
+        let edited = self.location.as_deref().filter(|edited| !edited.is_empty() && *edited != current)?;
+        Some(format!("Warning: an edit cannot change the location to {edited}: it stays {current}"))
     }
 }
 
 /// Prints an object as YAML.
 pub(crate) async fn show<T: DeserializeOwned + Serialize>(client: &Client, path: Path) -> Result<()> {
-    output::print(&output::yaml(&client.get::<T>(path).await?)?)
+    output::print(&output::to_yaml(&client.get::<T>(path).await?)?)
 }
 
 /// Prints the value of a key.
-pub(crate) async fn get<T: Keyed>(client: &Client, path: Path, key: &Key) -> Result<()> {
+pub(crate) async fn get<T: Configurable>(client: &Client, path: Path, key: &Key) -> Result<()> {
     let mut current = client.get::<T>(path).await?;
     let config = current.config().clone();
     key.print(&current, &config)
 }
 
 /// Sets keys.
-pub(crate) async fn set<T: Keyed>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
-    let Some(keys) = pairs.keys(client, path.clone()).await? else { return Ok(()) };
+pub(crate) async fn set<T: Configurable>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
+    let Some(keys) = pairs.keys_or_set_properties(client, path.clone()).await? else { return Ok(()) };
     change::<T>(client, path, |current| {
         current.config().extend(keys);
         Ok(())
@@ -222,20 +222,20 @@ pub(crate) async fn set<T: Keyed>(client: &Client, path: Path, pairs: &Pairs) ->
 }
 
 /// Unsets a key.
-pub(crate) async fn unset<T: Keyed>(client: &Client, path: Path, key: &Key) -> Result<()> {
-    if key.unset(client, path.clone()).await? {
+pub(crate) async fn unset<T: Configurable>(client: &Client, path: Path, key: &Key) -> Result<()> {
+    if key.unset_if_property(client, path.clone()).await? {
         return Ok(());
     }
     change::<T>(client, path, |current| key.remove(current.config())).await
 }
 
 /// Changes an object.
-pub(crate) async fn change<T: Keyed>(
+pub(crate) async fn change<T: Configurable>(
     client: &Client,
     path: Path,
     change: impl Clone + FnOnce(&mut T) -> Result<()>,
 ) -> Result<()> {
-    retried(async || {
+    retry_on_conflict(async || {
         let mut current = client.get_tagged::<T>(path.clone()).await?;
         change.clone()(&mut current.value)?;
         Ok(client.replace(path.clone(), &current.value.into_put(), current.etag.as_deref()).await?)
@@ -251,7 +251,7 @@ pub(crate) async fn rename(client: &Client, path: Path, new_name: &str) -> Resul
 /// Deletes an object, and reports that with its `label`, such as "profile web".
 pub(crate) async fn delete(context: &Context, path: Path, label: &str) -> Result<()> {
     context.client()?.apply(Method::DELETE, path, None::<&()>).await?;
-    context.say(format!("Deleted {label}"))
+    context.report(format!("Deleted {label}"))
 }
 
 /// Lets the user edit the `writable` part of an object. Fails if somebody else has changed the object meanwhile.
@@ -262,12 +262,12 @@ pub(crate) async fn edit<T: DeserializeOwned + Serialize, W: DeserializeOwned + 
 ) -> Result<()> {
     let client = context.client()?;
     let current = client.get_tagged::<T>(path.clone()).await?;
-    let shown = serde_json::to_value(&current.value)?;
-    let wanted = crate::edit::edit(&writable(current.value), &shown, context.editor.as_deref())?;
-    Ok(client.replace(path, &wanted, current.etag.as_deref()).await?)
+    let full_object = serde_json::to_value(&current.value)?;
+    let edited = crate::edit::edit(&writable(current.value), &full_object, context.editor.as_deref())?;
+    Ok(client.replace(path, &edited, current.etag.as_deref()).await?)
 }
 
-async fn edit_whole<T: Keyed>(context: &Context, path: Path) -> Result<()> {
+async fn edit_whole<T: Configurable>(context: &Context, path: Path) -> Result<()> {
     edit(context, path, identity::<T>).await
 }
 
@@ -276,18 +276,18 @@ async fn edit_profile(context: &Context, path: Path) -> Result<()> {
 }
 
 /// Lets the user edit the description and keys of an object, and warns if the user changes its location.
-async fn edit_keys<T: Keyed>(context: &Context, path: Path) -> Result<()> {
+async fn edit_keys<T: Configurable>(context: &Context, path: Path) -> Result<()> {
     let client = context.client()?;
     let mut current = client.get_tagged::<T>(path.clone()).await?;
-    let shown = serde_json::to_value(&current.value)?;
+    let full_object = serde_json::to_value(&current.value)?;
     let description = current.value.description().clone();
     let config = current.value.config().clone();
     let editable = Editable { description, config, location: None };
-    let wanted = crate::edit::edit(&editable, &shown, context.editor.as_deref())?;
-    if let Some(warning) = wanted.location_warning(&shown) {
-        output::note(warning);
+    let edited = crate::edit::edit(&editable, &full_object, context.editor.as_deref())?;
+    if let Some(warning) = edited.location_warning(&full_object) {
+        output::eprint_line(warning);
     }
-    let put = Put { description: Some(wanted.description), config: Some(wanted.config) };
+    let put = Put { description: Some(edited.description), config: Some(edited.config) };
     Ok(client.replace(path, &put, current.etag.as_deref()).await?)
 }
 

@@ -32,27 +32,27 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { all_projects, output } => {
             let mut operations = client.operations(all_projects).await?;
             operations.sort_by(|a, b| a.created_at.cmp(&b.created_at));
-            output.list(&operations, || {
+            output.print_list(&operations, || {
                 let mut table =
                     Table::new(["ID", "TYPE", "DESCRIPTION", "STATUS", "CANCELABLE", "CREATED", "LOCATION"]);
                 for o in &operations {
                     let cancel = if o.may_cancel { "YES" } else { "NO" };
-                    let created = output::time(&o.created_at);
-                    let row = [&o.id, class(o.class), &o.description, &o.status, cancel, &created, &o.location];
-                    table.row(row);
+                    let created = output::format_date_time(&o.created_at);
+                    let row = [&o.id, class_text(o.class), &o.description, &o.status, cancel, &created, &o.location];
+                    table.add_row(row);
                 }
                 table
             })
         }
-        Command::Show { id } => output::print(&output::yaml(&client.operation(&id).await?)?),
+        Command::Show { id } => output::print(&output::to_yaml(&client.operation(&id).await?)?),
         Command::Delete { id } => {
             client.cancel_operation(&id).await?;
-            context.say(format!("Cancelled {id}"))
+            context.report(format!("Cancelled {id}"))
         }
     }
 }
 
-fn class(class: Class) -> &'static str {
+fn class_text(class: Class) -> &'static str {
     match class {
         Class::Task => "TASK",
         Class::Websocket => "WEBSOCKET",

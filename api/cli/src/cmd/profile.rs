@@ -9,7 +9,7 @@ use super::put_instance;
 use crate::cmd::object;
 use crate::cmd::{device, state};
 use crate::context::Context;
-use crate::retry::retried;
+use crate::retry::retry_on_conflict;
 use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +42,7 @@ pub(crate) enum Command {
         names: String,
     },
     /// Manage devices of a profile
-    #[command(subcommand, mut_subcommands(|command| command.mut_args(device::of_profile)))]
+    #[command(subcommand, mut_subcommands(|command| command.mut_args(device::use_profile_placeholder)))]
     Device(device::Command),
 }
 
@@ -53,15 +53,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Create { name, description } => create(context, &client, name, description).await,
         Command::Copy { name, new_name } => {
             let from = client.object::<Profile>(&name).await?.value;
-            let wanted = Profile { name: new_name, used_by: Vec::new(), ..from };
-            Ok(client.create::<Profile>(&wanted).await?)
+            let copy = Profile { name: new_name, used_by: Vec::new(), ..from };
+            Ok(client.create::<Profile>(&copy).await?)
         }
         Command::Object(command) => {
             command.run::<Profile>(context, |id| path(&id.name), |id| format!("profile {}", id.name)).await
         }
         Command::Rename(rename) => rename.run(&client, path).await,
         Command::Add { instance, name } => {
-            assign(&client, &instance, |profiles| {
+            modify_instance_profiles(&client, &instance, |profiles| {
                 if profiles.contains(&name) {
                     bail!("{instance} already has profile {name}");
                 }
@@ -71,7 +71,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Remove { instance, name } => {
-            assign(&client, &instance, |profiles| {
+            modify_instance_profiles(&client, &instance, |profiles| {
                 let before = profiles.len();
                 profiles.retain(|profile| *profile != name);
                 if profiles.len() == before { bail!("{instance} has no profile {name}") } else { Ok(()) }
@@ -80,50 +80,52 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Assign { instance, names } => {
             let names = names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-            assign(&client, &instance, |profiles| {
+            modify_instance_profiles(&client, &instance, |profiles| {
                 *profiles = names;
                 Ok(())
             })
             .await
         }
-        Command::Device(command) => device::run(context, command, device::Owner::Profile).await,
+        Command::Device(command) => device::run(context, command, device::DeviceParent::Profile).await,
     }
 }
 
 fn table(profiles: &[Profile]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
     for profile in profiles {
-        table.row([&profile.name, &profile.description, &profile.used_by.len().to_string()]);
+        table.add_row([&profile.name, &profile.description, &profile.used_by.len().to_string()]);
     }
     table
 }
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
-    let wanted: Put = crate::edit::wait_for_object(&Profile::default())?;
+    let input: Put = crate::edit::wait_for_object(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),
-        description: description.or(wanted.description).unwrap_or_default(),
-        config: wanted.config.unwrap_or_default(),
-        devices: wanted.devices.unwrap_or_default(),
+        description: description.or(input.description).unwrap_or_default(),
+        config: input.config.unwrap_or_default(),
+        devices: input.devices.unwrap_or_default(),
         ..Profile::default()
     };
     client.create::<Profile>(&profile).await?;
-    context.say(format!("Created profile {name}"))
+    context.report(format!("Created profile {name}"))
 }
 
 fn path(name: &str) -> Path {
     Path::of("profiles").segment(name)
 }
 
-async fn assign(
+async fn modify_instance_profiles(
     client: &Client,
     instance: &str,
     change: impl Clone + FnOnce(&mut Vec<String>) -> Result<()>,
 ) -> Result<()> {
-    retried(async || {
+    retry_on_conflict(async || {
         let mut current = client.instance(instance).await.map_err(state::name_if_not_found(instance))?;
         change.clone()(&mut current.value.profiles)?;
-        Ok(client.replace_instance(instance, &put_instance::put(current.value), current.etag.as_deref()).await?)
+        Ok(client
+            .replace_instance(instance, &put_instance::writable_fields(current.value), current.etag.as_deref())
+            .await?)
     })
     .await
 }

@@ -5,7 +5,7 @@ use basalt_client::{Client, Method, Object, Path};
 use basalt_types::project::Project;
 use clap::Subcommand;
 
-use crate::cmd::object::{self, Keyed};
+use crate::cmd::object::{self, Configurable};
 use crate::conf::Remotes;
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -61,14 +61,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Show { name } => object::show::<Project>(&client, Project::path(&name)).await,
         Command::Info { name, output } => info(&client, &name, output).await,
         Command::Create { name, description, config } => {
-            let pairs = pairs::map(&config)?;
-            let mut wanted = Project { name: name.clone(), ..crate::edit::read_optional_object(&Project::default())? };
-            wanted.config.extend(pairs);
+            let pairs = pairs::parse(&config)?;
+            let mut request = Project { name: name.clone(), ..crate::edit::read_optional_object(&Project::default())? };
+            request.config.extend(pairs);
             if !description.is_empty() {
-                wanted.description = description;
+                request.description = description;
             }
-            client.create::<Project>(&wanted).await?;
-            context.say(format!("Created project {name}"))
+            client.create::<Project>(&request).await?;
+            context.report(format!("Created project {name}"))
         }
         Command::Edit { name } => Project::edit(context, Project::path(&name)).await,
         Command::Key(command) => command.run::<Project>(&client, |id| Project::path(&id.name)).await,
@@ -76,20 +76,20 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { name, force: false } => {
             client.delete::<Project>(&name).await?;
             reset_default_project(context, &name)?;
-            context.say(format!("Deleted project {name}"))
+            context.report(format!("Deleted project {name}"))
         }
         Command::Delete { name, force: true } => {
             if terminal::is_interactive() && !terminal::confirm(&format!("Delete project {name} and all its contents"))?
             {
                 bail!("{name} was not deleted");
             }
-            let path = Path::of("projects").segment(&name).with("force", "1");
+            let path = Path::of("projects").segment(&name).with_query("force", "1");
             client.apply(Method::DELETE, path, None::<&()>).await?;
             reset_default_project(context, &name)?;
-            context.say(format!("Deleted project {name}"))
+            context.report(format!("Deleted project {name}"))
         }
         Command::Switch { name } => switch(context, &client, &name).await,
-        Command::GetCurrent => output::line(client.project()),
+        Command::GetCurrent => output::print_line(client.project()),
     }
 }
 
@@ -98,23 +98,23 @@ fn table(projects: &[Project], current_project: &str) -> Table {
     for project in projects {
         let current = if project.name == current_project { " (current)" } else { "" };
         let name = format!("{}{current}", project.name);
-        table.row([&name, &project.description, &project.used_by.len().to_string()]);
+        table.add_row([&name, &project.description, &project.used_by.len().to_string()]);
     }
     table
 }
 
 async fn info(client: &Client, name: &str, output: Output) -> Result<()> {
     let state = client.project_state(name).await?;
-    output.list(&[&state], || {
+    output.print_list(&[&state], || {
         let mut table = Table::new(["RESOURCE", "LIMIT", "USAGE"]);
         for (resource, numbers) in &state.resources {
-            let is_space = matches!(resource.as_str(), "images" | "memory" | "traffic") || resource.starts_with("disk");
+            let is_bytes = matches!(resource.as_str(), "images" | "memory" | "traffic") || resource.starts_with("disk");
             let amount = |number: i64| match u64::try_from(number) {
-                Ok(bytes) if is_space => output::bytes(bytes),
+                Ok(bytes) if is_bytes => output::format_bytes(bytes),
                 _ => number.to_string(),
             };
             let limit = if numbers.limit < 0 { "UNLIMITED".to_owned() } else { amount(numbers.limit) };
-            table.row([resource.to_uppercase(), limit, amount(numbers.usage)]);
+            table.add_row([resource.to_uppercase(), limit, amount(numbers.usage)]);
         }
         table
     })
@@ -123,12 +123,12 @@ async fn info(client: &Client, name: &str, output: Output) -> Result<()> {
 async fn switch(context: &Context, client: &Client, name: &str) -> Result<()> {
     client.object::<Project>(name).await?;
     let mut remotes = context.conf.remotes()?;
-    *default_project(context, &mut remotes) = (name != "default").then(|| name.to_owned());
-    context.conf.save(&remotes)
+    *default_project_mut(context, &mut remotes) = (name != "default").then(|| name.to_owned());
+    context.conf.save_remotes(&remotes)
 }
 
 /// The default project of the current remote.
-fn default_project<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
+fn default_project_mut<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut Option<String> {
     let remote = context.remote_name(remotes);
     match remotes.remotes.get_mut(&remote) {
         Some(known) => &mut known.project,
@@ -139,10 +139,10 @@ fn default_project<'a>(context: &Context, remotes: &'a mut Remotes) -> &'a mut O
 /// Resets the default project of the current remote if it is the deleted project `name`.
 fn reset_default_project(context: &Context, name: &str) -> Result<()> {
     let mut remotes = context.conf.remotes()?;
-    let default_project = default_project(context, &mut remotes);
+    let default_project = default_project_mut(context, &mut remotes);
     if default_project.as_deref() != Some(name) {
         return Ok(());
     }
     *default_project = None;
-    context.conf.save(&remotes)
+    context.conf.save_remotes(&remotes)
 }

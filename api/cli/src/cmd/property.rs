@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::{output, pairs};
 
 /// The scalar properties that can be set, for all kinds of objects.
-const WRITABLE: [&str; 5] = ["architecture", "description", "ephemeral", "expires_at", "failure_domain"];
+const WRITABLE_PROPERTIES: [&str; 5] = ["architecture", "description", "ephemeral", "expires_at", "failure_domain"];
 
 #[derive(Debug, Args)]
 pub(crate) struct Key {
@@ -36,7 +36,7 @@ impl Key {
         if self.property {
             print(object, &self.key)
         } else {
-            output::line(config.get(&self.key).map_or("", String::as_str))
+            output::print_line(config.get(&self.key).map_or("", String::as_str))
         }
     }
 
@@ -46,7 +46,7 @@ impl Key {
     }
 
     /// With `--property`, clears the property of the object at `path` and returns true. Otherwise does nothing.
-    pub(crate) async fn unset(&self, client: &Client, path: Path) -> Result<bool> {
+    pub(crate) async fn unset_if_property(&self, client: &Client, path: Path) -> Result<bool> {
         if self.property {
             set(client, path, Map::from([(self.key.clone(), String::new())])).await?;
         }
@@ -57,8 +57,8 @@ impl Key {
 impl Pairs {
     /// Returns the configuration keys to set. With `--property`, sets the properties of the object at `path` instead,
     /// and returns `None`.
-    pub(crate) async fn keys(&self, client: &Client, path: Path) -> Result<Option<Map>> {
-        let given = pairs::settings(&self.pairs)?;
+    pub(crate) async fn keys_or_set_properties(&self, client: &Client, path: Path) -> Result<Option<Map>> {
+        let given = pairs::parse_set_arguments(&self.pairs)?;
         if !self.property {
             return Ok(Some(given));
         }
@@ -70,23 +70,23 @@ impl Pairs {
 /// Prints a property of an object.
 pub(crate) fn print<T: Serialize>(object: &T, name: &str) -> Result<()> {
     match serde_json::to_value(object)?.get(name) {
-        Some(Value::String(text)) => output::line(text),
-        Some(other) => output::line(other.to_string()),
+        Some(Value::String(text)) => output::print_line(text),
+        Some(other) => output::print_line(other.to_string()),
         None => bail!("there is no property {name:?}"),
     }
 }
 
 /// Sets properties of the object at `path`.
-pub(crate) async fn set(client: &Client, path: Path, wanted: Map) -> Result<()> {
-    let now: Value = client.get(path.clone()).await?;
-    Ok(client.apply(Method::PATCH, path, Some(&changes(&now, wanted)?)).await?)
+pub(crate) async fn set(client: &Client, path: Path, new_values: Map) -> Result<()> {
+    let object: Value = client.get(path.clone()).await?;
+    Ok(client.apply(Method::PATCH, path, Some(&to_patch(&object, new_values)?)).await?)
 }
 
-/// Converts the new values to the JSON types that these properties have in `now`.
-fn changes(now: &Value, wanted: Map) -> Result<serde_json::Map<String, Value>> {
+/// Converts the new values to the JSON types that these properties have in `object`.
+fn to_patch(object: &Value, new_values: Map) -> Result<serde_json::Map<String, Value>> {
     let mut changes = serde_json::Map::new();
-    for (name, text) in wanted {
-        let current = if WRITABLE.contains(&name.as_str()) { now.get(&name) } else { None };
+    for (name, text) in new_values {
+        let current = if WRITABLE_PROPERTIES.contains(&name.as_str()) { object.get(&name) } else { None };
         let value = match current {
             None => bail!("{name:?} is not a property that can be set: see `edit`"),
             Some(Value::Bool(_)) => match text.as_str() {
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn properties_keep_their_type() {
         let now = json!({"name": "c1", "description": "", "ephemeral": false});
-        let changed = |name: &str, text: &str| changes(&now, Map::from([(name.into(), text.into())])).ok();
+        let changed = |name: &str, text: &str| to_patch(&now, Map::from([(name.into(), text.into())])).ok();
         let map = |value: Value| value.as_object().cloned();
         assert_eq!(changed("description", "true"), map(json!({"description": "true"})));
         assert_eq!(changed("ephemeral", "true"), map(json!({"ephemeral": true})));

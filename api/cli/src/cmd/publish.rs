@@ -38,50 +38,50 @@ pub(crate) struct Publish {
 
 pub(crate) async fn publish(context: &Context, args: Publish) -> Result<()> {
     let client = context.client()?;
-    let wanted = request(&client, &args).await?;
-    let started = client.publish_image(&wanted).await;
-    if !state::must_stop(&started, running::PUBLISH) {
-        return follow(context, &client, &args, started).await;
+    let body = build_request(&client, &args).await?;
+    let started = client.publish_image(&body).await;
+    if !state::is_refused_as_running(&started, running::PUBLISH) {
+        return wait_and_set_aliases(context, &client, &args, started).await;
     }
     if !args.force {
         bail!("{} is running: stop it first, or use --force", args.instance);
     }
     let instance = client.instance(&args.instance).await?.value;
     state::kill_for_restart(context, &client, &instance).await?;
-    let published = follow(context, &client, &args, client.publish_image(&wanted).await).await;
+    let published = wait_and_set_aliases(context, &client, &args, client.publish_image(&body).await).await;
     state::combine_results(vec![published, state::restart_killed(context, &client, &args.instance).await])
 }
 
-async fn request(client: &Client, args: &Publish) -> Result<Post> {
+async fn build_request(client: &Client, args: &Publish) -> Result<Post> {
     let kind = if args.instance.contains('/') { "snapshot" } else { "instance" };
-    let mut wanted = Post {
+    let mut body = Post {
         source: Some(PostSource { kind: kind.to_owned(), name: args.instance.clone(), ..PostSource::default() }),
         public: args.public,
-        properties: pairs::map(&args.properties)?,
+        properties: pairs::parse(&args.properties)?,
         compression_algorithm: args.compression.clone().unwrap_or_default(),
         ..Post::default()
     };
     for name in &args.alias {
         // With --reuse, existing aliases are left out: they move only when there is an image.
         if !args.reuse || client.image_alias(name).await.is_err_and(|error| error.is_not_found()) {
-            wanted.aliases.push(ImageAlias { name: name.clone(), ..ImageAlias::default() });
+            body.aliases.push(ImageAlias { name: name.clone(), ..ImageAlias::default() });
         }
     }
-    Ok(wanted)
+    Ok(body)
 }
 
 /// Waits for the image, and moves existing aliases to it.
-async fn follow(
+async fn wait_and_set_aliases(
     context: &Context,
     client: &Client,
     args: &Publish,
     started: basalt_client::Result<Operation>,
 ) -> Result<()> {
     let started = started.with_context(|| args.instance.clone())?;
-    let ended = context.follow(client, &started, &format!("Publishing {}", args.instance)).await?;
+    let ended = context.wait_for(client, &started, &format!("Publishing {}", args.instance)).await?;
     let fingerprint = fingerprint_of(&ended)?;
     if args.reuse {
         set_aliases(client, &fingerprint, &args.alias, true).await?;
     }
-    context.say(format!("Published {fingerprint}"))
+    context.report(format!("Published {fingerprint}"))
 }

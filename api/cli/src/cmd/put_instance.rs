@@ -3,7 +3,7 @@
 use basalt_types::instance::{Instance, Put};
 
 /// The writable fields of an instance.
-pub(crate) fn put(instance: Instance) -> Put {
+pub(crate) fn writable_fields(instance: Instance) -> Put {
     Put {
         architecture: Some(instance.architecture),
         config: Some(instance.config),

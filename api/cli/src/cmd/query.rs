@@ -32,21 +32,23 @@ pub(crate) async fn query(context: &Context, args: Query) -> Result<u8> {
     }
     let method = Method::from_bytes(args.request.to_uppercase().as_bytes()).context("invalid method")?;
     let data = match args.data.as_deref() {
-        Some("-") => Some(edit::input_bytes()?),
+        Some("-") => Some(edit::read_stdin_bytes()?),
         data => data.map(|text| text.as_bytes().to_vec()),
     };
     let client = context.client()?;
-    let answer = client.query(method, &args.path, data).await?;
-    let parsed: Option<Value> = serde_json::from_slice(&answer.body).ok();
-    let shown = match parsed {
-        Some(envelope) if !args.raw && envelope.get("type").is_some() => metadata(&client, envelope, args.wait).await?,
-        _ => String::from_utf8_lossy(&answer.body).into_owned(),
+    let response = client.query(method, &args.path, data).await?;
+    let parsed: Option<Value> = serde_json::from_slice(&response.body).ok();
+    let printed = match parsed {
+        Some(envelope) if !args.raw && envelope.get("type").is_some() => {
+            format_metadata(&client, envelope, args.wait).await?
+        }
+        _ => String::from_utf8_lossy(&response.body).into_owned(),
     };
-    output::line(shown.trim_end())?;
-    Ok(u8::from(!answer.status.is_success()))
+    output::print_line(printed.trim_end())?;
+    Ok(u8::from(!response.status.is_success()))
 }
 
-async fn metadata(client: &Client, envelope: Value, wait: bool) -> Result<String> {
+async fn format_metadata(client: &Client, envelope: Value, wait: bool) -> Result<String> {
     if let Some(error) = envelope.get("error").and_then(Value::as_str).filter(|error| !error.is_empty()) {
         bail!("{error}");
     }

@@ -33,23 +33,23 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
     let instance = client.instance(&name).await.with_context(|| name.clone())?.value;
     let source = match &image {
         None => Source { kind: "none".to_owned(), ..Source::default() },
-        Some(image) => create::source(context, &client, image, instance.kind == "virtual-machine").await?,
+        Some(image) => create::image_source(context, &client, image, instance.kind == "virtual-machine").await?,
     };
     if state::needs_stop(instance.status_code) && !args.force {
         bail!("{name} is running: stop it first, or use --force");
     }
-    let wanted = Wanted { source };
-    let mut started = client.rebuild_instance(&name, &wanted).await;
-    let killed = args.force && state::must_stop(&started, running::REBUILD);
-    if killed {
+    let request = Wanted { source };
+    let mut started = client.rebuild_instance(&name, &request).await;
+    let must_kill = args.force && state::is_refused_as_running(&started, running::REBUILD);
+    if must_kill {
         state::kill_for_restart(context, &client, &instance).await?;
-        started = client.rebuild_instance(&name, &wanted).await;
+        started = client.rebuild_instance(&name, &request).await;
     }
     let rebuilt = match started {
-        Ok(started) => context.follow(&client, &started, &format!("Rebuilding {name}")).await.map(drop),
+        Ok(started) => context.wait_for(&client, &started, &format!("Rebuilding {name}")).await.map(drop),
         Err(error) => Err(error.into()),
     };
-    match killed {
+    match must_kill {
         // Restart even after a failure, which leaves the instance with its old disk.
         true => state::combine_results(vec![rebuilt, state::restart_killed(context, &client, &name).await]),
         false => rebuilt,

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, bail};
 use basalt_types::recover::{Findings, Pool, Post};
 use clap::Args;
 
-use super::init::ask::{ask, checked, yes};
+use super::init::ask::{ask, ask_until_valid, ask_yes_or_no};
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -30,74 +30,75 @@ pub(crate) struct Recover {
 }
 
 pub(crate) async fn recover(context: &Context, args: Recover) -> Result<()> {
-    let client = context.conf.local();
-    let asks = !args.yes && terminal::is_interactive();
-    let pools = if args.pools.is_empty() && asks {
+    let client = context.conf.local_client();
+    let can_prompt = !args.yes && terminal::is_interactive();
+    let pools = if args.pools.is_empty() && can_prompt {
         ask_pools()?
     } else {
-        args.pools.iter().map(|text| pool(text)).collect::<Result<_>>()?
+        args.pools.iter().map(|text| parse_pool(text)).collect::<Result<_>>()?
     };
-    let mut wanted = Post { pools, start: args.start, partial: args.partial };
+    let mut request = Post { pools, start: args.start, partial: args.partial };
     if !context.is_quiet() {
-        output::note("Searching the storage pools of all members...");
+        output::eprint_line("Searching the storage pools of all members...");
     }
-    let found = client.find_lost(&wanted).await?;
-    show(&found, args.output)?;
-    if found.volumes.is_empty() {
+    let findings = client.find_unknown_volumes(&request).await?;
+    print_findings(&findings, args.output)?;
+    if findings.volumes.is_empty() {
         return Ok(());
     }
-    let complete = found.missing.is_empty() || wanted.partial;
-    if asks {
-        let question = if complete { "Bring them back" } else { "Recover those that do not depend on what is missing" };
+    let can_proceed = findings.missing.is_empty() || request.partial;
+    if can_prompt {
+        let question =
+            if can_proceed { "Bring them back" } else { "Recover those that do not depend on what is missing" };
         if !terminal::confirm(question)? {
             return Ok(());
         }
-        wanted.partial |= !complete;
+        request.partial |= !can_proceed;
     } else if !args.yes {
-        output::note("Nothing was changed: use --yes to recover them.");
+        output::eprint_line("Nothing was changed: use --yes to recover them.");
         return Ok(());
-    } else if !complete {
+    } else if !can_proceed {
         bail!("provide what is missing first, or use --partial to recover the rest without it");
     }
-    client.recover(&wanted).await?;
-    context.say("Recovered: see `basalt list --all-projects`")
+    client.recover(&request).await?;
+    context.report("Recovered: see `basalt list --all-projects`")
 }
 
-fn show(found: &Findings, output: Output) -> Result<()> {
-    for note in &found.notes {
-        output::note(format!("Note: {note}"));
+fn print_findings(findings: &Findings, output: Output) -> Result<()> {
+    for note in &findings.notes {
+        output::eprint_line(format!("Note: {note}"));
     }
-    for missing in &found.missing {
-        output::note(format!("Missing: {missing}"));
+    for missing in &findings.missing {
+        output::eprint_line(format!("Missing: {missing}"));
     }
-    if found.volumes.is_empty() {
-        let rest = if found.notes.is_empty() { "" } else { ", apart from what the notes above mention" };
-        output::note(format!("There is nothing to recover{rest}."));
+    if findings.volumes.is_empty() {
+        let rest = if findings.notes.is_empty() { "" } else { ", apart from what the notes above mention" };
+        output::eprint_line(format!("There is nothing to recover{rest}."));
     }
-    output.list(&found.volumes, || {
+    output.print_list(&findings.volumes, || {
         let mut table = Table::new(["PROJECT", "TYPE", "NAME", "POOL", "LOCATION", "SNAPSHOTS"]);
-        for volume in &found.volumes {
+        for volume in &findings.volumes {
             let snapshots = volume.snapshots.to_string();
-            table.row([&volume.project, &volume.kind, &volume.name, &volume.pool, &volume.location, &snapshots]);
+            table.add_row([&volume.project, &volume.kind, &volume.name, &volume.pool, &volume.location, &snapshots]);
         }
         table
     })
 }
 
-fn pool(text: &str) -> Result<Pool> {
-    let reading = || format!("--pool {text:?}: give NAME,driver=DRIVER[,source=PATH][,location=MEMBER]");
-    let mut given = pairs::devices(&[text.to_owned()]).with_context(reading)?;
-    let (name, mut config) = given.pop_first().with_context(reading)?;
-    let driver = config.remove("driver").with_context(reading)?;
+fn parse_pool(text: &str) -> Result<Pool> {
+    let usage_hint = || format!("--pool {text:?}: give NAME,driver=DRIVER[,source=PATH][,location=MEMBER]");
+    let mut given = pairs::parse_devices(&[text.to_owned()]).with_context(usage_hint)?;
+    let (name, mut config) = given.pop_first().with_context(usage_hint)?;
+    let driver = config.remove("driver").with_context(usage_hint)?;
     let location = config.remove("location").unwrap_or_default();
     Ok(Pool { name, driver, config, location })
 }
 
 fn ask_pools() -> Result<Vec<Pool>> {
     let mut pools = Vec::new();
-    while yes("Search another pool that is not part of this cluster?", false)? {
+    while ask_yes_or_no("Search another pool that is not part of this cluster?", false)? {
         let name = ask("Name of the pool", None)?;
-        let driver = checked("Storage driver (zfs, btrfs, dir)", None, |answer| match answer {
+        let driver = ask_until_valid("Storage driver (zfs, btrfs, dir)", None, |answer| match answer {
             "zfs" | "btrfs" | "dir" => Ok(answer.to_owned()),
             _ => Err(format!("there is no driver {answer:?}")),
         })?;
@@ -114,11 +115,11 @@ mod tests {
 
     #[test]
     fn a_pool_has_a_driver_and_may_be_elsewhere() {
-        let found = pool("fast,driver=zfs,source=tank/basalt,location=node2").unwrap();
+        let found = parse_pool("fast,driver=zfs,source=tank/basalt,location=node2").unwrap();
         assert_eq!((found.name.as_str(), found.driver.as_str(), found.location.as_str()), ("fast", "zfs", "node2"));
         assert_eq!(found.config["source"], "tank/basalt");
         for wrong in ["fast", "driver=zfs", "fast,zfs"] {
-            assert!(pool(wrong).is_err(), "{wrong}");
+            assert!(parse_pool(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -17,11 +17,11 @@ use crate::context::Context;
 use crate::number::milliseconds;
 use crate::output::Format;
 use crate::pairs;
-use crate::target::split;
+use crate::target::split_remote;
 
 /// Changes that a copy or move can make.
 #[derive(Debug, Args)]
-struct Destination {
+struct DestinationArgs {
     /// Target member, or @GROUP
     #[arg(long, value_name = "MEMBER|@GROUP")]
     target: Option<String>,
@@ -51,14 +51,14 @@ struct Destination {
     mode: Mode,
 }
 
-impl Destination {
+impl DestinationArgs {
     fn profiles(&self) -> Option<Vec<String>> {
         (self.no_profiles || !self.profiles.is_empty()).then(|| self.profiles.clone())
     }
 
     /// Returns the changed devices, completed with their other keys from `source`, since each replaces a whole device.
-    fn devices(&self, source: &Instance) -> Result<Devices> {
-        let mut devices = pairs::devices(&self.devices)?;
+    fn changed_devices(&self, source: &Instance) -> Result<Devices> {
+        let mut devices = pairs::parse_devices(&self.devices)?;
         for (name, keys) in &mut devices {
             for (key, value) in source.expanded_devices.get(name).into_iter().flatten() {
                 keys.entry(key.clone()).or_insert_with(|| value.clone());
@@ -67,9 +67,9 @@ impl Destination {
         Ok(devices)
     }
 
-    /// Like [`Self::devices`], and also puts the root disk in the chosen pool.
+    /// Like [`Self::changed_devices`], and also puts the root disk in the chosen pool.
     fn devices_of_copy(&self, source: &Instance) -> Result<Devices> {
-        let mut devices = self.devices(source)?;
+        let mut devices = self.changed_devices(source)?;
         if let Some(pool) = &self.storage {
             let root =
                 source.expanded_devices.iter().find(|(_, device)| device.get("path").is_some_and(|path| path == "/"));
@@ -87,7 +87,7 @@ pub(crate) struct Copy {
     /// Name of the copy [default: a generated name]
     name: Option<String>,
     #[command(flatten)]
-    destination: Destination,
+    destination: DestinationArgs,
     /// Do not copy snapshots
     #[arg(long)]
     instance_only: bool,
@@ -109,7 +109,7 @@ pub(crate) struct Move {
     /// New name
     new_name: Option<String>,
     #[command(flatten)]
-    destination: Destination,
+    destination: DestinationArgs,
     /// Move the instance only; its snapshots are deleted
     #[arg(long)]
     instance_only: bool,
@@ -127,51 +127,53 @@ pub(crate) struct Move {
 
 /// Whether either name has a remote prefix, which makes this a copy or move between clusters.
 fn crosses_clusters(source: &str, name: Option<&str>) -> bool {
-    split(source).or_else(|| split(name?)).is_some()
+    split_remote(source).or_else(|| split_remote(name?)).is_some()
 }
 
 pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     if crosses_clusters(&args.source, args.name.as_deref()) {
         return Box::pin(between::copy(context, args)).await;
     }
-    let here = context.client()?;
+    let source_client = context.client()?;
     let name = args.source.split('/').next().unwrap_or_default();
-    let source = here.instance_full(name).await.map_err(state::name_if_not_found(name))?.instance;
+    let source = source_client.instance_full(name).await.map_err(state::name_if_not_found(name))?.instance;
     let devices = args.destination.devices_of_copy(&source)?;
-    let wanted = Post {
+    let request = Post {
         name: args.name.unwrap_or_default(),
         source: Source {
             kind: "copy".to_owned(),
             source: args.source.clone(),
-            project: here.project().to_owned(),
+            project: source_client.project().to_owned(),
             instance_only: args.instance_only,
             share_disks: args.destination.share_disks,
             refresh: args.refresh,
             refresh_exclude_older: args.refresh_exclude_older,
             ..Source::default()
         },
-        config: pairs::map(&args.destination.config)?,
+        config: pairs::parse(&args.destination.config)?,
         devices,
         profiles: args.destination.profiles(),
         ephemeral: args.ephemeral || source.ephemeral,
         ..Post::default()
     };
-    let mut there = here.at(args.destination.target.as_deref());
+    let mut target_client = source_client.with_target(args.destination.target.as_deref());
     if let Some(project) = &args.destination.target_project {
-        there = there.in_project(Some(project));
+        target_client = target_client.in_project(Some(project));
     }
-    let operation = there.create_instance(&wanted).await?;
-    context.follow(&there, &operation, &format!("Copying {}", args.source)).await?;
-    let copy = create::instance_name(&operation).unwrap_or(wanted.name);
+    let operation = target_client.create_instance(&request).await?;
+    context.wait_for(&target_client, &operation, &format!("Copying {}", args.source)).await?;
+    let copy = create::instance_name(&operation).unwrap_or(request.name);
     // Warn if the copy has inherited `ephemeral`. Check the copy itself, because a refresh keeps its existing setting.
     let inherits_ephemeral = source.ephemeral && !args.ephemeral;
-    if inherits_ephemeral && there.at(None).instance(&copy).await.is_ok_and(|copy| copy.value.ephemeral) {
+    if inherits_ephemeral
+        && target_client.with_target(None).instance(&copy).await.is_ok_and(|copy| copy.value.ephemeral)
+    {
         context.warn(&format!(
             "{copy} is ephemeral, like {name}: it is deleted when it stops. To keep it, run `basalt config set {copy} \
              --property ephemeral=false`"
         ));
     }
-    context.say(format!("Copied {} to {copy}", args.source))
+    context.report(format!("Copied {} to {copy}", args.source))
 }
 
 pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -183,31 +185,31 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
         return Box::pin(between::relocate(context, args)).await;
     }
     let destination = &args.destination;
-    let overrides =
+    let has_overrides =
         !destination.config.is_empty() || !destination.devices.is_empty() || destination.profiles().is_some();
-    let elsewhere =
+    let has_destination =
         destination.target.is_some() || destination.storage.is_some() || destination.target_project.is_some();
-    if !elsewhere && args.new_name.is_none() {
+    if !has_destination && args.new_name.is_none() {
         bail!("nothing to do: specify a new name, --target, --storage or --target-project");
     }
-    if (overrides || args.instance_only || args.plan) && !elsewhere {
+    if (has_overrides || args.instance_only || args.plan) && !has_destination {
         bail!("--config, --device, --instance-only, --plan and profiles need --target, --storage or --target-project");
     }
-    let client = context.client()?.at(destination.target.as_deref());
+    let client = context.client()?.with_target(destination.target.as_deref());
     if let Some((instance, snapshot)) = args.name.split_once('/') {
         return rename_snapshot(&client, instance, snapshot, args.new_name.as_deref()).await;
     }
     let devices = if destination.devices.is_empty() {
         None
     } else {
-        Some(destination.devices(&client.at(None).instance(&args.name).await?.value)?)
+        Some(destination.changed_devices(&client.with_target(None).instance(&args.name).await?.value)?)
     };
-    let wanted = Rename {
+    let request = Rename {
         name: args.new_name.clone().unwrap_or_else(|| args.name.clone()),
-        migration: elsewhere,
+        migration: has_destination,
         pool: destination.storage.clone().unwrap_or_default(),
         project: destination.target_project.clone().unwrap_or_default(),
-        config: (!destination.config.is_empty()).then(|| pairs::map(&destination.config)).transpose()?,
+        config: (!destination.config.is_empty()).then(|| pairs::parse(&destination.config)).transpose()?,
         devices,
         profiles: destination.profiles(),
         instance_only: args.instance_only,
@@ -215,36 +217,36 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
         ..Rename::default()
     };
     if args.plan {
-        return cluster::plan::show(client.plan_move(&args.name, &wanted).await?, args.format);
+        return cluster::plan::show(client.plan_move(&args.name, &request).await?, args.format);
     }
-    let operation = client.move_instance(&args.name, &wanted).await?;
-    let ended = match context.follow(&client, &operation, &format!("Moving {}", args.name)).await {
+    let operation = client.move_instance(&args.name, &request).await?;
+    let ended = match context.wait_for(&client, &operation, &format!("Moving {}", args.name)).await {
         Ok(ended) => ended,
-        Err(error) => return Err(interrupted::explain(error, &client, &args.name, &wanted).await),
+        Err(error) => return Err(interrupted::explain(error, &client, &args.name, &request).await),
     };
     let millis = |key: &str| ended.metadata.as_ref()?.get(key)?.as_u64();
     let parts = || Some([millis("shutdown_ms")?, millis("last_copy_ms")?, millis("start_ms")?]);
     match millis("downtime_ms") {
-        Some(down) => context.say(downtime_message(&wanted.name, down, parts(), args.max_downtime)),
+        Some(downtime_ms) => context.report(downtime_message(&request.name, downtime_ms, parts(), args.max_downtime)),
         None => Ok(()),
     }
 }
 
-/// Formats the downtime of a move, with an explanation if it exceeds `allowed`. Times are in milliseconds. `parts` are
+/// Formats the downtime of a move, with an explanation if it exceeds `max_downtime_ms`. Times are in milliseconds. `parts` are
 /// the durations of shutdown, last copy and start, if the instance was restarted.
-fn downtime_message(name: &str, down: u64, parts: Option<[u64; 3]>, allowed: Option<u64>) -> String {
+fn downtime_message(name: &str, downtime_ms: u64, parts: Option<[u64; 3]>, max_downtime_ms: Option<u64>) -> String {
     let seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
-    let mut reported = format!("Moved {name}, which was down for {}", seconds(down));
+    let mut message = format!("Moved {name}, which was down for {}", seconds(downtime_ms));
     if let Some([shutdown, copy, start]) = parts.map(|parts| parts.map(seconds)) {
-        reported = format!("{reported} (shutdown {shutdown}, last copy {copy}, start {start}), plus the time to boot");
+        message = format!("{message} (shutdown {shutdown}, last copy {copy}, start {start}), plus the time to boot");
     }
-    if allowed.is_some_and(|allowed| down > allowed) {
-        reported.push_str(
+    if max_downtime_ms.is_some_and(|max_downtime_ms| downtime_ms > max_downtime_ms) {
+        message.push_str(
             ". That is more than --max-downtime, which relies on estimates: for a container, the duration of its \
              last shutdown and start, if known",
         );
     }
-    reported
+    message
 }
 
 async fn rename_snapshot(client: &Client, instance: &str, snapshot: &str, to: Option<&str>) -> Result<()> {

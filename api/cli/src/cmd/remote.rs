@@ -64,12 +64,12 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 bail!("remote {name:?} already exists");
             }
             let remote = match AddToken::decode(&target) {
-                _ if protocol.is_some() => image_server(&target, protocol)?,
-                Ok(_) => by_token(context, &target).await?,
-                Err(_) => by_address(context, &target, token.as_deref(), accept_certificate).await?,
+                _ if protocol.is_some() => image_server_remote(&target, protocol)?,
+                Ok(_) => connect_with_token(context, &target).await?,
+                Err(_) => connect_to_address(context, &target, token.as_deref(), accept_certificate).await?,
             };
             let project = remote.project.as_ref().map(|project| format!(", project {project}")).unwrap_or_default();
-            context.say(format!("Added remote {name}: {}{project}", remote.address))?;
+            context.report(format!("Added remote {name}: {}{project}", remote.address))?;
             if switch {
                 remotes.default = Some(name.clone());
             }
@@ -78,11 +78,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             remotes.remotes.insert(name, remote);
         }
         Command::List { output } => return list(context, output),
-        Command::GetDefault => return output::line(context.remote_name(&remotes)),
+        Command::GetDefault => return output::print_line(context.remote_name(&remotes)),
         Command::SetUrl { name, url } => {
             let Some(remote) = remotes.remotes.get_mut(&name) else { bail!("there is no remote {name:?}") };
             remote.address = match remote.protocol {
-                Some(_) => image_server(&url, None)?.address,
+                Some(_) => image_server_remote(&url, None)?.address,
                 None => context.conf.client_at(&url, &remote.fingerprint)?.endpoint(),
             };
         }
@@ -113,14 +113,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             remotes.default = remotes.default.filter(|default| *default != name);
         }
     }
-    context.conf.save(&remotes)
+    context.conf.save_remotes(&remotes)
 }
 
 fn check_exists(remotes: &std::collections::BTreeMap<String, Remote>, name: &str) -> Result<()> {
     if name == LOCAL || remotes.contains_key(name) { Ok(()) } else { bail!("there is no remote {name:?}") }
 }
 
-fn image_server(url: &str, protocol: Option<String>) -> Result<Remote> {
+fn image_server_remote(url: &str, protocol: Option<String>) -> Result<Remote> {
     if !url.starts_with("https://") {
         bail!("{url:?} is not the URL of an image server: it must begin with https://");
     }
@@ -128,15 +128,15 @@ fn image_server(url: &str, protocol: Option<String>) -> Result<Remote> {
     Ok(Remote { address, fingerprint: String::new(), protocol, project: None })
 }
 
-async fn by_token(context: &Context, token: &str) -> Result<Remote> {
-    let redeemed = basalt_client::redeem(token, &context.conf.identity()?).await?;
+async fn connect_with_token(context: &Context, token: &str) -> Result<Remote> {
+    let redeemed = basalt_client::redeem(token, &context.conf.load_or_create_identity()?).await?;
     let address = redeemed.client.endpoint();
-    let project = first_project(context, &redeemed.client).await;
+    let project = initial_project(context, &redeemed.client).await;
     Ok(Remote { address, fingerprint: redeemed.fingerprint, protocol: None, project })
 }
 
 /// The project of a new remote, if the client may not use `default` and has only one.
-pub(super) async fn first_project(context: &Context, client: &Client) -> Option<String> {
+pub(super) async fn initial_project(context: &Context, client: &Client) -> Option<String> {
     // The trust token is already consumed, so a failure here must not prevent saving the remote.
     let names: Vec<String> = client.list::<Project>().await.ok()?.into_iter().map(|project| project.name).collect();
     match &names[..] {
@@ -150,11 +150,11 @@ pub(super) async fn first_project(context: &Context, client: &Client) -> Option<
     }
 }
 
-async fn by_address(context: &Context, address: &str, token: Option<&str>, accept: bool) -> Result<Remote> {
+async fn connect_to_address(context: &Context, address: &str, token: Option<&str>, accept: bool) -> Result<Remote> {
     let certificate = basalt_client::server_certificate(address).await?;
     let fingerprint = basalt_client::pem_fingerprint(&certificate)?;
     if !accept {
-        confirm(address, &fingerprint)?;
+        confirm_certificate(address, &fingerprint)?;
     }
     let client = context.conf.client_at(address, &fingerprint)?;
     if let Some(token) = token {
@@ -165,11 +165,11 @@ async fn by_address(context: &Context, address: &str, token: Option<&str>, accep
             "{address} does not trust this client: create a token there with `basalt trust token NAME`, and use it here"
         );
     }
-    let project = first_project(context, &client).await;
+    let project = initial_project(context, &client).await;
     Ok(Remote { address: client.endpoint(), fingerprint, protocol: None, project })
 }
 
-pub(super) fn confirm(address: &str, fingerprint: &str) -> Result<()> {
+pub(super) fn confirm_certificate(address: &str, fingerprint: &str) -> Result<()> {
     if !io::stdin().is_terminal() {
         bail!("no terminal to confirm the certificate of {address}: use a token, or --accept-certificate");
     }
@@ -180,14 +180,14 @@ pub(super) fn confirm(address: &str, fingerprint: &str) -> Result<()> {
 fn list(context: &Context, output: Output) -> Result<()> {
     let remotes = context.conf.remotes()?;
     let current = context.remote_name(&remotes);
-    output.list(&[&remotes], || {
+    output.print_list(&[&remotes], || {
         let mut table = Table::new(["NAME", "ADDRESS", "FINGERPRINT", "PROJECT", "CURRENT"]);
         let mark = |name: &str| if name == current { "YES" } else { "" };
         let project = remotes.project.as_deref().unwrap_or_default();
-        table.row([LOCAL, &context.conf.local().endpoint(), "", project, mark(LOCAL)]);
+        table.add_row([LOCAL, &context.conf.local_client().endpoint(), "", project, mark(LOCAL)]);
         for (name, remote) in &remotes.remotes {
             let short = remote.fingerprint.get(..12).unwrap_or_default();
-            table.row([name, &remote.address, short, remote.project.as_deref().unwrap_or_default(), mark(name)]);
+            table.add_row([name, &remote.address, short, remote.project.as_deref().unwrap_or_default(), mark(name)]);
         }
         table
     })

@@ -12,7 +12,7 @@ use basalt_types::volume::Target;
 use clap::ValueEnum;
 
 use crate::context::Context;
-use crate::target::split;
+use crate::target::split_remote;
 
 /// How the servers connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -28,15 +28,15 @@ pub(crate) enum Mode {
 
 /// Splits `[REMOTE:]NAME` into a client of that remote and the name.
 pub(crate) fn resolve_remote<'a>(context: &Context, name: &'a str) -> Result<(Client, &'a str)> {
-    match split(name) {
+    match split_remote(name) {
         Some((remote, name)) => Ok((context.at_remote(remote).client()?, name)),
         None => Ok((context.client()?, name)),
     }
 }
 
-/// Returns `name` with the remote prefix of the argument `given`, if that has one.
-pub(crate) fn with_remote_prefix(given: Option<&str>, name: &str) -> String {
-    match given.and_then(split) {
+/// Returns `name` with the remote prefix of the argument `argument`, if that has one.
+pub(crate) fn with_remote_prefix(argument: Option<&str>, name: &str) -> String {
+    match argument.and_then(split_remote) {
         Some((remote, _)) => format!("{remote}:{name}"),
         None => name.to_owned(),
     }
@@ -54,33 +54,33 @@ pub(crate) async fn copy(
     send: impl AsyncFn(Option<Target>) -> basalt_client::Result<Operation>,
     receive: impl AsyncFn(&'static str, Target) -> basalt_client::Result<Operation>,
 ) -> Result<()> {
-    let (sent, received) = match mode {
+    let (source_operation, target_operation) = match mode {
         Mode::Pull => {
-            let sent = send(None).await?;
-            let waiting = from.migration_targets(&sent).await?;
-            let received = try_addresses(waiting, async |source| receive("pull", source).await).await;
-            (sent.clone(), cancel_on_error(from, &sent, received).await?)
+            let source_operation = send(None).await?;
+            let waiting = from.migration_targets(&source_operation).await?;
+            let target_operation = try_addresses(waiting, async |source| receive("pull", source).await).await;
+            (source_operation.clone(), cancel_on_error(from, &source_operation, target_operation).await?)
         }
         Mode::Push => {
-            let received = receive("push", Target::default()).await?;
-            let waiting = to.migration_targets(&received).await?;
-            let sent = try_addresses(waiting, async |target| send(Some(target)).await).await;
-            (cancel_on_error(to, &received, sent).await?, received)
+            let target_operation = receive("push", Target::default()).await?;
+            let waiting = to.migration_targets(&target_operation).await?;
+            let source_operation = try_addresses(waiting, async |target| send(Some(target)).await).await;
+            (cancel_on_error(to, &target_operation, source_operation).await?, target_operation)
         }
         Mode::Relay => {
-            let sent = send(None).await?;
-            let received = receive("push", Target::default()).await;
-            (sent.clone(), cancel_on_error(from, &sent, received).await?)
+            let source_operation = send(None).await?;
+            let target_operation = receive("push", Target::default()).await;
+            (source_operation.clone(), cancel_on_error(from, &source_operation, target_operation).await?)
         }
     };
     let relayed = async {
         match mode {
             Mode::Pull | Mode::Push => Ok(()),
-            Mode::Relay => from.relay(&sent, to, &received).await.map_err(anyhow::Error::from),
+            Mode::Relay => from.relay(&source_operation, to, &target_operation).await.map_err(anyhow::Error::from),
         }
     };
-    let source_finished = async { from.wait(&sent).await.map_err(anyhow::Error::from) };
-    tokio::try_join!(context.follow(to, &received, activity), source_finished, relayed).map(drop)
+    let source_finished = async { from.wait(&source_operation).await.map_err(anyhow::Error::from) };
+    tokio::try_join!(context.wait_for(to, &target_operation, activity), source_finished, relayed).map(drop)
 }
 
 /// Calls `start` with each address in turn, until one is reachable.

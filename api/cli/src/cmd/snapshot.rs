@@ -78,20 +78,20 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Create { instance, name, expires, no_expiry, reuse, stateful, with_volumes } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let take_named = async |name: &str| {
-                let wanted =
+                let request =
                     SnapshotPost { name: name.to_owned(), expires_at: expires_at.clone(), stateful, with_volumes };
-                take(context, &client, &instance, &wanted).await
+                take_snapshot(context, &client, &instance, &request).await
             };
-            snapshots(context, &client, &instance).create(&name.unwrap_or_default(), reuse, take_named).await
+            snapshots_of(context, &client, &instance).create(&name.unwrap_or_default(), reuse, take_named).await
         }
         Command::List { instance, output } => list(&client, &instance, output).await,
         Command::Show { instance, name } => {
-            output::print(&output::yaml(&client.snapshot(&instance, &name).await?.value)?)
+            output::print(&output::to_yaml(&client.snapshot(&instance, &name).await?.value)?)
         }
         Command::Rename { instance, name, new_name } => Ok(client.rename_snapshot(&instance, &name, &new_name).await?),
         Command::Restore { instance, name, stateful, with_volumes } => {
-            let root = restore(context, &client, &instance, &name, stateful);
-            volumes::restore(context, &client, &instance, &name, with_volumes, Box::pin(root)).await
+            let restore_root = restore(context, &client, &instance, &name, stateful);
+            volumes::restore(context, &client, &instance, &name, with_volumes, Box::pin(restore_root)).await
         }
         Command::Delete { instance, names, with_volumes } => {
             for name in names {
@@ -99,21 +99,26 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                     // Delete these first: after an interruption, a retry finds them through the instance's snapshot.
                     volumes::delete(context, &client, &instance, &name).await?;
                 }
-                snapshots(context, &client, &instance).delete(&name).await?;
+                snapshots_of(context, &client, &instance).delete(&name).await?;
             }
             Ok(())
         }
     }
 }
 
-fn snapshots<'a>(context: &'a Context, client: &'a Client, instance: &'a str) -> Snapshots<'a> {
-    Snapshots { context, client, owner: instance, path: Path::of("instances").segment(instance).segment("snapshots") }
+fn snapshots_of<'a>(context: &'a Context, client: &'a Client, instance: &'a str) -> Snapshots<'a> {
+    Snapshots {
+        context,
+        client,
+        parent_name: instance,
+        path: Path::of("instances").segment(instance).segment("snapshots"),
+    }
 }
 
 /// Takes a snapshot and returns its name.
-async fn take(context: &Context, client: &Client, instance: &str, wanted: &SnapshotPost) -> Result<String> {
-    let operation = client.create_snapshot(instance, wanted).await.map_err(state::name_if_not_found(instance))?;
-    let ended = context.follow(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
+async fn take_snapshot(context: &Context, client: &Client, instance: &str, request: &SnapshotPost) -> Result<String> {
+    let operation = client.create_snapshot(instance, request).await.map_err(state::name_if_not_found(instance))?;
+    let ended = context.wait_for(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
     match ended.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
         Some(url) => Ok(Path::last_name(url)),
         None => bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`"),
@@ -122,24 +127,30 @@ async fn take(context: &Context, client: &Client, instance: &str, wanted: &Snaps
 
 async fn restore(context: &Context, client: &Client, instance: &str, name: &str, stateful: bool) -> Result<()> {
     let operation = client.restore_snapshot(instance, name, stateful).await?;
-    let ended = context.follow(client, &operation, &format!("Restoring {instance}")).await?;
+    let ended = context.wait_for(client, &operation, &format!("Restoring {instance}")).await?;
     let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
     if context.is_quiet() {
         return Ok(());
     }
     for missing in left_out.into_iter().flatten().filter_map(|missing| missing.as_str()) {
-        output::note(format!("Warning: no longer exists, left out: {missing}"));
+        output::eprint_line(format!("Warning: no longer exists, left out: {missing}"));
     }
     Ok(())
 }
 
 async fn list(client: &Client, instance: &str, output: Output) -> Result<()> {
     let snapshots = client.snapshots(instance).await.map_err(state::name_if_not_found(instance))?;
-    output.list(&snapshots, || {
+    output.print_list(&snapshots, || {
         let mut table = Table::new(["NAME", "TAKEN AT", "EXPIRES AT", "SIZE"]);
         for s in &snapshots {
-            let size = u64::try_from(s.size).ok().filter(|&size| size > 0).map_or_else(String::new, output::bytes);
-            table.row([s.name.clone(), output::time(&s.created_at), output::time(&s.expires_at), size]);
+            let size =
+                u64::try_from(s.size).ok().filter(|&size| size > 0).map_or_else(String::new, output::format_bytes);
+            table.add_row([
+                s.name.clone(),
+                output::format_date_time(&s.created_at),
+                output::format_date_time(&s.expires_at),
+                size,
+            ]);
         }
         table
     })

@@ -22,7 +22,7 @@ const FROZEN: u16 = 110;
 pub(super) const ERROR: u16 = 112;
 
 #[derive(Debug, Args)]
-pub(crate) struct Names {
+pub(crate) struct InstanceNames {
     /// Names of the instances
     #[arg(required_unless_present = "all")]
     names: Vec<String>,
@@ -34,7 +34,7 @@ pub(crate) struct Names {
 #[derive(Debug, Args)]
 pub(crate) struct Start {
     #[command(flatten)]
-    names: Names,
+    names: InstanceNames,
     /// Cold-boot virtual machines, discarding the state saved by `stop --stateful`
     #[arg(long)]
     stateless: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Stop {
 #[derive(Debug, Args)]
 pub(crate) struct Restart {
     #[command(flatten)]
-    names: Names,
+    names: InstanceNames,
     /// Kill the instances immediately
     #[arg(short, long)]
     force: bool,
@@ -82,7 +82,7 @@ pub(crate) struct Rename {
 
 pub(crate) async fn start(context: &Context, args: Start) -> Result<()> {
     let client = context.client()?;
-    let jobs = resolve(&client, args.names, Action::Start)
+    let jobs = resolve_names(&client, args.names, Action::Start)
         .await?
         .into_iter()
         .map(|name| start_one(context, client.clone(), name, args.stateless));
@@ -90,13 +90,13 @@ pub(crate) async fn start(context: &Context, args: Start) -> Result<()> {
 }
 
 async fn start_one(context: &Context, client: Client, name: String, stateless: bool) -> Result<()> {
-    let found = client.instance(&name).await.map_err(|e| error_with_name(&name, e))?.value;
-    let wanted = if found.status_code == FROZEN {
+    let instance = client.instance(&name).await.map_err(|e| error_with_name(&name, e))?.value;
+    let request = if instance.status_code == FROZEN {
         state_request(Action::Unfreeze)
     } else {
-        StatePut { stateful: found.stateful && !stateless, ..state_request(Action::Start) }
+        StatePut { stateful: instance.stateful && !stateless, ..state_request(Action::Start) }
     };
-    change(context, &client, &name, wanted, "Starting").await
+    change_state(context, &client, &name, request, "Starting").await
 }
 
 pub(crate) async fn stop(context: &Context, args: Stop) -> Result<()> {
@@ -107,32 +107,34 @@ pub(crate) async fn restart(context: &Context, args: Restart) -> Result<()> {
     change_each(context, args, Action::Restart, false, "Restarting").await
 }
 
-pub(crate) async fn pause(context: &Context, names: Names) -> Result<()> {
+pub(crate) async fn pause(context: &Context, names: InstanceNames) -> Result<()> {
     change_each(context, Restart { names, force: false, timeout: None }, Action::Freeze, false, "Pausing").await
 }
 
-pub(crate) async fn resume(context: &Context, names: Names) -> Result<()> {
+pub(crate) async fn resume(context: &Context, names: InstanceNames) -> Result<()> {
     change_each(context, Restart { names, force: false, timeout: None }, Action::Unfreeze, false, "Resuming").await
 }
 
 async fn change_each(context: &Context, args: Restart, action: Action, stateful: bool, activity: &str) -> Result<()> {
     let client = context.client()?;
     let timeout = args.timeout.map_or(NO_TIMEOUT, i64::from);
-    let wanted = StatePut { force: args.force, timeout, stateful, ..state_request(action) };
-    let names = resolve(&client, args.names, action).await?;
-    combine_results(join_all(names.iter().map(|name| change(context, &client, name, wanted.clone(), activity))).await)
+    let request = StatePut { force: args.force, timeout, stateful, ..state_request(action) };
+    let names = resolve_names(&client, args.names, action).await?;
+    combine_results(
+        join_all(names.iter().map(|name| change_state(context, &client, name, request.clone(), activity))).await,
+    )
 }
 
 pub(crate) async fn delete(context: &Context, mut args: Delete) -> Result<()> {
     let client = context.client()?;
     if args.interactive {
-        let mut wanted = Vec::new();
+        let mut request = Vec::new();
         for name in args.names {
             if terminal::confirm(&format!("Delete {name}"))? {
-                wanted.push(name);
+                request.push(name);
             }
         }
-        args.names = wanted;
+        args.names = request;
     }
     combine_results(join_all(args.names.iter().map(|name| delete_one(context, &client, name, args.force))).await)
 }
@@ -144,7 +146,7 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
     }
     // An instance on an unreachable member is force-deleted. All others are stopped first, below.
     let mut deleted = client.delete_instance(name, force && status == ERROR).await;
-    if force && must_stop(&deleted, instance::running::DELETE) {
+    if force && is_refused_as_running(&deleted, instance::running::DELETE) {
         kill(context, client, name)
             .await
             .with_context(|| format!("{name} is not deleted: it cannot be stopped now"))?;
@@ -152,7 +154,7 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
     }
     // An ephemeral instance is deleted when it stops.
     match deleted {
-        Ok(operation) => match context.follow(client, &operation, &format!("Deleting {name}")).await {
+        Ok(operation) => match context.wait_for(client, &operation, &format!("Deleting {name}")).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.context(name.to_owned())),
         },
@@ -163,15 +165,15 @@ async fn delete_one(context: &Context, client: &Client, name: &str, force: bool)
 
 pub(crate) async fn rename(context: &Context, args: Rename) -> Result<()> {
     let client = context.client()?;
-    let wanted = instance::Rename { name: args.new_name, ..instance::Rename::default() };
-    let operation = client.move_instance(&args.name, &wanted).await?;
-    context.follow(&client, &operation, &format!("Renaming {}", args.name)).await.map(drop)
+    let request = instance::Rename { name: args.new_name, ..instance::Rename::default() };
+    let operation = client.move_instance(&args.name, &request).await?;
+    context.wait_for(&client, &operation, &format!("Renaming {}", args.name)).await.map(drop)
 }
 
 /// Names of the instances; with `--all`, those in a state that the action applies to.
-async fn resolve(client: &Client, wanted: Names, action: Action) -> Result<Vec<String>> {
-    if !wanted.all {
-        return Ok(wanted.names);
+async fn resolve_names(client: &Client, request: InstanceNames, action: Action) -> Result<Vec<String>> {
+    if !request.all {
+        return Ok(request.names);
     }
     let mut all = client.instances(None, false).await?;
     all.retain(|full| applies_to(action, full.instance.status_code));
@@ -199,13 +201,13 @@ pub(super) fn needs_stop(code: u16) -> bool {
 
 /// Whether a request was refused with `refusal`, one of [`instance::running`], which means that the running guest is
 /// the only obstacle.
-pub(super) fn must_stop<T>(answer: &basalt_client::Result<T>, refusal: &str) -> bool {
-    matches!(answer, Err(basalt_client::Error::Api { text, .. }) if text == refusal)
+pub(super) fn is_refused_as_running<T>(result: &basalt_client::Result<T>, refusal: &str) -> bool {
+    matches!(result, Err(basalt_client::Error::Api { text, .. }) if text == refusal)
 }
 
 /// Stops an instance immediately.
 async fn kill(context: &Context, client: &Client, name: &str) -> Result<()> {
-    change(context, client, name, StatePut { force: true, ..state_request(Action::Stop) }, "Stopping").await
+    change_state(context, client, name, StatePut { force: true, ..state_request(Action::Stop) }, "Stopping").await
 }
 
 /// Kills an instance that [`restart_killed`] will start again.
@@ -216,8 +218,8 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
     }
     // An ephemeral instance is deleted when it stops.
     let set_ephemeral = |value: &str| {
-        let wanted = Map::from([("ephemeral".to_owned(), value.to_owned())]);
-        property::set(client, Path::of("instances").segment(name), wanted)
+        let request = Map::from([("ephemeral".to_owned(), value.to_owned())]);
+        property::set(client, Path::of("instances").segment(name), request)
     };
     set_ephemeral("false").await?;
     let killed = kill(context, client, name).await;
@@ -226,16 +228,16 @@ pub(super) async fn kill_for_restart(context: &Context, client: &Client, instanc
 
 /// Starts an instance that was killed for another command.
 pub(super) async fn restart_killed(context: &Context, client: &Client, name: &str) -> Result<()> {
-    change(context, client, name, state_request(Action::Start), "Starting").await
+    change_state(context, client, name, state_request(Action::Start), "Starting").await
 }
 
 fn state_request(action: Action) -> StatePut {
     StatePut { action: Some(action), timeout: NO_TIMEOUT, ..StatePut::default() }
 }
 
-async fn change(context: &Context, client: &Client, name: &str, wanted: StatePut, activity: &str) -> Result<()> {
-    let operation = client.set_instance_state(name, &wanted).await.map_err(|e| error_with_name(name, e))?;
-    let ended = context.follow(client, &operation, &format!("{activity} {name}")).await;
+async fn change_state(context: &Context, client: &Client, name: &str, request: StatePut, activity: &str) -> Result<()> {
+    let operation = client.set_instance_state(name, &request).await.map_err(|e| error_with_name(name, e))?;
+    let ended = context.wait_for(client, &operation, &format!("{activity} {name}")).await;
     ended.map(drop).map_err(|error| error.context(name.to_owned()))
 }
 
@@ -254,7 +256,7 @@ pub(super) fn combine_results(results: Vec<Result<()>>) -> Result<()> {
     let mut failed = results.into_iter().filter_map(Result::err);
     let first = failed.next();
     for error in failed {
-        output::note(format!("Error: {error:#}"));
+        output::eprint_line(format!("Error: {error:#}"));
     }
     first.map_or(Ok(()), Err)
 }

@@ -8,7 +8,7 @@ use basalt_types::pool::{Pool, Post, Resources};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::cmd::object::{self, Keyed};
+use crate::cmd::object::{self, Configurable};
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -85,15 +85,15 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Show { name } => object::show::<Pool>(&client, Pool::path(&name)).await,
         Command::Info { name, target, output } => info(context, &name, target, output).await,
         Command::Create { name, driver, pairs, target, description } => {
-            let pairs = pairs::map(&pairs)?;
-            let mut wanted =
+            let pairs = pairs::parse(&pairs)?;
+            let mut request =
                 Post { name: name.clone(), driver, ..crate::edit::read_optional_object(&Pool::default())? };
-            wanted.config.extend(pairs);
+            request.config.extend(pairs);
             if !description.is_empty() {
-                wanted.description = description;
+                request.description = description;
             }
-            client.at(target.as_deref()).create::<Pool>(&wanted).await?;
-            context.say(match target {
+            client.with_target(target.as_deref()).create::<Pool>(&request).await?;
+            context.report(match target {
                 Some(member) => {
                     format!("Storage pool {name} is pending on {member}: to finish, create it without --target")
                 }
@@ -102,10 +102,10 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Edit { name } => Pool::edit(context, Pool::path(&name)).await,
         Command::Get { name, key, target } => {
-            object::get::<Pool>(&client.at(target.as_deref()), Pool::path(&name), &key).await
+            object::get::<Pool>(&client.with_target(target.as_deref()), Pool::path(&name), &key).await
         }
         Command::Set { name, pairs, target } => {
-            object::set::<Pool>(&client.at(target.as_deref()), Pool::path(&name), &pairs).await
+            object::set::<Pool>(&client.with_target(target.as_deref()), Pool::path(&name), &pairs).await
         }
         Command::Unset { name, key } => object::unset::<Pool>(&client, Pool::path(&name), &key).await,
         Command::Delete { name } => object::delete(context, Pool::path(&name), &format!("storage pool {name}")).await,
@@ -118,7 +118,7 @@ fn table(pools: &[Pool]) -> Table {
     for pool in pools {
         let used = pool.used_by.len().to_string();
         let state = pool.status.to_uppercase();
-        table.row([&pool.name, &pool.driver, &pool.description, &used, &state]);
+        table.add_row([&pool.name, &pool.driver, &pool.description, &used, &state]);
     }
     table
 }
@@ -138,18 +138,18 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
         Some(member) => vec![member],
         None => client.object::<Pool>(name).await?.value.locations,
     };
-    let mut shares = Vec::new();
+    let mut spaces = Vec::new();
     let mut failed = Vec::new();
     for member in members {
         // A standalone host does not accept a target.
         let target = Some(member.as_str()).filter(|member| *member != "none");
-        let found = client.at(target).pool_resources(name).await;
+        let found = client.with_target(target).pool_resources(name).await;
         match found {
-            Ok(resources) => shares.push(MemberSpace { member, resources }),
+            Ok(resources) => spaces.push(MemberSpace { member, resources }),
             Err(error) => failed.push((member, error)),
         }
     }
-    if shares.is_empty()
+    if spaces.is_empty()
         && let Some((_, error)) = failed.pop()
     {
         return Err(error.into());
@@ -157,11 +157,15 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
     for (member, error) in failed {
         context.warn(&format!("member {member}: {error}"));
     }
-    output.list(&shares, || {
+    output.print_list(&spaces, || {
         let mut table = Table::new(["MEMBER", "USED", "TOTAL"]);
-        for share in &shares {
-            let space = share.resources.space;
-            table.row([share.member.clone(), output::bytes(space.used), output::bytes(space.total)]);
+        for member_space in &spaces {
+            let space = member_space.resources.space;
+            table.add_row([
+                member_space.member.clone(),
+                output::format_bytes(space.used),
+                output::format_bytes(space.total),
+            ]);
         }
         table
     })

@@ -38,13 +38,13 @@ struct Scope {
 }
 
 /// The projects of a client, as a cell of a table.
-pub(super) fn projects(restricted: bool, projects: &[String]) -> String {
+pub(super) fn projects_cell(restricted: bool, projects: &[String]) -> String {
     if restricted { projects.join("\n") } else { "(all)".to_owned() }
 }
 
 impl Token {
     /// Returns the token that an operation represents, or `None` if it is not a token of this kind.
-    fn of(operation: &Operation, token_kind: TokenKind) -> Option<Self> {
+    fn from_operation(operation: &Operation, token_kind: TokenKind) -> Option<Self> {
         if operation.class != Class::Token {
             return None;
         }
@@ -61,29 +61,29 @@ impl Token {
 
 async fn all(client: &Client, token_kind: TokenKind) -> Result<Vec<Token>> {
     let operations = client.operations(false).await?;
-    Ok(operations.iter().filter_map(|operation| Token::of(operation, token_kind)).collect())
+    Ok(operations.iter().filter_map(|operation| Token::from_operation(operation, token_kind)).collect())
 }
 
 /// Returns the names of the clients whose tokens do not expire.
-pub(super) async fn without_expiry(client: &Client) -> Result<Vec<String>> {
+pub(super) async fn names_without_expiry(client: &Client) -> Result<Vec<String>> {
     let tokens = all(client, TokenKind::Client).await?.into_iter();
-    Ok(tokens.filter(|token| output::time(&token.expires_at).is_empty()).map(|token| token.name).collect())
+    Ok(tokens.filter(|token| output::format_date_time(&token.expires_at).is_empty()).map(|token| token.name).collect())
 }
 
 pub(super) async fn list(client: &Client, token_kind: TokenKind, output: Output) -> Result<()> {
     let tokens = all(client, token_kind).await?;
-    output.list(&tokens, || {
+    output.print_list(&tokens, || {
         let mut table = match token_kind {
             TokenKind::Member => Table::new(["NAME", "EXPIRES AT"]),
             TokenKind::Client => Table::new(["NAME", "EXPIRES AT", "TYPE", "PROJECTS"]),
         };
         for token in &tokens {
-            let expiry = Some(output::time(&token.expires_at)).filter(|time| !time.is_empty());
+            let expiry = Some(output::format_date_time(&token.expires_at)).filter(|time| !time.is_empty());
             let mut row = vec![token.name.clone(), expiry.unwrap_or_else(|| "never".to_owned())];
             if let Some(Scope { kind, restricted, projects: names }) = &token.scope {
-                row.extend([kind.clone(), projects(*restricted, names.as_deref().unwrap_or_default())]);
+                row.extend([kind.clone(), projects_cell(*restricted, names.as_deref().unwrap_or_default())]);
             }
-            table.row(row);
+            table.add_row(row);
         }
         table
     })
@@ -91,12 +91,12 @@ pub(super) async fn list(client: &Client, token_kind: TokenKind, output: Output)
 
 /// Makes the tokens with this name unusable.
 pub(super) async fn revoke(client: &Client, token_kind: TokenKind, name: &str) -> Result<()> {
-    let mut found = all(client, token_kind).await?;
-    found.retain(|token| token.name == name);
-    if found.is_empty() {
+    let mut tokens = all(client, token_kind).await?;
+    tokens.retain(|token| token.name == name);
+    if tokens.is_empty() {
         bail!("there is no token for {name}");
     }
-    for token in found {
+    for token in tokens {
         client.cancel_operation(&token.id).await?;
     }
     Ok(())
@@ -119,7 +119,8 @@ mod tests {
         let member = operation(json!({"serverName": "node4", "expiresAt": "2030-01-01T00:00:00Z"}));
         let client = operation(json!({"request": {"name": "laptop"}}));
         let image = operation(json!({"secret": "x"}));
-        let names = |token_kind| [&member, &client, &image].map(|token| Some(Token::of(token, token_kind)?.name));
+        let names =
+            |token_kind| [&member, &client, &image].map(|token| Some(Token::from_operation(token, token_kind)?.name));
         assert_eq!(names(TokenKind::Member), [Some("node4".to_owned()), None, None]);
         assert_eq!(names(TokenKind::Client), [None, Some("laptop".to_owned()), None]);
     }

@@ -36,7 +36,7 @@ fn seconds(text: &str) -> Result<u64, String> {
 
 /// One sample of the cluster.
 struct Sample {
-    at: Instant,
+    taken_at: Instant,
     members: Vec<(Member, Option<MemberState>)>,
     instances: Vec<Full>,
 }
@@ -44,29 +44,29 @@ struct Sample {
 pub(crate) async fn top(context: &Context, args: Top) -> Result<()> {
     let client = context.client()?;
     let interval = Duration::from_secs(args.interval);
-    let before = take_sample(&client, args.all_projects).await?;
+    let previous = take_sample(&client, args.all_projects).await?;
     if !io::stdout().is_terminal() {
         tokio::time::sleep(interval).await;
-        let now = take_sample(&client, args.all_projects).await?;
-        return output::print(&render(&before, &now, usize::MAX));
+        let current = take_sample(&client, args.all_projects).await?;
+        return output::print(&render(&previous, &current, usize::MAX));
     }
-    output::raw(ENTER_ALTERNATE_SCREEN)?;
+    output::print_unescaped(ENTER_ALTERNATE_SCREEN)?;
     let result = tokio::select! {
-        result = Box::pin(watch(&client, args.all_projects, interval, before)) => result,
+        result = Box::pin(watch(&client, args.all_projects, interval, previous)) => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
-    output::raw(LEAVE_ALTERNATE_SCREEN)?;
+    output::print_unescaped(LEAVE_ALTERNATE_SCREEN)?;
     result
 }
 
-async fn watch(client: &Client, all_projects: bool, interval: Duration, mut before: Sample) -> Result<()> {
+async fn watch(client: &Client, all_projects: bool, interval: Duration, mut previous: Sample) -> Result<()> {
     loop {
         tokio::time::sleep(interval).await;
-        let now = take_sample(client, all_projects).await?;
+        let current = take_sample(client, all_projects).await?;
         let rows = usize::from(crate::terminal::size().1);
-        let screen: Vec<String> = render(&before, &now, rows).lines().take(rows - 1).map(str::to_owned).collect();
-        output::raw(&format!("{REDRAW}{}\n", screen.join("\n")))?;
-        before = now;
+        let screen: Vec<String> = render(&previous, &current, rows).lines().take(rows - 1).map(str::to_owned).collect();
+        output::print_unescaped(&format!("{REDRAW}{}\n", screen.join("\n")))?;
+        previous = current;
     }
 }
 
@@ -78,32 +78,41 @@ async fn take_sample(client: &Client, all_projects: bool) -> Result<Sample> {
         let state = client.member_state(&member.server_name).await.ok();
         members.push((member, state));
     }
-    Ok(Sample { at: Instant::now(), members, instances })
+    Ok(Sample { taken_at: Instant::now(), members, instances })
 }
 
-fn render(before: &Sample, now: &Sample, rows: usize) -> String {
+fn render(previous: &Sample, current: &Sample, rows: usize) -> String {
     let mut text = String::new();
     let mut members = Table::new(["MEMBER", "STATE", "LOAD", "CPUS", "MEMORY USED", "MEMORY", "INSTANCES"]);
-    for (member, state) in &now.members {
+    for (member, state) in &current.members {
         let info = state.as_ref().map(|state| &state.sysinfo);
         let load = info.and_then(|i| i.load_averages.first()).map_or_else(String::new, |load| format!("{load:.2}"));
         let cpus = info.map_or_else(String::new, |i| i.logical_cpus.to_string());
-        let used = info.map_or_else(String::new, |i| output::bytes(i.total_ram.saturating_sub(i.free_ram)));
-        let total = info.map_or_else(String::new, |i| output::bytes(i.total_ram));
-        let owner = now.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
-        members.row([&member.server_name, &member.status.to_uppercase(), &load, &cpus, &used, &total, &owner]);
+        let used = info.map_or_else(String::new, |i| output::format_bytes(i.total_ram.saturating_sub(i.free_ram)));
+        let total = info.map_or_else(String::new, |i| output::format_bytes(i.total_ram));
+        let instance_count =
+            current.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
+        members.add_row([
+            &member.server_name,
+            &member.status.to_uppercase(),
+            &load,
+            &cpus,
+            &used,
+            &total,
+            &instance_count,
+        ]);
     }
-    text.push_str(&members.compact());
+    text.push_str(&members.render_compact());
     text.push('\n');
-    text.push_str(&instances(before, now, rows.saturating_sub(now.members.len() + 3)).compact());
+    text.push_str(&instance_table(previous, current, rows.saturating_sub(current.members.len() + 3)).render_compact());
     text
 }
 
-fn instances(before: &Sample, now: &Sample, rows: usize) -> Table {
-    let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
+fn instance_table(previous: &Sample, current: &Sample, rows: usize) -> Table {
+    let seconds = current.taken_at.duration_since(previous.taken_at).as_secs_f64().max(0.001);
     let key = |i: &Full| (i.instance.project.clone(), i.instance.name.clone());
-    let earlier: BTreeMap<_, i64> = before.instances.iter().map(|i| (key(i), i.state.cpu.usage)).collect();
-    let mut shown: Vec<(f64, &Full)> = now
+    let earlier: BTreeMap<_, i64> = previous.instances.iter().map(|i| (key(i), i.state.cpu.usage)).collect();
+    let mut by_cpu: Vec<(f64, &Full)> = current
         .instances
         .iter()
         .map(|i| {
@@ -113,17 +122,18 @@ fn instances(before: &Sample, now: &Sample, rows: usize) -> Table {
             (spent as f64 / 1e7 / seconds, i)
         })
         .collect();
-    shown.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.instance.name.cmp(&b.1.instance.name)));
+    by_cpu.sort_by(|a, b| b.0.total_cmp(&a.0).then_with(|| a.1.instance.name.cmp(&b.1.instance.name)));
     let mut table = Table::new(["INSTANCE", "STATE", "CPU %", "MEMORY", "DISK", "PROCESSES", "LOCATION"]);
-    for (cpu, full) in shown.into_iter().take(rows) {
-        let count = |value: i64| u64::try_from(value).ok().filter(|&v| v > 0).map_or_else(String::new, output::bytes);
+    for (cpu, full) in by_cpu.into_iter().take(rows) {
+        let format_bytes =
+            |value: i64| u64::try_from(value).ok().filter(|&v| v > 0).map_or_else(String::new, output::format_bytes);
         let disk = full.state.disk.get("root").map_or(0, |disk| disk.usage);
-        table.row([
+        table.add_row([
             full.instance.name.clone(),
             full.instance.status.to_uppercase(),
             format!("{cpu:.1}"),
-            count(full.state.memory.usage),
-            count(disk),
+            format_bytes(full.state.memory.usage),
+            format_bytes(disk),
             full.state.processes.max(0).to_string(),
             full.instance.location.clone(),
         ]);
@@ -145,11 +155,11 @@ mod tests {
         };
         let at = Instant::now();
         let take_sample = |seconds, a, b| Sample {
-            at: at + Duration::from_secs(seconds),
+            taken_at: at + Duration::from_secs(seconds),
             members: Vec::new(),
             instances: vec![full("a", a), full("b", b)],
         };
-        let table = instances(&take_sample(0, 1, 1), &take_sample(2, 200_000_001, 3_000_000_001), 10).csv();
+        let table = instance_table(&take_sample(0, 1, 1), &take_sample(2, 200_000_001, 3_000_000_001), 10).render_csv();
         assert_eq!(table, "b,,150.0,,,0,\na,,10.0,,,0,\n");
     }
 }

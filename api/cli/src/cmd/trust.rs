@@ -77,25 +77,25 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Token { name, projects } => {
-            let scope = scope(context, "client", &projects)?;
-            let token = client.trust_token(&name, &projects).await?;
-            let expiry = match output::time(&token.expires_at).as_str() {
+            let scope = check_and_describe_scope(context, "client", &projects)?;
+            let token = client.create_trust_token(&name, &projects).await?;
+            let expiry = match output::format_date_time(&token.expires_at).as_str() {
                 "" => "never expires".to_owned(),
                 time => format!("expires at {time}"),
             };
             // Even with --quiet: nobody should pass on a token without knowing this.
-            output::note(format!("Token for {name}, with {scope}; it is valid once, and {expiry}:"));
-            output::line(token.encode())
+            output::eprint_line(format!("Token for {name}, with {scope}; it is valid once, and {expiry}:"));
+            output::print_line(token.encode())
         }
         Command::ListTokens { output } => token::list(&client, token::TokenKind::Client, output).await,
         Command::RevokeToken { name } => {
             token::revoke(&client, token::TokenKind::Client, &name).await?;
-            context.say(format!("Revoked the token for {name}"))
+            context.report(format!("Revoked the token for {name}"))
         }
         Command::List { output } => list(&client, output).await,
         Command::AddCertificate { file, name, projects, kind } => {
-            let scope = scope(context, &kind, &projects)?;
-            let pem = crate::edit::file(&file)?;
+            let scope = check_and_describe_scope(context, &kind, &projects)?;
+            let pem = crate::edit::read_file(&file)?;
             let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or("client").to_owned();
             let wanted = Post {
                 name: name.unwrap_or(stem),
@@ -106,30 +106,33 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 ..Post::default()
             };
             client.add_certificate(&wanted).await?;
-            context.say(format!("Added trusted client {}", wanted.name))?;
-            output::note(format!("{} has {scope}", wanted.name));
+            context.report(format!("Added trusted client {}", wanted.name))?;
+            output::eprint_line(format!("{} has {scope}", wanted.name));
             Ok(())
         }
-        Command::Show { client: wanted } => output::print(&output::yaml(&find(&client, &wanted).await?)?),
+        Command::Show { client: wanted } => output::print(&output::to_yaml(&find(&client, &wanted).await?)?),
         Command::Edit { client: wanted } => {
             let path = Path::of("certificates").segment(&find(&client, &wanted).await?.fingerprint);
             let current = client.get_tagged::<Certificate>(path.clone()).await?;
-            let edited =
-                crate::edit::edit(&Editable::of(current.value.clone()), &current.value, context.editor.as_deref())?;
+            let edited = crate::edit::edit(
+                &Editable::from_certificate(current.value.clone()),
+                &current.value,
+                context.editor.as_deref(),
+            )?;
             Ok(client.replace(path, &edited.into_put(current.value), current.etag.as_deref()).await?)
         }
         Command::Remove { client: wanted } => {
             let fingerprint = find(&client, &wanted).await?.fingerprint;
             client.remove_certificate(&fingerprint).await?;
-            context.say(format!("Removed trusted client {wanted}"))
+            context.report(format!("Removed trusted client {wanted}"))
         }
     }
 }
 
 /// Describes the access of a new client of this type. Fails if the user has written `--project` in place of
 /// `--projects`, which would restrict nothing.
-fn scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
-    if let Some(project) = context.named_project()
+fn check_and_describe_scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
+    if let Some(project) = context.explicit_project()
         && projects.is_empty()
     {
         bail!(
@@ -148,12 +151,12 @@ fn scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
 
 async fn list(client: &Client, output: Output) -> Result<()> {
     let certificates = client.certificates().await?;
-    output.list(&certificates, || {
+    output.print_list(&certificates, || {
         let mut table = Table::new(["NAME", "TYPE", "FINGERPRINT", "DESCRIPTION", "PROJECTS"]);
         for c in &certificates {
-            let projects = token::projects(c.restricted, &c.projects);
+            let projects = token::projects_cell(c.restricted, &c.projects);
             let short = c.fingerprint.get(..12).unwrap_or(&c.fingerprint);
-            table.row([&c.name, &c.kind, short, &c.description, &projects]);
+            table.add_row([&c.name, &c.kind, short, &c.description, &projects]);
         }
         table
     })
@@ -173,7 +176,7 @@ struct Editable {
 }
 
 impl Editable {
-    fn of(current: Certificate) -> Self {
+    fn from_certificate(current: Certificate) -> Self {
         Self {
             name: Some(current.name),
             kind: Some(current.kind),
@@ -184,7 +187,7 @@ impl Editable {
     }
 
     fn into_put(self, current: Certificate) -> Put {
-        let current = Self::of(current);
+        let current = Self::from_certificate(current);
         Put {
             name: self.name.or(current.name),
             kind: self.kind.or(current.kind),
@@ -196,13 +199,14 @@ impl Editable {
     }
 }
 
-async fn find(client: &Client, wanted: &str) -> Result<Certificate> {
+async fn find(client: &Client, name_or_prefix: &str) -> Result<Certificate> {
     let certificates = client.certificates().await?;
-    let mut found = certificates.iter().filter(|c| c.name == wanted || c.fingerprint.starts_with(wanted));
-    match (found.next(), found.next()) {
+    let mut matching =
+        certificates.iter().filter(|c| c.name == name_or_prefix || c.fingerprint.starts_with(name_or_prefix));
+    match (matching.next(), matching.next()) {
         (Some(one), None) => Ok(one.clone()),
-        (None, _) => bail!("there is no trusted client {wanted:?}: see `basalt trust list`"),
-        (Some(_), Some(_)) => bail!("{wanted:?} matches several clients: specify the full fingerprint"),
+        (None, _) => bail!("there is no trusted client {name_or_prefix:?}: see `basalt trust list`"),
+        (Some(_), Some(_)) => bail!("{name_or_prefix:?} matches several clients: specify the full fingerprint"),
     }
 }
 

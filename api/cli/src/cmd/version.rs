@@ -14,16 +14,16 @@ pub(crate) struct Version {
 }
 
 pub(crate) async fn version(context: &Context, args: Version) -> Result<()> {
-    output::line(format!("Client: {}", env!("BASALT_VERSION")))?;
+    output::print_line(format!("Client: {}", env!("BASALT_VERSION")))?;
     if args.client {
         return Ok(());
     }
     let server = context.client()?.server().await;
     let environment = server.map(|server| server.value.environment.unwrap_or_default());
     match environment {
-        Ok(environment) => output::line(format!("Server: {}", environment.basalt_version)),
+        Ok(environment) => output::print_line(format!("Server: {}", environment.basalt_version)),
         Err(error) => {
-            output::line("Server: unreachable")?;
+            output::print_line("Server: unreachable")?;
             Err(error.into())
         }
     }

@@ -44,7 +44,7 @@ fn path(uuid: &str) -> Path {
 }
 
 pub(super) async fn all(client: &Client) -> Result<Vec<Warning>> {
-    Ok(client.in_project(None).get(Path::of("warnings").with("recursion", "1")).await?)
+    Ok(client.in_project(None).get(Path::of("warnings").with_query("recursion", "1")).await?)
 }
 
 pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
@@ -53,22 +53,22 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { all, output } => list(context, &client, all, output).await,
         Command::Show { uuid } => object::show::<Warning>(&client, path(&uuid)).await,
         Command::Acknowledge { uuids } => {
-            let seen = Put { status: "acknowledged".into() };
+            let request = Put { status: "acknowledged".into() };
             for uuid in uuids {
-                client.replace(path(&uuid), &seen, None).await?;
-                context.say(format!("Acknowledged {uuid}"))?;
+                client.replace(path(&uuid), &request, None).await?;
+                context.report(format!("Acknowledged {uuid}"))?;
             }
             Ok(())
         }
-        Command::Delete { uuids, all: every } => {
-            let uuids = if every {
-                selected(context, &client).await?.into_iter().map(|warning| warning.uuid).collect()
+        Command::Delete { uuids, all: includes_all } => {
+            let uuids = if includes_all {
+                read_for_project(context, &client).await?.into_iter().map(|warning| warning.uuid).collect()
             } else {
                 uuids
             };
             for uuid in uuids {
                 client.apply(Method::DELETE, path(&uuid), None::<&()>).await?;
-                context.say(format!("Deleted {uuid}"))?;
+                context.report(format!("Deleted {uuid}"))?;
             }
             Ok(())
         }
@@ -76,17 +76,17 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 /// Returns the warnings of the project that `--project` names, or else all.
-async fn selected(context: &Context, client: &Client) -> Result<Vec<Warning>> {
+async fn read_for_project(context: &Context, client: &Client) -> Result<Vec<Warning>> {
     let mut warnings = all(client).await?;
-    warnings.retain(|warning| context.named_project().is_none_or(|project| warning.project == project));
+    warnings.retain(|warning| context.explicit_project().is_none_or(|project| warning.project == project));
     Ok(warnings)
 }
 
-async fn list(context: &Context, client: &Client, every: bool, output: Output) -> Result<()> {
-    let mut warnings = selected(context, client).await?;
-    warnings.retain(|warning| every || warning.status == "new");
+async fn list(context: &Context, client: &Client, includes_all: bool, output: Output) -> Result<()> {
+    let mut warnings = read_for_project(context, client).await?;
+    warnings.retain(|warning| includes_all || warning.status == "new");
     warnings.sort_by(|a, b| b.last_seen_at.cmp(&a.last_seen_at));
-    output.list(&warnings, || {
+    output.print_list(&warnings, || {
         // The message comes last, because scripts read the other columns by position.
         let mut table = Table::new([
             "UUID",
@@ -100,14 +100,25 @@ async fn list(context: &Context, client: &Client, every: bool, output: Output) -
             "LAST SEEN",
             "MESSAGE",
         ]);
-        for w in &warnings {
-            let count = w.count.to_string();
-            let seen = output::time(&w.last_seen_at);
-            let message = &w.last_message;
-            let about = w.entity_url.trim_prefix("/1.0/");
-            let status = w.status.to_uppercase();
-            let severity = w.severity.to_uppercase();
-            table.row([&w.uuid, &w.kind, about, &status, &severity, &count, &w.project, &w.location, &seen, message]);
+        for entry in &warnings {
+            let count = entry.count.to_string();
+            let seen = output::format_date_time(&entry.last_seen_at);
+            let message = &entry.last_message;
+            let about = entry.entity_url.trim_prefix("/1.0/");
+            let status = entry.status.to_uppercase();
+            let severity = entry.severity.to_uppercase();
+            table.add_row([
+                &entry.uuid,
+                &entry.kind,
+                about,
+                &status,
+                &severity,
+                &count,
+                &entry.project,
+                &entry.location,
+                &seen,
+                message,
+            ]);
         }
         table
     })

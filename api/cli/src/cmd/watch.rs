@@ -22,13 +22,13 @@ pub(crate) struct Watch {
 
 pub(crate) async fn watch(context: &Context, args: Watch) -> Result<()> {
     let mut messages = context.client()?.watch_instances(args.all_projects).await?;
-    let mut shown = PrintedState { all_projects: args.all_projects, ..PrintedState::default() };
+    let mut printed = PrintedState { all_projects: args.all_projects, ..PrintedState::default() };
     while let Some(message) = messages.next().await {
         let message = message?;
         match args.format {
-            Format::Pretty => shown.update(message).into_iter().try_for_each(output::line)?,
-            Format::Json => output::line(serde_json::to_string(&message)?)?,
-            Format::Yaml => output::print(&format!("{}---\n", output::yaml(&message)?))?,
+            Format::Pretty => printed.update(message).into_iter().try_for_each(output::print_line)?,
+            Format::Json => output::print_line(serde_json::to_string(&message)?)?,
+            Format::Yaml => output::print(&format!("{}---\n", output::to_yaml(&message)?))?,
         }
     }
     bail!("the member closed the stream")
@@ -40,14 +40,14 @@ struct PrintedState {
     all_projects: bool,
     /// Name and line by id.
     rows: BTreeMap<String, (String, String)>,
-    stale: bool,
+    is_stale: bool,
 }
 
 impl PrintedState {
     /// Returns the lines to print for a message. A row whose line has not changed is omitted.
     fn update(&mut self, mut message: Message) -> Vec<String> {
         let mut lines = Vec::new();
-        if std::mem::replace(&mut self.stale, message.stale) != message.stale {
+        if std::mem::replace(&mut self.is_stale, message.stale) != message.stale {
             let lost = "the member has lost contact with the leader: this list may be out of date";
             lines.push(if message.stale { lost } else { "the member is up to date again" }.to_owned());
         }
@@ -56,17 +56,17 @@ impl PrintedState {
         message.rows.sort_by(|a, b| (&a.project, &a.name).cmp(&(&b.project, &b.name)));
         for row in message.rows {
             let name = if self.all_projects { format!("{}/{}", row.project, row.name) } else { row.name.clone() };
-            let line = line(&name, &row);
+            let line = format_row(&name, &row);
             if self.rows.insert(row.id, (name, line.clone())).is_none_or(|(_, before)| before != line) {
                 lines.push(line);
             }
         }
-        let clock = output::time_of_day(&message.time);
+        let clock = output::format_time_of_day(&message.time);
         lines.into_iter().map(|line| format!("{clock} {line}")).collect()
     }
 }
 
-fn line(name: &str, row: &Row) -> String {
+fn format_row(name: &str, row: &Row) -> String {
     let state = if row.activity.is_empty() { &row.status } else { &row.activity }.to_uppercase();
     let location = if row.location == "none" { "" } else { &row.location };
     let details: Vec<&str> = row.addresses.iter().chain([&row.error]).map(String::as_str).collect();

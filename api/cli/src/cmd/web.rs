@@ -33,16 +33,20 @@ pub(crate) async fn web(context: &Context, args: Web) -> Result<()> {
 /// Prints a login link, and its expiry and certificate fingerprint on standard error.
 pub(super) fn print_link(context: &Context, client: &Client, link: &Link, purpose: &str) -> Result<()> {
     let endpoint = client.endpoint();
-    let public = link.fingerprint.is_empty();
+    let has_public_certificate = link.fingerprint.is_empty();
     if !context.is_quiet() {
-        output::note(format!("{purpose}. It works once, until {}.", output::time(&link.expires_at)));
-        if !public {
-            output::note(format!("The server's certificate has the SHA-256 fingerprint {}.", link.fingerprint));
+        output::eprint_line(format!("{purpose}. It works once, until {}.", output::format_date_time(&link.expires_at)));
+        if !has_public_certificate {
+            output::eprint_line(format!("The server's certificate has the SHA-256 fingerprint {}.", link.fingerprint));
         }
     }
     // The member's own address may be unreachable from here.
-    let reached = !public && endpoint.starts_with("https://");
-    output::line(if reached { format!("{endpoint}/ui/login#{}", link.secret) } else { link.url.clone() })
+    let uses_own_endpoint = !has_public_certificate && endpoint.starts_with("https://");
+    output::print_line(if uses_own_endpoint {
+        format!("{endpoint}/ui/login#{}", link.secret)
+    } else {
+        link.url.clone()
+    })
 }
 
 async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
@@ -55,7 +59,7 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
     let listener = listener.with_context(|| format!("cannot listen on port {port}: choose another with --port"))?;
     let port = listener.local_addr()?.port();
     // Browsers try ::1 first, where another program could otherwise receive the link.
-    let second = match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+    let ipv6 = match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             return Err(error).with_context(|| format!("cannot listen on [::1]:{port}: choose another with --port"));
         }
@@ -63,19 +67,21 @@ async fn tunnel(context: &Context, client: &Client, port: u16) -> Result<()> {
     };
     let link: Link = client.post(Path::of("auth/links"), &serde_json::json!({})).await?;
     if !context.is_quiet() {
-        let expiry = output::time(&link.expires_at);
-        output::note(format!("Open this link in a browser. It works once, until {expiry}. Ctrl-C closes the tunnel."));
+        let expiry = output::format_date_time(&link.expires_at);
+        output::eprint_line(format!(
+            "Open this link in a browser. It works once, until {expiry}. Ctrl-C closes the tunnel."
+        ));
     }
-    output::line(format!("http://localhost:{port}/ui/login#{}", link.secret))?;
-    let second = async {
-        match second {
+    output::print_line(format!("http://localhost:{port}/ui/login#{}", link.secret))?;
+    let ipv6 = async {
+        match ipv6 {
             Some(listener) => tunnel.serve(listener).await,
             None => std::future::pending().await,
         }
     };
     tokio::select! {
         served = tunnel.serve(listener) => Ok(served?),
-        served = second => Ok(served?),
+        served = ipv6 => Ok(served?),
         ended = terminal::termination_signal() => ended,
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::args::Cli;
 use crate::conf::{Conf, Environment, LOCAL};
-use crate::target::{self, Last};
+use crate::target::{self, LastWord};
 
 const INSTANCES: &str = "instances";
 const VOLUMES: &str = "storage-pools/{}/volumes/custom";
@@ -21,7 +21,7 @@ const CLUSTERS: &str = "clusters";
 const REMOTES: &str = "remotes";
 
 /// Arguments that name the same kind of object in every command, and its collection in the API.
-const ARGUMENTS: &[(&str, &str)] = &[
+const ARGUMENT_COLLECTIONS: &[(&str, &str)] = &[
     ("backup_target", "backup-targets"),
     ("instance", INSTANCES),
     ("image", IMAGES),
@@ -43,7 +43,7 @@ const ARGUMENTS: &[(&str, &str)] = &[
 
 /// Commands, and the API collection of the objects that their positional arguments name. Each `{}` stands for a
 /// preceding argument.
-const COMMANDS: &[(&str, &str)] = &[
+const COMMAND_COLLECTIONS: &[(&str, &str)] = &[
     ("backup target", "backup-targets"),
     ("backup", INSTANCES),
     ("cluster group", "cluster/groups"),
@@ -116,18 +116,23 @@ const CREATING_COMMANDS: [&str; 4] = ["create", "token", "launch", "remote add"]
 pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
     let in_guest = path.starts_with("file ");
     // A new file is in an existing instance.
-    let new = !in_guest && CREATING_COMMANDS.iter().any(|new| path.ends_with(*new));
-    let own = COMMANDS.iter().find(|(start, _)| path == *start || path.starts_with(&format!("{start} ")));
-    let own = if new { None } else { own.map(|(_, collection)| *collection) };
+    let creates_object = !in_guest && CREATING_COMMANDS.iter().any(|creates_object| path.ends_with(*creates_object));
+    let command_collection =
+        COMMAND_COLLECTIONS.iter().find(|(start, _)| path == *start || path.starts_with(&format!("{start} ")));
+    let command_collection = if creates_object { None } else { command_collection.map(|(_, collection)| *collection) };
     let command = command.mut_args(|argument| {
         let id = argument.get_id().as_str();
-        let known = ARGUMENTS.iter().find(|(known, _)| *known == id).map(|(_, collection)| *collection);
+        let known = ARGUMENT_COLLECTIONS.iter().find(|(known, _)| *known == id).map(|(_, collection)| *collection);
         let is_path = id == "paths";
         // In device commands, `name` is a device, which is not in the collection.
-        let of_device = path.contains(" device ") && id != "owner";
-        let is_own = OWN_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !of_device;
-        match known.or(if is_own { own } else { None }) {
-            Some(collection) => argument.add(ArgValueCompleter::new(Names { collection, in_guest, is_path })),
+        let is_device_name = path.contains(" device ") && id != "owner";
+        let is_own = OWN_OBJECT_ARGUMENTS.contains(&id) && argument.is_positional() && !is_device_name;
+        match known.or(if is_own { command_collection } else { None }) {
+            Some(collection) => argument.add(ArgValueCompleter::new(NameCompleter {
+                collection,
+                is_guest_path: in_guest,
+                may_be_local_path: is_path,
+            })),
             None => argument,
         }
     });
@@ -138,20 +143,20 @@ pub(super) fn add_name_completion(command: Command, path: &str) -> Command {
 }
 
 /// Instances whose names begin with `current`.
-pub(super) fn instances(current: &OsStr) -> Vec<CompletionCandidate> {
-    Names { collection: INSTANCES, in_guest: false, is_path: false }.complete(current)
+pub(super) fn complete_instances(current: &OsStr) -> Vec<CompletionCandidate> {
+    NameCompleter { collection: INSTANCES, is_guest_path: false, may_be_local_path: false }.complete(current)
 }
 
 /// Completes the names of a collection.
-struct Names {
+struct NameCompleter {
     collection: &'static str,
     /// Whether the argument is `INSTANCE/PATH`.
-    in_guest: bool,
+    is_guest_path: bool,
     /// Whether the argument may also be a path on this host.
-    is_path: bool,
+    may_be_local_path: bool,
 }
 
-impl ValueCompleter for Names {
+impl ValueCompleter for NameCompleter {
     fn complete(&self, current: &OsStr) -> Vec<CompletionCandidate> {
         let Some(typed) = current.to_str() else { return Vec::new() };
         let remotes = Conf::new(&Environment::read()).remotes().unwrap_or_default();
@@ -159,47 +164,49 @@ impl ValueCompleter for Names {
             let known = remotes.names(self.collection == REMOTES).into_iter();
             return known.filter(|name| name.starts_with(typed)).map(CompletionCandidate::new).collect();
         }
-        let words = super::words();
-        let last = target::last(&Cli::command(), &words);
+        let words = super::typed_words();
+        let last = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
-        let image = self.collection == IMAGES && last != Last::Name;
-        let allows_remote = image || last == Last::Name;
-        let given = target::split(typed).filter(|(remote, _)| allows_remote && remotes.contains(remote));
-        let (remote, beginning) = match (given, &last) {
+        let is_source_image = self.collection == IMAGES && last != LastWord::Name;
+        let allows_remote = is_source_image || last == LastWord::Name;
+        let typed_remote = target::split_remote(typed).filter(|(remote, _)| allows_remote && remotes.contains(remote));
+        let (remote, beginning) = match (typed_remote, &last) {
             (Some((remote, rest)), _) => (Some(remote), rest),
-            (None, Last::Other(Some(remote))) if !image => (Some(remote.as_str()), typed),
-            (None, Last::Other(_) | Last::Name) => (None, typed),
+            (None, LastWord::Other(Some(remote))) if !is_source_image => (Some(remote.as_str()), typed),
+            (None, LastWord::Other(_) | LastWord::Name) => (None, typed),
         };
         let mut names =
             super::query_cluster(&words, remote, async |client| self.read(client, &words).await).unwrap_or_default();
         names.retain(|name| name.starts_with(beginning));
         names.sort();
         let before = &typed[..typed.len() - beginning.len()];
-        let after = if self.in_guest { "/" } else { "" };
-        let mut found: Vec<String> = names.into_iter().map(|name| format!("{before}{name}{after}")).collect();
-        if allows_remote && given.is_none() {
+        let after = if self.is_guest_path { "/" } else { "" };
+        let mut candidates: Vec<String> = names.into_iter().map(|name| format!("{before}{name}{after}")).collect();
+        if allows_remote && typed_remote.is_none() {
             let default_remote = remotes.default.as_deref().unwrap_or(LOCAL);
-            let others =
-                remotes.names(image).into_iter().filter(|name| *name != default_remote && name.starts_with(typed));
-            found.extend(others.map(|name| format!("{name}:")));
+            let others = remotes
+                .names(is_source_image)
+                .into_iter()
+                .filter(|name| *name != default_remote && name.starts_with(typed));
+            candidates.extend(others.map(|name| format!("{name}:")));
         }
-        let files = if self.is_path { PathCompleter::any().complete(current) } else { Vec::new() };
-        found.into_iter().map(CompletionCandidate::new).chain(files).collect()
+        let files = if self.may_be_local_path { PathCompleter::any().complete(current) } else { Vec::new() };
+        candidates.into_iter().map(CompletionCandidate::new).chain(files).collect()
     }
 }
 
-impl Names {
+impl NameCompleter {
     async fn read(&self, client: &Client, words: &[String]) -> Result<Vec<String>> {
         let mut parts = self.collection.split("/{}/");
         let mut path = Path::of(parts.next().unwrap_or_default());
         let inner: Vec<&str> = parts.collect();
         let before = &words[..words.len().saturating_sub(1)];
-        let owners = &before[before.len().saturating_sub(inner.len())..];
-        for (owner, inner) in owners.iter().map(String::as_str).zip(inner) {
-            path = path.segment(target::split(owner).map_or(owner, |(_, name)| name));
+        let parents = &before[before.len().saturating_sub(inner.len())..];
+        for (owner, inner) in parents.iter().map(String::as_str).zip(inner) {
+            path = path.segment(target::split_remote(owner).map_or(owner, |(_, name)| name));
             path = inner.split('/').fold(path, Path::segment);
         }
-        let all: Vec<Value> = client.get(path.with("recursion", "1")).await?;
+        let all: Vec<Value> = client.get(path.with_query("recursion", "1")).await?;
         let name = |object: &Value| {
             let keys = ["name", "server_name", "listen_address"];
             let name = keys.iter().find_map(|key| object.get(key)?.as_str())?;
@@ -217,7 +224,7 @@ mod tests {
 
     #[test]
     fn every_entry_names_a_command() {
-        for (path, _) in COMMANDS {
+        for (path, _) in COMMAND_COLLECTIONS {
             let mut command = &Cli::command();
             for name in path.split(' ') {
                 command = command.find_subcommand(name).unwrap_or_else(|| panic!("there is no command {path}"));

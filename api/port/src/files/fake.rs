@@ -23,7 +23,7 @@ type Entries = Arc<Mutex<BTreeMap<PathBuf, Entry>>>;
 #[derive(Debug)]
 pub struct MemoryFiles(Entries);
 
-fn entry(kind: FileKind, mode: u32, content: &[u8]) -> Entry {
+fn new_entry(kind: FileKind, mode: u32, content: &[u8]) -> Entry {
     let size = content.len() as u64;
     let attributes = FileAttributes { kind, mode, uid: 0, gid: 0, size, links: 1, modified: 1_700_000_000 };
     Entry { attributes, content: content.to_vec() }
@@ -31,16 +31,16 @@ fn entry(kind: FileKind, mode: u32, content: &[u8]) -> Entry {
 
 impl Default for MemoryFiles {
     fn default() -> Self {
-        let root = (PathBuf::from("/"), entry(FileKind::Dir, 0o755, b""));
+        let root = (PathBuf::from("/"), new_entry(FileKind::Dir, 0o755, b""));
         MemoryFiles(Arc::new(Mutex::new(BTreeMap::from([root]))))
     }
 }
 
-fn at<'a>(tree: &'a mut BTreeMap<PathBuf, Entry>, path: &Path) -> Result<&'a mut Entry, FileError> {
+fn entry_at<'a>(tree: &'a mut BTreeMap<PathBuf, Entry>, path: &Path) -> Result<&'a mut Entry, FileError> {
     tree.get_mut(&Path::new("/").join(path)).ok_or(FileError::NotFound)
 }
 
-fn apply(entry: &mut Entry, set: SetAttributes) {
+fn apply_attributes(entry: &mut Entry, set: SetAttributes) {
     if let Some(size) = set.size {
         // Test files stay small, whatever size a test of hostile input requests.
         entry.content.resize(usize::try_from(size).unwrap_or(usize::MAX).min(1 << 20), 0);
@@ -62,7 +62,7 @@ impl MemoryFiles {
         let mut tree = self.0.lock();
         let path = Path::new("/").join(path);
         let parent = path.parent().ok_or(FileError::Exists)?;
-        if at(&mut tree, parent)?.attributes.kind != FileKind::Dir {
+        if entry_at(&mut tree, parent)?.attributes.kind != FileKind::Dir {
             return Err(FileError::NotDir);
         }
         if tree.contains_key(&path) {
@@ -92,7 +92,7 @@ struct MemoryFile(Entries, PathBuf, bool);
 impl OpenFile for MemoryFile {
     async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         let mut tree = self.0.lock();
-        let content = &at(&mut tree, &self.1)?.content;
+        let content = &entry_at(&mut tree, &self.1)?.content;
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
         let to = from.saturating_add(length).min(content.len());
         Ok(Bytes::copy_from_slice(&content[from..to]))
@@ -100,7 +100,7 @@ impl OpenFile for MemoryFile {
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let mut tree = self.0.lock();
-        let entry = at(&mut tree, &self.1)?;
+        let entry = entry_at(&mut tree, &self.1)?;
         let from = if self.2 { entry.content.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
         let to = from.checked_add(bytes.len()).filter(|to| *to < 64 << 20).ok_or(FileError::NoSpace(None))?;
         entry.content.resize(entry.content.len().max(to), 0);
@@ -110,11 +110,11 @@ impl OpenFile for MemoryFile {
     }
 
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
-        Ok(at(&mut self.0.lock(), &self.1)?.attributes.clone())
+        Ok(entry_at(&mut self.0.lock(), &self.1)?.attributes.clone())
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
-        apply(at(&mut self.0.lock(), &self.1)?, set);
+        apply_attributes(entry_at(&mut self.0.lock(), &self.1)?, set);
         Ok(())
     }
 
@@ -136,25 +136,27 @@ impl OpenDir for MemoryDir {
 #[async_trait]
 impl Files for MemoryFiles {
     async fn stat(&self, _: Tree, path: &Path, _follow: bool) -> Result<FileAttributes, FileError> {
-        Ok(at(&mut self.0.lock(), path)?.attributes.clone())
+        Ok(entry_at(&mut self.0.lock(), path)?.attributes.clone())
     }
 
     async fn set_attributes(&self, _: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
-        apply(at(&mut self.0.lock(), path)?, set);
+        apply_attributes(entry_at(&mut self.0.lock(), path)?, set);
         Ok(())
     }
 
     async fn open(&self, _: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
         if let Some(mode) = how.create {
-            match self.add(path, entry(FileKind::File, mode, b"")) {
+            match self.add(path, new_entry(FileKind::File, mode, b"")) {
                 Err(FileError::Exists) if !how.exclusive => {}
                 other => other?,
             }
         }
         let mut tree = self.0.lock();
-        let found = at(&mut tree, path)?;
+        let found = entry_at(&mut tree, path)?;
         match found.attributes.kind {
-            FileKind::File if how.truncate => apply(found, SetAttributes { size: Some(0), ..Default::default() }),
+            FileKind::File if how.truncate => {
+                apply_attributes(found, SetAttributes { size: Some(0), ..Default::default() })
+            }
             FileKind::File => {}
             FileKind::Dir => return Err(FileError::IsDir),
             _ => return Err(FileError::Invalid("no regular file".into())),
@@ -163,18 +165,18 @@ impl Files for MemoryFiles {
     }
 
     async fn open_dir(&self, _: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
-        at(&mut self.0.lock(), path)?;
+        entry_at(&mut self.0.lock(), path)?;
         Ok(Box::new(MemoryDir(self.children(path))))
     }
 
     async fn mkdir(&self, _: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
-        self.add(path, entry(FileKind::Dir, mode, b""))
+        self.add(path, new_entry(FileKind::Dir, mode, b""))
     }
 
     async fn remove_file(&self, _: Tree, path: &Path) -> Result<(), FileError> {
         let path = Path::new("/").join(path);
         let mut tree = self.0.lock();
-        if at(&mut tree, &path)?.attributes.kind == FileKind::Dir {
+        if entry_at(&mut tree, &path)?.attributes.kind == FileKind::Dir {
             return Err(FileError::IsDir);
         }
         tree.remove(&path);
@@ -190,27 +192,27 @@ impl Files for MemoryFiles {
 
     async fn rename(&self, _: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
         let mut tree = self.0.lock();
-        if !replace && at(&mut tree, to).is_ok() {
+        if !replace && entry_at(&mut tree, to).is_ok() {
             return Err(FileError::Exists);
         }
-        let moved = at(&mut tree, from)?.clone();
+        let moved = entry_at(&mut tree, from)?.clone();
         tree.remove(&Path::new("/").join(from));
         tree.insert(Path::new("/").join(to), moved);
         Ok(())
     }
 
     async fn symlink(&self, _: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
-        self.add(path, entry(FileKind::Symlink, 0o777, target.as_os_str().as_encoded_bytes()))
+        self.add(path, new_entry(FileKind::Symlink, 0o777, target.as_os_str().as_encoded_bytes()))
     }
 
     async fn hard_link(&self, _: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
-        let same = at(&mut self.0.lock(), existing)?.clone();
+        let same = entry_at(&mut self.0.lock(), existing)?.clone();
         self.add(path, same)
     }
 
     async fn readlink(&self, _: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let mut tree = self.0.lock();
-        let found = at(&mut tree, path)?;
+        let found = entry_at(&mut tree, path)?;
         match found.attributes.kind {
             FileKind::Symlink => Ok(String::from_utf8_lossy(&found.content).into_owned().into()),
             _ => Err(FileError::Invalid("no link".into())),

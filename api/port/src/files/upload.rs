@@ -86,25 +86,26 @@ impl Upload {
         let _ = self.files.remove_file(self.tree, &self.temporary_path).await;
     }
 
-    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `set` lacks.
+    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `attributes` lacks.
     ///
     /// # Errors
     /// The file is unchanged, unless the error names the temporary file.
-    pub async fn commit(&self, set: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
+    pub async fn commit(&self, attributes: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
         // Check the new owner first, so that a refusal leaves the file unchanged.
-        if let Err(error) = self.check_owner(set).await {
+        if let Err(error) = self.check_owner(attributes).await {
             self.discard().await;
             return Err(error);
         }
         let Some(existing) = &self.existing else {
-            let renamed = self.rename(SetAttributes { mode: set.mode.or(self.options.create), ..set }).await;
+            let renamed =
+                self.rename(SetAttributes { mode: attributes.mode.or(self.options.create), ..attributes }).await;
             if renamed.is_err() {
                 self.discard().await;
             }
             return renamed.map(|()| Arc::clone(&self.temporary));
         };
         let is_replaceable = !self.options.append && self.prepare_replacement(&**existing).await;
-        if is_replaceable && self.replace(&**existing, set).await.is_ok() {
+        if is_replaceable && self.replace(&**existing, attributes).await.is_ok() {
             return Ok(Arc::clone(&self.temporary));
         }
         self.copy_into(&**existing).await?;
@@ -113,17 +114,19 @@ impl Upload {
         let _ = existing.sync().await;
         self.discard().await;
         // Set last, since writing clears set-uid bits.
-        if set != SetAttributes::default() {
-            existing.set_attributes(set).await?;
+        if attributes != SetAttributes::default() {
+            existing.set_attributes(attributes).await?;
         }
         Ok(Arc::clone(existing))
     }
 
-    async fn check_owner(&self, set: SetAttributes) -> Result<(), FileError> {
-        if self.existing.is_none() || (set.uid.is_none() && set.gid.is_none()) {
+    async fn check_owner(&self, attributes: SetAttributes) -> Result<(), FileError> {
+        if self.existing.is_none() || (attributes.uid.is_none() && attributes.gid.is_none()) {
             return Ok(());
         }
-        self.temporary.set_attributes(SetAttributes { uid: set.uid, gid: set.gid, ..SetAttributes::default() }).await
+        self.temporary
+            .set_attributes(SetAttributes { uid: attributes.uid, gid: attributes.gid, ..SetAttributes::default() })
+            .await
     }
 
     /// Makes the new content durable: otherwise a power cut could leave neither content. Returns whether the temporary file
@@ -135,18 +138,18 @@ impl Upload {
         self.temporary.sync().await.is_ok() && existing.is_plain().await && self.temporary.is_plain().await
     }
 
-    async fn replace(&self, existing: &dyn OpenFile, set: SetAttributes) -> Result<(), FileError> {
+    async fn replace(&self, existing: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {
         let old = existing.attributes().await?;
-        // The old attributes are applied before `set`, so that a new owner clears the set-uid bits, as it would on the
+        // The old attributes are applied before `attributes`, so that a new owner clears the set-uid bits, as it would on the
         // old file.
-        let kept =
+        let old_attributes =
             SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
-        self.temporary.set_attributes(kept).await?;
-        self.rename(set).await
+        self.temporary.set_attributes(old_attributes).await?;
+        self.rename(attributes).await
     }
 
-    async fn rename(&self, set: SetAttributes) -> Result<(), FileError> {
-        self.temporary.set_attributes(set).await?;
+    async fn rename(&self, attributes: SetAttributes) -> Result<(), FileError> {
+        self.temporary.set_attributes(attributes).await?;
         self.files.rename(self.tree, &self.temporary_path, &self.path, true).await
     }
 

@@ -17,28 +17,30 @@ impl Call {
     ///
     /// # Errors
     /// The change cannot be applied. It is reverted, unless the instance has been changed again since.
-    pub(crate) async fn instance_changed(
+    pub(crate) async fn await_instance_or_revert(
         &self,
         before: Instance,
         generation: Generation,
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
         run_to_completion(&self.service, async move {
-            let whole = wait::configured(&call.tasks, before.id, generation, GUEST_TIMEOUT).await?;
-            let reported = match call.latest().instances.get(&before.id) {
-                Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
-                None => whole.clone(),
+            let full_outcome = wait::config_applied(&call.tasks, before.id, generation, GUEST_TIMEOUT).await?;
+            let new_outcome = match call.latest_view().instances.get(&before.id) {
+                Some(changed) => wait::omit_old_problems(full_outcome.clone(), &before, &changed.spec),
+                None => full_outcome.clone(),
             };
-            match reported {
+            match new_outcome {
                 Outcome::Applied => Ok(None),
-                Outcome::Late(late) => Ok(Some(late)),
+                Outcome::Delayed(pending_reason) => Ok(Some(pending_reason)),
                 Outcome::Unapplied(why) if why.is_deferred() => Ok(Some(format!("saved, but not yet applied: {why}"))),
                 // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
-                Outcome::Unapplied(why) => Err(Error::Internal(if call.revert(&before, generation, &whole).await {
-                    format!("{why}; the change was not saved")
-                } else {
-                    format!("saved, but not applied: {why}")
-                })),
+                Outcome::Unapplied(why) => {
+                    Err(Error::Internal(if call.revert_instance(&before, generation, &full_outcome).await {
+                        format!("{why}; the change was not saved")
+                    } else {
+                        format!("saved, but not applied: {why}")
+                    }))
+                }
             }
         })
         .await
@@ -46,27 +48,29 @@ impl Call {
 
     /// Reverts an instance to the configuration of `before` if it is still at `generation`, for which its owner
     /// reported this `outcome`. Returns whether it did.
-    async fn revert(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
+    async fn revert_instance(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
         let Outcome::Unapplied(why) = outcome else { return false };
         // Do not revert if the failure predates this change, or if an intermediate change would be lost.
-        if wait::is_older(why, before) || generation != before.generation.next() {
+        if wait::was_reported_before(why, before) || generation != before.generation.next() {
             return false;
         }
-        let view = self.latest();
+        let view = self.latest_view();
         let Some(changed) = view.instances.get(&before.id) else { return false };
         // The failure may belong to a state request instead, such as a stop that the guest ignores.
-        if !before.settled() || changed.run.request != before.run.request {
+        if !before.is_settled() || changed.run.request != before.run.request {
             return false;
         }
-        if !self.replace(changed, generation, before).await {
+        if !self.replace_instance_spec(changed, generation, before).await {
             return false;
         }
         // The client may look at the guest, or change it, right after the response.
-        let taken_back = generation.next();
-        match wait::configured(&self.tasks, before.id, taken_back, APPLY_TIMEOUT).await {
+        let reverted_generation = generation.next();
+        match wait::config_applied(&self.tasks, before.id, reverted_generation, APPLY_TIMEOUT).await {
             // The cause is an earlier change, which the owner had not yet applied when this one was made.
-            Ok(Outcome::Unapplied(still)) if still == *why => !self.replace(before, taken_back, changed).await,
-            Ok(Outcome::Applied | Outcome::Late(_) | Outcome::Unapplied(_)) => true,
+            Ok(Outcome::Unapplied(remaining_reason)) if remaining_reason == *why => {
+                !self.replace_instance_spec(before, reverted_generation, changed).await
+            }
+            Ok(Outcome::Applied | Outcome::Delayed(_) | Outcome::Unapplied(_)) => true,
             Err(error) => {
                 tracing::warn!(instance = %before.name, %error, "cannot determine whether the guest was reverted");
                 true
@@ -74,20 +78,20 @@ impl Call {
         }
     }
 
-    /// Replaces the configuration of `present` with that of `wanted` if the instance still has `generation`. Returns
+    /// Replaces the configuration of `current` with that of `desired` if the instance still has `generation`. Returns
     /// whether it has done so.
-    async fn replace(&self, present: &Instance, generation: Generation, wanted: &Instance) -> bool {
-        let mut spec = wanted.spec.clone();
+    async fn replace_instance_spec(&self, current: &Instance, generation: Generation, desired: &Instance) -> bool {
+        let mut spec = desired.spec.clone();
         // The cluster preserves the keys that users cannot edit, which the owner may have set since. The exception is
         // the keys of a removed interface: they are restored with it, because the running guest still uses its old
         // name.
-        spec.config.retain(|key, _| is_editable(key) || !present.spec.config.contains_key(key));
-        let update = InstanceCommand::UpdateSpec { id: wanted.id, expect: Some(generation), spec: Box::new(spec) };
+        spec.config.retain(|key, _| is_editable(key) || !current.spec.config.contains_key(key));
+        let update = InstanceCommand::UpdateSpec { id: desired.id, expect: Some(generation), spec: Box::new(spec) };
         if let Err(error) = self.propose(Command::Instance(update)).await {
-            tracing::warn!(instance = %wanted.name, %error, "cannot roll back a change that was not applied to the guest");
+            tracing::warn!(instance = %desired.name, %error, "cannot roll back a change that was not applied to the guest");
             return false;
         }
-        self.publish_instance_event("instance-updated", wanted);
+        self.publish_instance_event("instance-updated", desired);
         true
     }
 }

@@ -18,12 +18,12 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Call {
     /// Waits until every member has opened a new pool. Removes the pool if one of them cannot.
-    pub(crate) async fn pool_created(&self, name: PoolName) -> Result<PendingMembers, Error> {
+    pub(crate) async fn await_pool_or_undo(&self, name: PoolName) -> Result<PendingMembers, Error> {
         let call = self.clone();
         run_to_completion(&self.service, async move {
             match wait_until_opened(&call.service, &name).await {
-                Ok(late) => Ok(late),
-                Err(why) => Err(call.undo(Command::Pool(PoolCommand::Remove(name)), why).await.1),
+                Ok(pending) => Ok(pending),
+                Err(why) => Err(call.undo_creation(Command::Pool(PoolCommand::Remove(name)), why).await.1),
             }
         })
         .await
@@ -32,16 +32,16 @@ impl Call {
 
 /// Waits until every member that is online has opened a pool. The error has the reasons of those that cannot.
 async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<PendingMembers, String> {
-    let mut view = service.latest();
+    let mut view = service.latest_view();
     let settled = async {
         loop {
             // Another client may delete the pool right away.
             let Some(pool) = view.pools.get(name) else { return Ok(PendingMembers::default()) };
-            if let Some(why) = failure(&view, pool) {
+            if let Some(why) = describe_failures(&view, pool) {
                 return Err(why);
             }
-            let missing = |member: &Member| view.online(member.id) && !pool.status.contains_key(&member.id);
-            if !view.members.values().any(missing) {
+            let has_not_reported = |member: &Member| view.is_online(member.id) && !pool.status.contains_key(&member.id);
+            if !view.members.values().any(has_not_reported) {
                 return Ok(pending_members(&view, pool));
             }
             view = service.tasks.cluster.changed_since(view.version).await;
@@ -53,7 +53,7 @@ async fn wait_until_opened(service: &Service, name: &PoolName) -> Result<Pending
     }
 }
 
-fn failure(view: &StateView, pool: &Pool) -> Option<String> {
+fn describe_failures(view: &StateView, pool: &Pool) -> Option<String> {
     let failed = pool.status.iter().filter_map(|(node, status)| match status {
         PoolStatus::Failed { reason } => Some(with_member_name(view, *node, reason)),
         PoolStatus::Ready { .. } => None,
@@ -64,9 +64,9 @@ fn failure(view: &StateView, pool: &Pool) -> Option<String> {
 
 /// Returns the members that have not reported on the pool.
 fn pending_members(view: &StateView, pool: &Pool) -> PendingMembers {
-    let mut late = PendingMembers::default();
+    let mut pending = PendingMembers::default();
     for member in view.members.values().filter(|member| !pool.status.contains_key(&member.id)) {
-        late.add(member, if view.online(member.id) { "no answer" } else { "offline" });
+        pending.add(member, if view.is_online(member.id) { "no answer" } else { "offline" });
     }
-    late
+    pending
 }

@@ -10,7 +10,7 @@ use basalt_model::reason::Reason;
 use basalt_model::{InstanceName, NodeId, ProjectName, StateView, Version};
 use basalt_port::HostPart;
 
-use super::{Errors, PendingMembers};
+use super::{ErrorsByObject, PendingMembers};
 use crate::call::Call;
 use crate::error::Error;
 use crate::wait;
@@ -27,60 +27,65 @@ impl Call {
     ///
     /// # Errors
     /// The change cannot be applied to a guest. It stays saved.
-    pub(crate) async fn profile_changed(&self, before: &Profile, version: Version) -> Result<PendingMembers, Error> {
-        let view = self.latest();
+    pub(crate) async fn await_profile_change(
+        &self,
+        before: &Profile,
+        version: Version,
+    ) -> Result<PendingMembers, Error> {
+        let view = self.latest_view();
         let users = view.profile_users(&before.project, &before.name).filter(|user| user.runs());
         let users: BTreeMap<String, &Instance> = users.map(|user| (user.id.to_string(), user)).collect();
         let owners: BTreeSet<NodeId> = users.values().filter_map(|user| Some(user.placement.owner()?.0)).collect();
         let is_owner = |member: &Member| owners.contains(&member.id);
-        let (answers, mut late) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
+        let (answers, mut pending) = self.wait_for_members(HostPart::Guests, version, is_owner).await;
         // An instance's earlier errors are not failures of this change. If the request repeats a change, all errors are
         // reported.
         let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
         let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
-        let news = |user: &Instance, why: &Reason| match self.view.instances.get(&user.id) {
-            Some(earlier) if !is_repeated => wait::without_older(why, earlier, &[]),
+        let new_problems = |user: &Instance, why: &Reason| match self.view.instances.get(&user.id) {
+            Some(earlier) if !is_repeated => wait::without_old_problems(why, earlier, &[]),
             Some(_) | None => Some(why.clone()),
         };
         let mut waiting = InstanceErrors::new();
         let mut failed = InstanceErrors::new();
         let errors: Vec<(String, String)> = answers.into_iter().flat_map(|(_, errors)| errors).collect();
         // The answers have only texts. The causes are in the owners' reports, which this member may not have yet.
-        let reported = if errors.is_empty() { None } else { self.confirmed().await.ok() };
+        let confirmed_view = if errors.is_empty() { None } else { self.confirmed_view().await.ok() };
         for (id, text) in errors {
             let Some(user) = users.get(&id) else { continue };
-            let recorded = reported.as_ref().and_then(|view| view.instances.get(&user.id)?.current_report());
+            let recorded = confirmed_view.as_ref().and_then(|view| view.instances.get(&user.id)?.current_report());
             let why = recorded.and_then(|report| report.reason.clone()).unwrap_or(Reason::Text(text));
-            match news(user, &why).filter(|new| !new.is_deferred()) {
+            match new_problems(user, &why).filter(|new| !new.is_deferred()) {
                 Some(new) => failed.insert((&user.project, &user.name), new.to_string()),
                 None => waiting.insert((&user.project, &user.name), why.to_string()),
             };
         }
         if !failed.is_empty() {
             // Not `Error::Refused`, because the API retries a `PATCH` that is refused.
-            let failed = self.instances(&failed);
+            let failed = self.describe_instance_errors(&failed);
             return Err(Error::Internal(format!("the profile is saved, but not applied on: {failed}")));
         }
         if !waiting.is_empty() {
-            late.0.push(self.instances(&waiting));
+            pending.0.push(self.describe_instance_errors(&waiting));
         }
-        Ok(late)
+        Ok(pending)
     }
 
     /// Names instances with their reasons. Those that the caller may not see are only counted.
-    fn instances(&self, found: &InstanceErrors<'_>) -> String {
-        let here = self.project().ok();
-        let seen = found.iter().filter(|((project, _), _)| self.who.sees(project)).take(MAX_NAMED_INSTANCES);
-        let mut all: Vec<String> = seen
+    fn describe_instance_errors(&self, errors: &InstanceErrors<'_>) -> String {
+        let request_project = self.project().ok();
+        let visible =
+            errors.iter().filter(|((project, _), _)| self.caller.is_allowed_in(project)).take(MAX_NAMED_INSTANCES);
+        let mut all: Vec<String> = visible
             .map(|((project, name), why)| {
-                if here.as_ref() == Some(*project) {
+                if request_project.as_ref() == Some(*project) {
                     format!("{name} ({why})")
                 } else {
                     format!("{name} in project {project} ({why})")
                 }
             })
             .collect();
-        match (found.len() - all.len(), all.is_empty()) {
+        match (errors.len() - all.len(), all.is_empty()) {
             (0, _) => {}
             (1, true) => all.push("an instance of another project".into()),
             (others, true) => all.push(format!("{others} instances of other projects")),
@@ -91,7 +96,7 @@ impl Call {
 }
 
 /// Returns the errors of a member's running guests whose configuration cannot be applied, by instance id.
-pub(crate) fn failures(view: &StateView, node: NodeId) -> Errors {
+pub(crate) fn guest_errors(view: &StateView, node: NodeId) -> ErrorsByObject {
     let failure = |instance: &Instance| Some((instance.id.to_string(), instance.current_report()?.reason_text()?));
     view.assigned_to(node).filter(|instance| instance.runs()).filter_map(failure).collect()
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use basalt_model::command::{Allocation, NetworkCommand};
 use basalt_model::instance::{Instance, Spec};
-use basalt_model::keys::instance::former_ipv4;
+use basalt_model::keys::instance::last_ipv4_key;
 use basalt_model::network::port;
 use basalt_model::{Command, InstanceId, StateView};
 
@@ -16,8 +16,8 @@ pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// Returns the dynamically assigned addresses of an instance, including former addresses that it is waiting to get
 /// back.
-pub(crate) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
-    let ports = port::addressed(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
+pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addresses {
+    let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed.0.is_none());
     let mut addresses = former_addresses(&instance.spec);
     addresses.extend(ports.filter_map(|port| Some((port.device, port.address?.ipv4?))));
     addresses
@@ -25,21 +25,21 @@ pub(crate) fn assigned(view: &StateView, instance: &Instance) -> Addresses {
 
 /// Returns the addresses that interfaces had before a restore set them aside.
 pub(crate) fn former_addresses(spec: &Spec) -> Addresses {
-    let address = |device: &String| Some((device.clone(), spec.config.get(&former_ipv4(device))?.parse().ok()?));
+    let address = |device: &String| Some((device.clone(), spec.config.get(&last_ipv4_key(device))?.parse().ok()?));
     spec.devices.keys().filter_map(address).collect()
 }
 
 /// Gives a restored instance the `saved` addresses that are free. Returns a warning for each of the others.
 pub(crate) async fn reassign(call: &Call, id: InstanceId, saved: &Addresses) -> Vec<String> {
-    let view = call.latest();
+    let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut allocations = Vec::new();
-    for port in port::addressed(&view, instance) {
+    for port in port::addressed_ports_of(&view, instance) {
         let Some(&address) = saved.get(&port.device) else { continue };
         if port.fixed.0.is_some() || port.filter.no_ipv4 || port.addresses().0 == Some(address) {
             continue;
         }
-        let ipv6 = port.address.and_then(|held| held.ipv6);
+        let ipv6 = port.address.and_then(|current| current.ipv6);
         let allocation =
             Allocation { instance: id, device: port.device, network: port.network.id(), ipv4: Some(address), ipv6 };
         allocations.push((address, allocation));

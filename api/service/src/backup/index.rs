@@ -18,15 +18,20 @@ use super::addresses;
 use crate::render;
 
 /// Returns the index, and the snapshots in the file.
-pub(crate) fn of(view: &StateView, volume: Volume<'_>, backup: &Backup, pool: &Pool) -> (Index, Vec<SnapshotId>) {
-    let is_part =
+pub(crate) fn build_index(
+    view: &StateView,
+    volume: Volume<'_>,
+    backup: &Backup,
+    pool: &Pool,
+) -> (Index, Vec<SnapshotId>) {
+    let includes_snapshot =
         |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
-    let (config, ids) = describe(view, volume, &backup.subject, is_part);
+    let (config, ids) = describe_for_export(view, volume, &backup.subject, includes_snapshot);
     let (name, kind) = match volume.record {
         Record::Root(found) => (found.name.to_string(), found.spec.kind.as_str()),
         Record::Custom(found) => (found.name.to_string(), "custom"),
     };
-    let pool_of = basalt_types::pool::Pool {
+    let wire_pool = basalt_types::pool::Pool {
         name: pool.name.to_string(),
         driver: pool.kind.as_str().into(),
         status: "Created".into(),
@@ -40,7 +45,7 @@ pub(crate) fn of(view: &StateView, volume: Volume<'_>, backup: &Backup, pool: &P
         optimized: false,
         optimized_header: false,
         kind: kind.into(),
-        config: Config { pool: Some(pool_of), ..config },
+        config: Config { pool: Some(wire_pool), ..config },
         volumes: Vec::new(),
         backup_id: String::new(),
         project_created_at: None,
@@ -60,57 +65,58 @@ pub(crate) fn of(view: &StateView, volume: Volume<'_>, backup: &Backup, pool: &P
                 volumes.extend(view.volumes_named(&disk.pool, &found.project, &disk.volume).map(|volume| volume.id));
             }
         }
-        index.addresses = addresses::assigned(view, found);
+        index.addresses = addresses::dynamic_addresses(view, found);
         index.volume_ids = volumes.iter().map(ToString::to_string).collect();
     }
     (index, ids)
 }
 
 /// Describes an instance or a volume for another server, with the configuration in `subject`. Also returns the ids of
-/// the included snapshots, oldest first: those whose creation time `is_part` accepts.
-pub(crate) fn describe(
+/// the included snapshots, oldest first: those whose creation time `includes_snapshot` accepts.
+pub(crate) fn describe_for_export(
     view: &StateView,
     volume: Volume<'_>,
     subject: &Subject,
-    is_part: impl Fn(Timestamp) -> bool,
+    includes_snapshot: impl Fn(Timestamp) -> bool,
 ) -> (Config, Vec<SnapshotId>) {
     match volume.record {
         Record::Root(found) => {
-            let all = view.snapshots_of(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
+            let all = view.snapshots_of(found.id).filter(|one| one.is_ready() && includes_snapshot(one.created_at));
             let mut all: Vec<&Snapshot> = all.collect();
             all.sort_by_key(|one| (one.created_at, one.id));
             let spec = match subject {
                 Subject::Instance(spec) => spec.as_ref(),
                 Subject::Volume { .. } => &found.spec,
             };
-            (of_instance(view, found, spec, &all), all.iter().map(|one| one.id).collect())
+            (describe_instance(view, found, spec, &all), all.iter().map(|one| one.id).collect())
         }
         Record::Custom(found) => {
-            let all = view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
+            let all =
+                view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && includes_snapshot(one.created_at));
             let mut all: Vec<&Snapshot<VolumeSpec>> = all.collect();
             all.sort_by_key(|one| (one.created_at, one.id));
-            (of_volume(found, subject, &all), all.iter().map(|one| one.id).collect())
+            (describe_custom_volume(found, subject, &all), all.iter().map(|one| one.id).collect())
         }
     }
 }
 
-fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
-    let then = Instance { spec: spec.clone(), ..found.clone() };
-    let mut container = render::instance(view, &then);
+fn describe_instance(view: &StateView, current: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
+    let saved_instance = Instance { spec: spec.clone(), ..current.clone() };
+    let mut container = render::instance(view, &saved_instance);
     container.status = Status::Stopped.as_str().into();
     container.status_code = Status::Stopped.code();
     container.config.retain(|key, _| is_portable(key));
     container.expanded_config.retain(|key, _| is_portable(key));
-    add_root(view, &found.project, spec, &mut container.devices);
+    add_inherited_root_disk(view, &current.project, spec, &mut container.devices);
     let content = Content::from(spec.kind);
-    let of_snapshot = |one: &&Snapshot| {
-        let mut shown = render::snapshot(view, found, one);
+    let describe_snapshot = |one: &&Snapshot| {
+        let mut shown = render::snapshot(view, current, one);
         shown.config.retain(|key, _| is_portable(key));
         shown.expanded_config.retain(|key, _| is_portable(key));
-        add_root(view, &found.project, &one.spec, &mut shown.devices);
+        add_inherited_root_disk(view, &current.project, &one.spec, &mut shown.devices);
         shown
     };
-    let of_its_volume = |one: &&Snapshot| wire::Snapshot {
+    let describe_root_snapshot = |one: &&Snapshot| wire::Snapshot {
         name: one.name.to_string(),
         content_type: content.as_str().into(),
         created_at: clock::text(one.created_at),
@@ -128,10 +134,10 @@ fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Sn
     };
     Config {
         container: Some(container),
-        snapshots: snapshots.iter().map(of_snapshot).collect(),
+        snapshots: snapshots.iter().map(describe_snapshot).collect(),
         pool: None,
         volume: Some(volume),
-        volume_snapshots: snapshots.iter().map(of_its_volume).collect(),
+        volume_snapshots: snapshots.iter().map(describe_root_snapshot).collect(),
     }
 }
 
@@ -142,46 +148,48 @@ fn is_portable(key: &str) -> bool {
         instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name(),
         instance::VOLATILE_UUID.name(),
     ];
-    instance::VOLATILE.rest(key).is_none() || instance::VOLATILE_HWADDR.rest(key).is_some() || known.contains(&key)
+    instance::VOLATILE.wildcard_part(key).is_none()
+        || instance::VOLATILE_HWADDR.wildcard_part(key).is_some()
+        || known.contains(&key)
 }
 
 /// Adds the root disk, if it comes from a profile: LXD and Incus look for it in the instance itself.
-fn add_root(view: &StateView, project: &ProjectName, spec: &Spec, devices: &mut Devices) {
+fn add_inherited_root_disk(view: &StateView, project: &ProjectName, spec: &Spec, devices: &mut Devices) {
     if let Some((name, root)) = view.root_device(project, spec) {
         devices.entry(name).or_insert(root);
     }
 }
 
-fn of_volume(found: &CustomVolume, subject: &Subject, snapshots: &[&Snapshot<VolumeSpec>]) -> Config {
+fn describe_custom_volume(custom: &CustomVolume, subject: &Subject, snapshots: &[&Snapshot<VolumeSpec>]) -> Config {
     let (description, config) = match subject {
         Subject::Volume { description, config } => (description, config),
-        Subject::Instance(_) => (&found.description, &found.config),
+        Subject::Instance(_) => (&custom.description, &custom.config),
     };
     let volume = wire::Volume {
-        name: found.name.to_string(),
+        name: custom.name.to_string(),
         kind: "custom".into(),
-        content_type: found.content.as_str().into(),
+        content_type: custom.content.as_str().into(),
         description: description.clone(),
-        config: without_initial(config),
+        config: without_initial_keys(config),
         used_by: Vec::new(),
         location: "none".into(),
-        project: found.project.to_string(),
-        created_at: clock::text(found.created_at),
+        project: custom.project.to_string(),
+        created_at: clock::text(custom.created_at),
     };
-    let of_snapshot = |one: &&Snapshot<VolumeSpec>| wire::Snapshot {
+    let describe_snapshot = |one: &&Snapshot<VolumeSpec>| wire::Snapshot {
         name: one.name.to_string(),
         description: one.spec.description.clone(),
-        content_type: found.content.as_str().into(),
-        config: without_initial(&one.spec.config),
+        content_type: custom.content.as_str().into(),
+        config: without_initial_keys(&one.spec.config),
         created_at: clock::text(one.created_at),
         expires_at: Some(clock::text(one.expires_at)),
     };
-    let volume_snapshots = snapshots.iter().map(of_snapshot).collect();
+    let volume_snapshots = snapshots.iter().map(describe_snapshot).collect();
     Config { volume: Some(volume), volume_snapshots, ..Config::default() }
 }
 
 /// Leaves out the keys that only the creation of an empty file system reads. LXD does not know them.
-fn without_initial(config: &Map) -> Map {
+fn without_initial_keys(config: &Map) -> Map {
     let initial = [keys::INITIAL_GID.name(), keys::INITIAL_MODE.name(), keys::INITIAL_UID.name()];
     config.iter().filter(|(key, _)| !initial.contains(&key.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()
 }

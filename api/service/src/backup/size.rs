@@ -16,18 +16,18 @@ const MIB: u64 = 1 << 20;
 /// instance has the instance's id.
 pub(crate) fn spare_bytes(view: &StateView, id: VolumeId) -> Option<u64> {
     let project = view.volume(id)?.project();
-    let shares = quota::shares(view, view.projects.get(project)?);
-    let left = |resource: Resource| {
+    let shares = quota::limits_and_use(view, view.projects.get(project)?);
+    let remaining_bytes = |resource: Resource| {
         let share = shares.get(&resource)?;
         Some(share.limit?.saturating_sub(share.used))
     };
-    let spare = [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(left).min()?;
+    let spare = [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(remaining_bytes).min()?;
     // The spare bytes are not reserved, so parallel restores could each take all of them.
-    Some(if restores_in(view, project).any(|other| other != id) { 0 } else { spare })
+    Some(if unfinished_restores(view, project).any(|other| other != id) { 0 } else { spare })
 }
 
 /// Returns the volumes of a project whose content is still being received.
-fn restores_in<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
+fn unfinished_restores<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
     let instances = view.instances.values().filter(move |found| {
         let is_pending = !found.has_root_volume() && found.run.intent != Intent::Deleted;
         found.project == *project && found.spec.origin == instance::Origin::External && is_pending
@@ -42,23 +42,23 @@ fn restores_in<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterat
 ///
 /// # Errors
 /// The limits of the project do not allow it any more, or the volume is gone.
-pub(crate) async fn raise(call: &Call, id: VolumeId, bytes: u64) -> Result<String, Error> {
-    let view = call.latest();
+pub(crate) async fn record_raised_size(call: &Call, id: VolumeId, bytes: u64) -> Result<String, Error> {
+    let view = call.latest_view();
     let size = if bytes.is_multiple_of(MIB) { format!("{}MiB", bytes / MIB) } else { bytes.to_string() };
     // Storage volumes have the same key.
     let set = |config: &mut Config| config.insert(disk::SIZE.name().to_owned(), size.clone()).unwrap_or_default();
-    let gone = || Error::Refused("it was deleted while it was being restored".into());
-    let (what, old, command) = match view.instances.get(&InstanceId(id.0)) {
+    let deleted_error = || Error::Refused("it was deleted while it was being restored".into());
+    let (volume_name, old, command) = match view.instances.get(&InstanceId(id.0)) {
         Some(instance) => {
             let mut spec = Box::new(instance.spec.clone());
-            let (device, mut root) = view.root_device(&instance.project, &spec).ok_or_else(gone)?;
+            let (device, mut root) = view.root_device(&instance.project, &spec).ok_or_else(deleted_error)?;
             let old = set(&mut root);
             spec.devices.insert(device, root);
             let update = InstanceCommand::UpdateSpec { id: instance.id, expect: None, spec };
             (format!("the root disk of {}", instance.name), old, Command::Instance(update))
         }
         None => {
-            let volume = view.volumes.get(&id).ok_or_else(gone)?;
+            let volume = view.volumes.get(&id).ok_or_else(deleted_error)?;
             let description = volume.description.clone();
             let mut config = volume.config.clone();
             let old = set(&mut config);
@@ -67,7 +67,7 @@ pub(crate) async fn raise(call: &Call, id: VolumeId, bytes: u64) -> Result<Strin
         }
     };
     call.propose(command).await?;
-    Ok(format!("the size of {what} was raised from {old} to {size}, because the saved data did not fit"))
+    Ok(format!("the size of {volume_name} was raised from {old} to {size}, because the saved data did not fit"))
 }
 
 #[cfg(test)]

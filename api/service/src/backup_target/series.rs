@@ -11,14 +11,14 @@ use crate::call::Call;
 pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
     let view = &call.view;
     // A volume that was moved has another id than its series.
-    let known = view.series.iter().find(|(_, known)| known.id == series.id);
-    let id = known.map_or(series.id, |((volume, _), _)| *volume);
-    let Some(volume) = view.volume(id).filter(|volume| call.who.sees(volume.project())) else { return };
+    let recorded = view.series.iter().find(|(_, recorded)| recorded.id == series.id);
+    let id = recorded.map_or(series.id, |((volume, _), _)| *volume);
+    let Some(volume) = view.volume(id).filter(|volume| call.caller.is_allowed_in(volume.project())) else { return };
     let index = &mut series.index;
     match volume.record {
-        Record::Root(instance) => rename(index, instance.name.as_str()),
+        Record::Root(instance) => set_name_in_index(index, instance.name.as_str()),
         Record::Custom(custom) => {
-            rename(index, custom.name.as_str());
+            set_name_in_index(index, custom.name.as_str());
             index.pool = custom.pool.to_string();
         }
     }
@@ -31,7 +31,7 @@ pub(super) fn apply_current_names(call: &Call, series: &mut StoredSeries) {
 }
 
 /// Changes the name of what an index describes.
-pub(super) fn rename(index: &mut Index, name: &str) {
+pub(super) fn set_name_in_index(index: &mut Index, name: &str) {
     name.clone_into(&mut index.name);
     if let Some(saved) = &mut index.config.container {
         name.clone_into(&mut saved.name);

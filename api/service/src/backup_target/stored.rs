@@ -2,42 +2,47 @@
 
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::{BackupTargetName, Command, InstanceId, SnapshotId, StateView, Timestamp, VolumeId};
-use basalt_port::backup_targets::{Stored, StoredSeries};
+use basalt_port::backup_targets::{StoredBackup, StoredSeries};
 use basalt_port::clock;
-use basalt_scheduler::calendar::MINUTE;
+use basalt_scheduler::calendar::MINUTE_MICROS;
 use basalt_types::backup_file::Index;
 use basalt_types::backup_target as wire;
 use serde_json::Map;
 
-use super::{ROOT, find, series, url, visible, volumes};
+use super::{COLLECTION_URL, find, series, url, visible, volumes};
 use crate::backup::omission_warnings;
 use crate::call::Call;
-use crate::error::{Error, refuse};
+use crate::error::{Error, fail_if_some};
 use crate::instance::import::{self, Purpose, owner};
 use crate::instance::new_instance;
-use crate::operation::New;
-use crate::outcome::{self, Listed, Outcome};
-use crate::volume::find::named;
+use crate::operation::OperationSpec;
+use crate::outcome::{self, ListResult, Outcome};
+use crate::volume::find::by_name;
 use crate::volume::import::plan_restore;
 use crate::{saved_disks, volume_resource, wait};
 
 /// Returns the member that owns the storage volume of a series, or else owned it at the last backup. Empty for an
 /// instance, and if the backup does not record it.
-fn location(view: &StateView, series: &StoredSeries) -> String {
-    let mut sources = view.series.iter().filter(|(_, known)| known.id == series.id).map(|((volume, _), _)| volume);
+fn owner_member_name(view: &StateView, series: &StoredSeries) -> String {
+    let mut sources =
+        view.series.iter().filter(|(_, recorded)| recorded.id == series.id).map(|((volume, _), _)| volume);
     let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
-    let now = volume.and_then(|volume| view.members.get(&volume.owner)).map(|member| member.name.to_string());
-    let then = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
-    now.or_else(|| then().filter(|member| member != "none")).unwrap_or_default()
+    let current_owner = volume.and_then(|volume| view.members.get(&volume.owner)).map(|member| member.name.to_string());
+    let saved_owner = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
+    current_owner.or_else(|| saved_owner().filter(|member| member != "none")).unwrap_or_default()
 }
 
 /// Returns the backups with their times.
-fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
+fn backups_to_wire(
+    view: &StateView,
+    target: &BackupTargetName,
+    series: &StoredSeries,
+) -> Vec<(Timestamp, wire::StoredBackup)> {
     let Index { name, pool, kind, .. } = &series.index;
-    let location = location(view, series);
-    let known = view.series.iter().find(|((_, of), known)| of == target && known.id == series.id);
-    let verified_at = known.and_then(|(_, known)| known.verified_at).map(clock::text).unwrap_or_default();
-    let shown = |backup: &Stored| wire::StoredBackup {
+    let location = owner_member_name(view, series);
+    let recorded = view.series.iter().find(|((_, of), recorded)| of == target && recorded.id == series.id);
+    let verified_at = recorded.and_then(|(_, recorded)| recorded.verified_at).map(clock::text).unwrap_or_default();
+    let shown = |backup: &StoredBackup| wire::StoredBackup {
         id: backup.id.clone(),
         series: series.id.to_string(),
         location: location.clone(),
@@ -55,39 +60,39 @@ fn show(view: &StateView, target: &BackupTargetName, series: &StoredSeries) -> V
     series.backups.iter().map(|backup| (backup.created_at, shown(backup))).collect()
 }
 
-pub async fn list(call: Call, name: String) -> Listed<wire::StoredBackup> {
-    let backup_target = visible::target(&call, &name)?;
+pub async fn list(call: Call, name: String) -> ListResult<wire::StoredBackup> {
+    let backup_target = visible::find_target(&call, &name)?;
     let all = visible::list(&call, &backup_target).await?;
     let mut all: Vec<(Timestamp, wire::StoredBackup)> =
-        all.iter().flat_map(|series| show(&call.view, &backup_target, series)).collect();
+        all.iter().flat_map(|series| backups_to_wire(&call.view, &backup_target, series)).collect();
     all.sort_by_key(|(created_at, _)| *created_at);
-    Ok(all.into_iter().map(|(_, shown)| (format!("{ROOT}/{name}/backups/{}", shown.id), shown)).collect())
+    Ok(all.into_iter().map(|(_, shown)| (format!("{COLLECTION_URL}/{name}/backups/{}", shown.id), shown)).collect())
 }
 
 /// Returns the volume id and the URL of the instance or custom volume that the request names.
-fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
+fn find_backup_source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
     if body.pool.is_empty() {
-        let found = call.instance(&body.name)?;
+        let found = call.find_instance(&body.name)?;
         return Ok((found.id.into(), format!("/1.0/instances/{}", found.name)));
     }
-    call.other_target()?;
-    let pool = call.pool(&body.pool)?;
+    call.remote_target_member()?;
+    let pool = call.find_pool(&body.pool)?;
     let project = call.project()?;
-    let found = named(&call.view, &pool.name, &project, &body.name, call.target())?;
+    let found = by_name(&call.view, &pool.name, &project, &body.name, call.target())?;
     Ok((found.id, volume_resource::url(found)))
 }
 
 /// Returns the timestamp for a manual backup. It avoids whole minutes, which retention treats as scheduled backups.
-fn manual_time(now: Timestamp) -> Timestamp {
-    Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE)))
+fn manual_backup_time(now: Timestamp) -> Timestamp {
+    Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE_MICROS)))
 }
 
-pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
+pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
-    let (volume, source) = source(&call, &body)?;
-    refuse(wait::lost_owner(&call.view, volume))?;
+    let (volume, source) = find_backup_source(&call, &body)?;
+    fail_if_some(wait::owner_offline_error(&call.view, volume))?;
     let id = SnapshotId(uuid::Uuid::now_v7());
-    let at = manual_time(clock::now());
+    let at = manual_backup_time(clock::now());
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),
         volume,
@@ -96,19 +101,20 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     }))
     .await?;
     call.trace("backup-requested", source.clone(), &call.project()?);
-    let new = New {
+    let new = OperationSpec {
         description: "Backing up",
         project: call.project().ok(),
         resources: vec![("backup_targets", url(&backup_target)), ("sources", source)],
-        ..New::default()
+        ..OperationSpec::default()
     };
     let instance = call.view.instances.get(&InstanceId(volume.0));
-    let left_out = instance.map(|instance| saved_disks::left_out(&call.view, instance, true)).unwrap_or_default();
-    let started = call.start(new, |call, _| async move {
+    let left_out =
+        instance.map(|instance| saved_disks::describe_omitted_disks(&call.view, instance, true)).unwrap_or_default();
+    let started = call.continue_in_operation(new, |call, _| async move {
         wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
     });
-    outcome::warned(
+    outcome::with_warnings(
         started,
         omission_warnings(left_out)
             .into_iter()
@@ -118,32 +124,32 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
 
 /// The member that handles the request owns what is restored.
 pub async fn restore(call: Call, name: String, backup: String, body: wire::RestorePost) -> Outcome {
-    let backup_target = visible::target(&call, &name)?;
+    let backup_target = visible::find_target(&call, &name)?;
     let project = call.project()?;
-    let target = new_instance::target(&call, &project)?;
+    let target = new_instance::allowed_target(&call, &project)?;
     let owner = owner::choose(&call, &project, &target)?;
-    call.on(owner)?;
+    call.forward_unless_local(owner)?;
     let wire::RestorePost { name, share_disks, pool, instance_only } = body;
     let file = visible::open(&call, &backup_target, &backup, false).await?;
     let mut index = file.index().clone();
     let all = visible::list(&call, &backup_target).await?;
     if let Some(listed) = all.iter().find(|listed| listed.backups.iter().any(|one| one.id == backup)) {
-        series::rename(&mut index, &listed.index.name);
+        series::set_name_in_index(&mut index, &listed.index.name);
     }
     if index.config.container.is_some() {
         if instance_only {
             index.volumes.clear();
         }
-        let wanted = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
-        let planned = volumes::plan(&call, &backup_target, false, &wanted, index).await?;
-        let (instance, snapshots, warnings) = planned.records(&wanted)?;
+        let options = import::ImportOptions { project, target, name, pool, purpose: Purpose::Restore, share_disks };
+        let planned = volumes::plan_volume_restores(&call, &backup_target, false, &options, index).await?;
+        let (instance, snapshots, warnings) = planned.instance_records(&options)?;
         let started = Box::pin(planned.start((instance, snapshots, file), call, None)).await?;
-        return outcome::warned(outcome::started(&started), warnings);
+        return outcome::with_warnings(outcome::started(&started), warnings);
     }
-    let pool = import::pool(&call.view, &project, &pool, &index)?;
+    let pool = import::choose_pool(&call.view, &project, &pool, &index)?;
     let name = if name.is_empty() { &index.name } else { &name };
-    let (restore, warnings) = plan_restore(&call, &call.pool(pool.as_str())?, name, file, false)?;
-    outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
+    let (restore, warnings) = plan_restore(&call, &call.find_pool(pool.as_str())?, name, file, false)?;
+    outcome::with_warnings(outcome::started(&restore.start(call, None).await?), warnings)
 }
 
 pub async fn delete(call: Call, name: String, backup: String) -> Outcome {
@@ -164,7 +170,8 @@ mod tests {
 
     #[test]
     fn a_manual_backup_is_never_dated_to_a_whole_minute() {
-        let times = [MINUTE - 1, MINUTE, MINUTE + 1].map(|now| manual_time(Timestamp(now)).0);
-        assert_eq!(times, [MINUTE - 1, MINUTE + 1, MINUTE + 1]);
+        let times =
+            [MINUTE_MICROS - 1, MINUTE_MICROS, MINUTE_MICROS + 1].map(|now| manual_backup_time(Timestamp(now)).0);
+        assert_eq!(times, [MINUTE_MICROS - 1, MINUTE_MICROS + 1, MINUTE_MICROS + 1]);
     }
 }

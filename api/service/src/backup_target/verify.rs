@@ -15,7 +15,7 @@ use basalt_model::keys::{disk, instance, volume as volume_keys};
 use basalt_model::target::Target;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{BackupTargetName, Command, InstanceId, ProjectName, VolumeId};
-use basalt_port::backup_targets::{Stored, StoredSeries};
+use basalt_port::backup_targets::{StoredBackup, StoredSeries};
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_types::backup_file::Index;
@@ -23,16 +23,16 @@ use basalt_types::backup_target as wire;
 use basalt_types::operation::Operation;
 use serde_json::Map;
 
-use super::volumes::plan;
+use super::volumes::plan_volume_restores;
 use super::{find, url};
-use crate::backup::restore::{Record, Restore};
+use crate::backup::restore::{Restore, RestoredRecord};
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::import::{self, new_volumes, owner};
 use crate::instance::new_instance;
-use crate::operation::{Handle, New};
+use crate::operation::{OperationHandle, OperationSpec};
 use crate::outcome::{self, Outcome};
-use crate::volume::import::record;
+use crate::volume::import::build_records;
 use crate::wait;
 
 /// Time for which the restored guest must keep running. A guest that cannot boot stops at once.
@@ -40,7 +40,7 @@ const TRIAL_RUN_TIME: Duration = Duration::from_secs(5);
 
 /// Selects the backup to verify.
 #[derive(Debug)]
-pub(super) enum Choice {
+pub(super) enum BackupChoice {
     Id(String),
     NewestOf(VolumeId),
     /// The newest one of a random series: over time, all series are covered.
@@ -51,35 +51,42 @@ pub(super) enum Choice {
 pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
     let backup_target = find(&call, &name)?;
     let project = ProjectName::default_project();
-    let owner = owner::choose(&call, &project, &new_instance::target(&call, &project)?)?;
-    call.on(owner)?;
-    let choice = if body.backup.is_empty() { Choice::Random } else { Choice::Id(body.backup) };
-    outcome::started(&start(call, backup_target, choice, body.pool))
+    let owner = owner::choose(&call, &project, &new_instance::allowed_target(&call, &project)?)?;
+    call.forward_unless_local(owner)?;
+    let choice = if body.backup.is_empty() { BackupChoice::Random } else { BackupChoice::Id(body.backup) };
+    outcome::started(&start_verification(call, backup_target, choice, body.pool))
 }
 
 /// Starts the verification on this member. The operation's metadata has the id of the backup in `backup`.
-pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice, pool: String) -> Operation {
+pub(super) fn start_verification(
+    mut call: Call,
+    backup_target: BackupTarget,
+    choice: BackupChoice,
+    pool: String,
+) -> Operation {
     // Everything is created in the default project, so that no tenant's quota is used.
     call.parameters.project = None;
-    let new = New {
+    let new = OperationSpec {
         description: "Verifying backup",
         resources: vec![("backup_targets", url(&backup_target.name))],
-        ..New::default()
+        ..OperationSpec::default()
     };
     call.service.clone().start_operation(new, |handle| async move {
-        let mut series = if let Choice::NewestOf(series) = choice { Some(series) } else { None };
+        let mut series = if let BackupChoice::NewestOf(series) = choice { Some(series) } else { None };
         let name = backup_target.name.clone();
-        let (what, outcome) = match call.ports.backup_targets.list(&name).await {
-            Ok(all) => match (choose(&all, &choice), &choice) {
+        let (backup_label, outcome) = match call.ports.backup_targets.list(&name).await {
+            Ok(all) => match (choose_backup(&all, &choice), &choice) {
                 (Some((of, backup)), _) => {
                     series = Some(of.id);
-                    handle.metadata("backup", backup.id.clone().into());
-                    let what = format!("{} of {}", of.index.name, clock::text(backup.created_at));
-                    (what, verify_backup(&call, &backup_target, &backup.id, &pool, &handle).await)
+                    handle.set_metadata("backup", backup.id.clone().into());
+                    let backup_label = format!("{} of {}", of.index.name, clock::text(backup.created_at));
+                    (backup_label, verify_backup(&call, &backup_target, &backup.id, &pool, &handle).await)
                 }
-                (None, Choice::Id(_)) => return Err(Error::NotFound("Backup".into())),
-                (None, Choice::Random) => return Err(Error::Refused(format!("the target {name} has no backups yet"))),
-                (None, Choice::NewestOf(id)) => {
+                (None, BackupChoice::Id(_)) => return Err(Error::NotFound("Backup".into())),
+                (None, BackupChoice::Random) => {
+                    return Err(Error::Refused(format!("the target {name} has no backups yet")));
+                }
+                (None, BackupChoice::NewestOf(id)) => {
                     let instance = call.view.instances.get(&InstanceId(id.0)).map(|found| found.name.to_string());
                     let why = format!("the target no longer has its backups: run `basalt backup run {name} NAME`");
                     (instance.unwrap_or_else(|| format!("volume {id}")), Err(Error::Refused(why)))
@@ -88,22 +95,22 @@ pub(super) fn start(mut call: Call, backup_target: BackupTarget, choice: Choice,
             Err(error) => ("any backup".to_owned(), Err(error.into())),
         };
         let failed = outcome.as_ref().err().map(ToString::to_string);
-        let verified = Verified { at: clock::now(), what: what.clone(), failed };
+        let verified = Verified { at: clock::now(), what: backup_label.clone(), failed };
         call.propose(Command::BackupTarget(BackupTargetCommand::Verified { backup_target: name, verified, series }))
             .await?;
-        outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {what}: {error}")))
+        outcome.map(|()| Map::new()).map_err(|error| Error::Refused(format!("cannot restore {backup_label}: {error}")))
     })
 }
 
-fn choose<'a>(all: &'a [StoredSeries], choice: &Choice) -> Option<(&'a StoredSeries, &'a Stored)> {
+fn choose_backup<'a>(all: &'a [StoredSeries], choice: &BackupChoice) -> Option<(&'a StoredSeries, &'a StoredBackup)> {
     let series = match choice {
-        Choice::Id(id) => {
+        BackupChoice::Id(id) => {
             return all
                 .iter()
                 .find_map(|series| Some((series, series.backups.iter().find(|backup| backup.id == *id)?)));
         }
-        Choice::NewestOf(id) => all.iter().find(|series| series.id == *id)?,
-        Choice::Random => {
+        BackupChoice::NewestOf(id) => all.iter().find(|series| series.id == *id)?,
+        BackupChoice::Random => {
             let random = uuid::Uuid::new_v4().as_u64_pair().1;
             all.get(usize::try_from(random % all.len().max(1) as u64).ok()?)?
         }
@@ -116,14 +123,14 @@ async fn verify_backup(
     backup_target: &BackupTarget,
     id: &str,
     pool: &str,
-    handle: &Handle,
+    handle: &OperationHandle,
 ) -> Result<(), Error> {
     let file = call.ports.backup_targets.open(&backup_target.name, id, true).await?;
     let is_instance = file.index().config.container.is_some();
     if is_instance {
-        Box::pin(try_instance(call, &backup_target.name, file, pool, handle)).await
+        Box::pin(verify_instance(call, &backup_target.name, file, pool, handle)).await
     } else {
-        try_volume(call, file, pool, handle).await
+        verify_volume(call, file, pool, handle).await
     }
 }
 
@@ -131,14 +138,14 @@ fn throwaway_name() -> String {
     format!("verify-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
 }
 
-async fn try_instance(
+async fn verify_instance(
     call: &Call,
     backup_target: &BackupTargetName,
     file: Box<dyn BackupFile>,
     pool: &str,
-    handle: &Handle,
+    handle: &OperationHandle,
 ) -> Result<(), Error> {
-    let wanted = import::ImportOptions {
+    let options = import::ImportOptions {
         project: ProjectName::default_project(),
         target: Target::Any,
         name: throwaway_name(),
@@ -147,18 +154,18 @@ async fn try_instance(
         share_disks: false,
     };
     let index = isolated_index(file.index());
-    let mut planned = plan(call, backup_target, true, &wanted, index).await?;
+    let mut planned = plan_volume_restores(call, backup_target, true, &options, index).await?;
     planned.volumes.iter_mut().for_each(|volume| make_temporary(&mut volume.record));
-    let (mut made, _, _) = import::record(&planned.preview, &wanted, &planned.index)?;
-    made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
-    let id = made.id;
-    let root = (made, Vec::new(), file);
-    planned.check(&root)?;
+    let (mut restored_instance, _, _) = import::build_records(&planned.preview, &options, &planned.index)?;
+    restored_instance.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.local_member_id().to_string());
+    let id = restored_instance.id;
+    let root = (restored_instance, Vec::new(), file);
+    planned.check_instance(&root)?;
     let restored = planned.restore(root, call, handle).await?;
-    let outcome = check_runs(call, id).await;
-    let request = call.force_run(id, Intent::Deleted).await?;
+    let outcome = start_and_check_running(call, id).await;
+    let request = call.force_run_intent(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
-    new_volumes::delete(call, &restored).await?;
+    new_volumes::delete_and_wait(call, &restored).await?;
     outcome
 }
 
@@ -166,16 +173,16 @@ async fn try_instance(
 /// schedules, and disks that are not in the backup.
 fn isolated_index(index: &Index) -> Index {
     let mut isolated = index.clone();
-    let Some(found) = &mut isolated.config.container else { return isolated };
+    let Some(saved) = &mut isolated.config.container else { return isolated };
     let is_root = |device: &basalt_types::Map| disk::PATH.text(device) == Some("/");
-    found.devices.retain(|_, device| is_root(device));
-    found
+    saved.devices.retain(|_, device| is_root(device));
+    saved
         .expanded_devices
         .retain(|name, device| is_root(device) || index.volumes.iter().any(|volume| volume.devices.contains(name)));
     // Keep the expanded configuration, because the guest may need the settings of its profiles.
-    found.config = std::mem::take(&mut found.expanded_config);
-    found.profiles.clear();
-    found.ephemeral = false;
+    saved.config = std::mem::take(&mut saved.expanded_config);
+    saved.profiles.clear();
+    saved.ephemeral = false;
     let unwanted = [
         instance::BACKUPS_SCHEDULE.name(),
         instance::BACKUPS_TARGET.name(),
@@ -186,30 +193,35 @@ fn isolated_index(index: &Index) -> Index {
         instance::SECURITY_PROTECTION_DELETE.name(),
         instance::SNAPSHOTS_SCHEDULE.name(),
     ];
-    found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
+    saved.config.retain(|key, _| !unwanted.contains(&key.as_str()));
     isolated
 }
 
 /// Starts the instance, and checks that it keeps running.
-async fn check_runs(call: &Call, id: InstanceId) -> Result<(), Error> {
-    let request = call.force_run(id, Intent::Running).await?;
+async fn start_and_check_running(call: &Call, id: InstanceId) -> Result<(), Error> {
+    let request = call.force_run_intent(id, Intent::Running).await?;
     wait::settled(&call.tasks, id, request, Phase::Running).await?;
     tokio::time::sleep(TRIAL_RUN_TIME).await;
-    if call.latest().instances.get(&id).is_some_and(Instance::runs) {
+    if call.latest_view().instances.get(&id).is_some_and(Instance::runs) {
         Ok(())
     } else {
         Err(Error::Refused("it was restored, but stopped immediately after starting".into()))
     }
 }
 
-async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
-    let pool = import::pool(&call.view, &ProjectName::default_project(), pool, file.index())?;
-    let pool = call.pool(pool.as_str())?;
-    let (mut made, snapshots, _) = record(call, &pool, &throwaway_name(), file.index())?;
-    make_temporary(&mut made);
-    let id = made.id;
-    Restore { record: Record::Volume(Box::new(made), snapshots), file }.run(call, handle).await?;
-    new_volumes::delete(call, &[id]).await
+async fn verify_volume(
+    call: &Call,
+    file: Box<dyn BackupFile>,
+    pool: &str,
+    handle: &OperationHandle,
+) -> Result<(), Error> {
+    let pool = import::choose_pool(&call.view, &ProjectName::default_project(), pool, file.index())?;
+    let pool = call.find_pool(pool.as_str())?;
+    let (mut restored_volume, snapshots, _) = build_records(call, &pool, &throwaway_name(), file.index())?;
+    make_temporary(&mut restored_volume);
+    let id = restored_volume.id;
+    Restore { record: RestoredRecord::Volume(Box::new(restored_volume), snapshots), file }.run(call, handle).await?;
+    new_volumes::delete_and_wait(call, &[id]).await
 }
 
 /// Removes the schedules of a volume, and marks it for deletion after a crash.
@@ -232,16 +244,16 @@ mod tests {
 
     #[test]
     fn the_newest_one_is_tried_unless_another_is_named() {
-        let stored = |id: &str| Stored { id: id.into(), ..Stored::default() };
+        let stored = |id: &str| StoredBackup { id: id.into(), ..StoredBackup::default() };
         let id = VolumeId(uuid::Uuid::nil());
         let series = |ids: [&str; 2]| StoredSeries { id, index: Index::default(), backups: ids.map(stored).into() };
         let all = [series(["a1", "a2"]), series(["b1", "b2"])];
-        let of = |choice: Choice| choose(&all, &choice).map(|(_, found)| found.id.as_str());
+        let of = |choice: BackupChoice| choose_backup(&all, &choice).map(|(_, found)| found.id.as_str());
         for _ in 0..20 {
-            assert!(["a2", "b2"].contains(&of(Choice::Random).unwrap()));
+            assert!(["a2", "b2"].contains(&of(BackupChoice::Random).unwrap()));
         }
-        assert_eq!((of(Choice::Id("b1".into())), of(Choice::Id("c1".into()))), (Some("b1"), None));
-        assert!(choose(&[], &Choice::Random).is_none());
+        assert_eq!((of(BackupChoice::Id("b1".into())), of(BackupChoice::Id("c1".into()))), (Some("b1"), None));
+        assert!(choose_backup(&[], &BackupChoice::Random).is_none());
     }
 
     #[test]

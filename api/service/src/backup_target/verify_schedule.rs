@@ -12,9 +12,9 @@ use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
 use basalt_model::member::Duty;
 use basalt_model::{ClusterState, NodeId, Timestamp, VolumeId};
 use basalt_port::clock;
-use basalt_scheduler::calendar::{self, MINUTE};
+use basalt_scheduler::calendar::{self, MINUTE_MICROS};
 
-use super::verify::{self, Choice};
+use super::verify::{self, BackupChoice};
 use crate::call::{Call, Parameters};
 use crate::identity::{Identity, Trust};
 use crate::service::Service;
@@ -34,32 +34,35 @@ pub async fn run(service: Arc<Service>) {
 
 /// Runs the verifications that are due now.
 pub async fn run_due(service: &Arc<Service>) {
-    let me = service.tasks.cluster.standing().me;
-    let all = due(&service.latest(), me, clock::now());
+    let me = service.tasks.cluster.raft_status().me;
+    let all = due_verifications(&service.latest_view(), me, clock::now());
     for (target, series) in all {
         // Confirm the state again: the previous verification may have taken hours, and each would fail without a
         // quorum.
-        let Ok(view) = service.confirmed().await else { return };
-        if !due(&view, me, clock::now()).iter().any(|(other, id)| other.name == target.name && *id == series) {
+        let Ok(view) = service.confirmed_view().await else { return };
+        if !due_verifications(&view, me, clock::now())
+            .iter()
+            .any(|(other, id)| other.name == target.name && *id == series)
+        {
             continue;
         }
-        let who = Identity::with(Trust::Full);
+        let who = Identity::with_trust(Trust::Full);
         let parameters = Parameters::default();
-        let call = Call { service: Arc::clone(service), who, view, parameters };
-        let begun = verify::start(call, target, Choice::NewestOf(series), String::new());
-        if let Some(handle) = begun.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
+        let call = Call { service: Arc::clone(service), caller: who, view, parameters };
+        let started = verify::start_verification(call, target, BackupChoice::NewestOf(series), String::new());
+        if let Some(handle) = started.id.parse().ok().and_then(|id| service.tasks.operations.get(id)) {
             handle.wait_until_done().await;
         }
     }
 }
 
 /// Returns the backup series that this member has to verify now.
-fn due(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
+fn due_verifications(state: &ClusterState, me: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
     let mut due = Vec::new();
     if state.members.get(&me).is_none_or(|member| member.duty != Duty::Active) {
         return due;
     }
-    let minute = now.0 / MINUTE;
+    let minute = now.0 / MINUTE_MICROS;
     let first_minute = minute.saturating_sub(LOOK_BACK_MINUTES);
     for target in state.backup_targets.values() {
         let Some(schedule) = VERIFY_SCHEDULE.of(&target.config) else { continue };
@@ -84,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_owner_tries_each_series_once_per_scheduled_time() {
-        let hour = |number: u64| Timestamp(number * 60 * MINUTE);
+        let hour = |number: u64| Timestamp(number * 60 * MINUTE_MICROS);
         let target = BackupTarget { config: map(&[("verify.schedule", "@daily")]), ..testing::backup_target("nas") };
         let volume = CustomVolume { config: map(&[("backups.target", "nas")]), ..testing::volume("default", "mail") };
         let id = volume.id;
@@ -104,7 +107,11 @@ mod tests {
         ] {
             let trial = tried.map(|at| Verified { at: hour(at), what: String::new(), failed: None });
             state.series.insert((id, target.name.clone()), Series { newest, trial, ..Series::new(id) });
-            assert_eq!([owner, other].map(|me| due(&state, me, hour(now)).len()), [count, 0], "{tried:?} {now}");
+            assert_eq!(
+                [owner, other].map(|me| due_verifications(&state, me, hour(now)).len()),
+                [count, 0],
+                "{tried:?} {now}"
+            );
         }
     }
 }

@@ -12,12 +12,12 @@ use crate::call::Call;
 use crate::error::Error;
 
 /// Finds a target that the caller may read from.
-pub(super) fn target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
+pub(super) fn find_target(call: &Call, name: &str) -> Result<BackupTargetName, Error> {
     let found = super::find(call, name).map(|target| target.name);
-    if call.who.has_full_access() {
+    if call.caller.has_full_access() {
         return found;
     }
-    let mut own = call.view.projects.values().filter(|project| call.who.sees(&project.name));
+    let mut own = call.view.projects.values().filter(|project| call.caller.is_allowed_in(&project.name));
     let is_allowed = own.any(|project| restriction::allows_backup_target(project, name));
     match found {
         Ok(target) if is_allowed => Ok(target),
@@ -27,7 +27,7 @@ pub(super) fn target(call: &Call, name: &str) -> Result<BackupTargetName, Error>
 
 /// Returns the series whose newest backup the caller may restore.
 pub(super) async fn list(call: &Call, target: &BackupTargetName) -> Result<Vec<StoredSeries>, Error> {
-    let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redacted(call, target, error))?;
+    let mut all = call.ports.backup_targets.list(target).await.map_err(|error| redact_error(call, target, error))?;
     all.retain(|series| is_visible(call, target, &series.index));
     all.iter_mut().for_each(|found| series::apply_current_names(call, found));
     Ok(all)
@@ -39,22 +39,26 @@ pub(super) async fn open(
     call: &Call,
     target: &BackupTargetName,
     id: &str,
-    check: bool,
+    verifies_content: bool,
 ) -> Result<Box<dyn BackupFile>, Error> {
-    let file =
-        call.ports.backup_targets.open(target, id, check).await.map_err(|error| redacted(call, target, error))?;
+    let file = call
+        .ports
+        .backup_targets
+        .open(target, id, verifies_content)
+        .await
+        .map_err(|error| redact_error(call, target, error))?;
     if !is_visible(call, target, file.index()) {
-        return Err(missing());
+        return Err(not_found_error());
     }
     call.trace_backup("backup-read-for-restore", file.index());
     Ok(file)
 }
 
 fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
-    if call.who.has_full_access() {
+    if call.caller.has_full_access() {
         return true;
     }
-    let name = ProjectName::new(index.project()).ok().filter(|name| call.who.sees(name));
+    let name = ProjectName::new(index.project()).ok().filter(|name| call.caller.is_allowed_in(name));
     // Backups outlive their project, whose name may go to another tenant.
     name.and_then(|name| call.view.projects.get(&name)).is_some_and(|project| {
         index.project_created_at == Some(clock::text(project.created_at))
@@ -62,17 +66,17 @@ fn is_visible(call: &Call, target: &BackupTargetName, index: &Index) -> bool {
     })
 }
 
-fn missing() -> Error {
+fn not_found_error() -> Error {
     Error::NotFound("Backup".into())
 }
 
 /// Hides the details of an error from restricted clients, because they include the operator's paths and servers.
-fn redacted(call: &Call, target: &BackupTargetName, error: PortError) -> Error {
-    if call.who.has_full_access() {
+fn redact_error(call: &Call, target: &BackupTargetName, error: PortError) -> Error {
+    if call.caller.has_full_access() {
         return error.into();
     }
     if matches!(error, PortError::NotFound(_)) {
-        return missing();
+        return not_found_error();
     }
     tracing::warn!(backup_target = %target, %error, "cannot read backups for a restricted client");
     Error::Refused(format!("cannot read from backup target {target}: ask an administrator"))

@@ -7,22 +7,22 @@ use super::visible;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::import::ImportOptions;
-use crate::instance::import::new_volumes::{NewVolumes, failed};
+use crate::instance::import::new_volumes::{NewVolumes, volume_restore_error};
 
-const WITHOUT_VOLUMES: &str = "basalt backup restore --instance-only";
+const RESTORE_WITHOUT_VOLUMES_HINT: &str = "basalt backup restore --instance-only";
 
 /// Plans the restore of the volumes that `index` lists.
-pub(super) async fn plan(
+pub(super) async fn plan_volume_restores(
     call: &Call,
     backup_target: &BackupTargetName,
-    check: bool,
-    wanted: &ImportOptions,
+    verifies_content: bool,
+    options: &ImportOptions,
     index: Index,
 ) -> Result<NewVolumes, Error> {
     let mut files = Vec::new();
     for volume in &index.volumes {
-        let file = visible::open(call, backup_target, &volume.id, check).await;
-        files.push(file.map_err(|error| failed(volume, &error, WITHOUT_VOLUMES))?);
+        let file = visible::open(call, backup_target, &volume.id, verifies_content).await;
+        files.push(file.map_err(|error| volume_restore_error(volume, &error, RESTORE_WITHOUT_VOLUMES_HINT))?);
     }
-    NewVolumes::plan(call, wanted, index, files, WITHOUT_VOLUMES)
+    NewVolumes::plan(call, options, index, files, RESTORE_WITHOUT_VOLUMES_HINT)
 }

@@ -10,7 +10,7 @@ use x509_parser::public_key::PublicKey;
 
 /// Largest RSA key whose signatures the TLS provider verifies, in bits.
 const MAX_RSA_BITS: usize = 8192;
-const REMEDY: &str = "create another, for example with `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 \
+const RECREATE_ADVICE: &str = "create another, for example with `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 \
                       -addext extendedKeyUsage=clientAuth`";
 
 /// Returns why a client could not connect with this certificate.
@@ -20,17 +20,17 @@ pub(super) fn check(der: &[u8]) -> Result<(), String> {
         return Err("is followed by other data: send only the certificate".into());
     }
     if certificate.version() != X509Version::V3 {
-        return Err(format!("is not of X.509 version 3, so its client could not connect: {REMEDY}"));
+        return Err(format!("is not of X.509 version 3, so its client could not connect: {RECREATE_ADVICE}"));
     }
     if !is_supported(certificate.public_key()) {
         return Err(format!(
             "has a key that is not P-256, P-384, Ed25519, or RSA of at most {MAX_RSA_BITS} bits, so its client could \
-             not connect: {REMEDY}"
+             not connect: {RECREATE_ADVICE}"
         ));
     }
     match ParsedCertificate::try_from(&CertificateDer::from(der)) {
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("cannot be used for TLS ({error}): {REMEDY}")),
+        Err(error) => Err(format!("cannot be used for TLS ({error}): {RECREATE_ADVICE}")),
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::wait;
 
@@ -25,23 +25,26 @@ pub async fn post(call: Call) -> Outcome {
         let authority = call.ports.membership.new_authority()?;
         call.propose(Command::Cluster(ClusterCommand::BeginCaRotation(authority))).await?;
     }
-    let former = call.view.secrets.ca_certificate.clone();
-    call.start(New { description: "Replacing the cluster's CA", ..New::default() }, |call, _| async move {
-        wait::until(&call.tasks, |view| {
-            if view.secrets.ca_certificate != former {
-                return Some(Ok(()));
-            }
-            let name = offline_member(view)?;
-            Some(Err(Error::Unavailable(format!(
-                "member {name} is offline: the replacement of the CA continues when it is back, or is removed"
-            ))))
-        })
-        .await?;
-        call.publish_event("cluster-certificate-updated", "/1.0/cluster/ca".into(), None);
-        Ok(Map::new())
-    })
+    let old_ca = call.view.secrets.ca_certificate.clone();
+    call.continue_in_operation(
+        OperationSpec { description: "Replacing the cluster's CA", ..OperationSpec::default() },
+        |call, _| async move {
+            wait::until(&call.tasks, |view| {
+                if view.secrets.ca_certificate != old_ca {
+                    return Some(Ok(()));
+                }
+                let name = offline_member(view)?;
+                Some(Err(Error::Unavailable(format!(
+                    "member {name} is offline: the replacement of the CA continues when it is back, or is removed"
+                ))))
+            })
+            .await?;
+            call.publish_event("cluster-certificate-updated", "/1.0/cluster/ca".into(), None);
+            Ok(Map::new())
+        },
+    )
 }
 
 fn offline_member(state: &ClusterState) -> Option<String> {
-    state.members.values().find(|member| !state.online(member.id)).map(|member| member.name.to_string())
+    state.members.values().find(|member| !state.is_online(member.id)).map(|member| member.name.to_string())
 }

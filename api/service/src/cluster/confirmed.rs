@@ -16,14 +16,14 @@ use crate::error::Error;
 /// Returns the members that the instances of `node` go to. `plan` computes the plan for a state.
 ///
 /// # Errors
-/// The plan that was `shown` to the client can no longer be executed.
-pub(super) fn planned_members(
+/// The plan that was `reviewed` to the client can no longer be executed.
+pub(super) fn check_reviewed_plan(
     view: &StateView,
     node: NodeId,
-    shown: &[Plan],
+    reviewed: &[Plan],
     plan: impl FnOnce(&StateView) -> Vec<Plan>,
 ) -> Result<PlannedMembers, Error> {
-    let promised = targets_and_effects(shown);
+    let promised = targets_and_effects(reviewed);
     let mut planned = PlannedMembers::new();
     // Older feature levels cannot store the planned members, so the plan holds only if the scheduler still chooses
     // them.
@@ -36,7 +36,7 @@ pub(super) fn planned_members(
             }
         }
     }
-    let current = plan(&with_planned(view, node, planned.clone()));
+    let current = plan(&with_planned_members(view, node, planned.clone()));
     let possible = targets_and_effects(&current);
     let changed = promised.keys().chain(possible.keys()).find(|name| promised.get(*name) != possible.get(*name));
     match changed {
@@ -48,7 +48,7 @@ pub(super) fn planned_members(
 }
 
 /// Returns a copy of the state in which `planned` replaces the planned target members of the instances on `node`.
-pub(super) fn with_planned(view: &StateView, node: NodeId, planned: PlannedMembers) -> StateView {
+pub(super) fn with_planned_members(view: &StateView, node: NodeId, planned: PlannedMembers) -> StateView {
     let mut state = ClusterState::clone(view);
     if let Some(member) = state.members.get_mut(&node) {
         member.planned = planned;

@@ -12,7 +12,7 @@ use basalt_model::instance::Instance;
 use basalt_model::member::{Health, Member, PlannedMembers};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
-use basalt_scheduler::{Forecast, Guest};
+use basalt_scheduler::{Forecast, GuestEffect};
 use basalt_types::cluster::MemberStatePost;
 use basalt_types::migration as wire;
 use serde_json::{Map, json};
@@ -21,17 +21,17 @@ use super::confirmed;
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::migrate;
-use crate::operation::New;
-use crate::outcome::{self, Outcome, Shown};
-use crate::render::{self, Live};
+use crate::operation::OperationSpec;
+use crate::outcome::{self, ObjectResult, Outcome};
+use crate::render::{self, LiveStates};
 use crate::wait;
 
 /// Executes the requested action as an operation.
 ///
 /// # Errors
 /// The action or the mode is unknown or impossible, the member is offline, or the plan is out of date.
-pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> Outcome {
-    let mode = mode(&body.mode)?;
+pub(crate) async fn evacuate_or_restore(call: Call, member: Member, body: &MemberStatePost) -> Outcome {
+    let mode = parse_mode(&body.mode)?;
     let (task, description, event) = match body.action.as_str() {
         "evacuate" => (Task::Evacuate(mode), "Evacuating cluster member", "cluster-member-evacuated"),
         "restore" => (Task::Restore, "Restoring cluster member", "cluster-member-restored"),
@@ -40,21 +40,22 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
     };
     check_online(&member)?;
     let planned = match &body.plan {
-        Some(shown) => confirmed::planned_members(&call.view, member.id, shown, |view| {
-            let plans = plans(view, forecast(&call, view, &member, task), &Live::default());
+        Some(reviewed) => confirmed::check_reviewed_plan(&call.view, member.id, reviewed, |view| {
+            let plans = render_plans(view, forecast(&call, view, &member, task), &LiveStates::default());
             plans.into_iter().map(|(_, plan)| plan).collect()
         })?,
         None => PlannedMembers::new(),
     };
-    let forecast = forecast(&call, &confirmed::with_planned(&call.view, member.id, planned.clone()), &member, task);
+    let forecast =
+        forecast(&call, &confirmed::with_planned_members(&call.view, member.id, planned.clone()), &member, task);
     let order = Order { task, at: clock::now() };
     call.propose(Command::Member(MemberCommand::Order { id: member.id, order, planned })).await?;
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
-    let new = New { description, resources, ..New::default() };
-    call.start(new, move |call, handle| async move {
-        let work = wait::executed(&call.tasks, member.id, order, &handle);
+    let new = OperationSpec { description, resources, ..OperationSpec::default() };
+    call.continue_in_operation(new, move |call, handle| async move {
+        let work = wait::order_executed(&call.tasks, member.id, order, &handle);
         let ended = events::publish_events_until(&call, member.id, work).await;
-        handle.metadata("instances", json!(results::of(forecast, &call.view, &call.latest())));
+        handle.set_metadata("instances", json!(results::compare_instances(forecast, &call.view, &call.latest_view())));
         ended?;
         call.publish_event(event, format!("/1.0/cluster/members/{}", member.name), None);
         Ok(Map::new())
@@ -65,39 +66,45 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
 ///
 /// # Errors
 /// It would be refused, or another action is given.
-pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> Shown<Vec<wire::Plan>> {
-    let mode = mode(&body.mode)?;
+pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> ObjectResult<Vec<wire::Plan>> {
+    let mode = parse_mode(&body.mode)?;
     let task = match body.action.as_str() {
         "" | "evacuate" => Task::Evacuate(mode),
         "restore" => Task::Restore,
         _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
     };
     check_online(&member)?;
-    let view = confirmed::with_planned(&call.view, member.id, PlannedMembers::new());
+    let view = confirmed::with_planned_members(&call.view, member.id, PlannedMembers::new());
     let forecast = forecast(&call, &view, &member, task);
-    let live = call.ports.telemetry.live().await;
-    outcome::shown(migrate::plan::with_sizes(&call, plans(&view, forecast, &live)).await)
+    let live = call.ports.telemetry.live_states().await;
+    outcome::without_etag(migrate::plan::add_size_estimates(&call, render_plans(&view, forecast, &live)).await)
 }
 
-fn plans<'a>(view: &'a StateView, forecast: Vec<Forecast>, live: &Live) -> Vec<(&'a Instance, wire::Plan)> {
-    let plan = |reported: Forecast| {
-        let instance = view.instances.get(&reported.id)?;
-        let known = render::plan(view, instance, live);
-        let known = match reported.guest {
-            Guest::RunsOn if reported.to.is_some() => render::with_running_guest(known, instance, live),
-            Guest::RunsOn => wire::Plan { guest: wire::Guest::Runs, ..known },
-            Guest::Stops => wire::Plan { guest: wire::Guest::Stops, ..known },
-            Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
+fn render_plans<'a>(
+    view: &'a StateView,
+    forecast: Vec<Forecast>,
+    live: &LiveStates,
+) -> Vec<(&'a Instance, wire::Plan)> {
+    let plan = |predicted: Forecast| {
+        let instance = view.instances.get(&predicted.id)?;
+        let base_plan = render::base_move_plan(view, instance, live);
+        let base_plan = match predicted.guest {
+            GuestEffect::KeepsRunning if predicted.to.is_some() => {
+                render::with_running_guest(base_plan, instance, live)
+            }
+            GuestEffect::KeepsRunning => wire::Plan { guest: wire::Guest::Runs, ..base_plan },
+            GuestEffect::Stops => wire::Plan { guest: wire::Guest::Stops, ..base_plan },
+            GuestEffect::Down => wire::Plan { guest: wire::Guest::Down, ..base_plan },
         };
-        let to = reported.to.map_or_else(String::new, |to| render::member(view, Some(to)));
-        Some((instance, wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known }))
+        let to = predicted.to.map_or_else(String::new, |to| render::member_name(view, Some(to)));
+        Some((instance, wire::Plan { to, obstacles: predicted.why.into_iter().collect(), ..base_plan }))
     };
     forecast.into_iter().filter_map(plan).collect()
 }
 
 fn forecast(call: &Call, view: &StateView, member: &Member, task: Task) -> Vec<Forecast> {
     match task {
-        Task::Evacuate(mode) => basalt_scheduler::forecast(view, &call.loads(), member.id, mode),
+        Task::Evacuate(mode) => basalt_scheduler::forecast(view, &call.member_loads(), member.id, mode),
         Task::Restore => basalt_scheduler::forecast_return(view, member.id),
     }
 }
@@ -112,7 +119,7 @@ fn check_online(member: &Member) -> Result<(), Error> {
     }
 }
 
-fn mode(text: &str) -> Result<Mode, Error> {
+fn parse_mode(text: &str) -> Result<Mode, Error> {
     Ok(match text {
         "" | "auto" => Mode::Own,
         "migrate" => Mode::Migrate,

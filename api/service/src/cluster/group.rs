@@ -12,10 +12,10 @@ use basalt_types::network::Rename;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-fn everybody(call: &Call) -> Option<wire::Group> {
+fn implicit_default_group(call: &Call) -> Option<wire::Group> {
     call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| wire::Group {
         name: DEFAULT_GROUP.into(),
         description: "Every member".to_owned(),
@@ -24,17 +24,17 @@ fn everybody(call: &Call) -> Option<wire::Group> {
     })
 }
 
-fn members(call: &Call, group: &GroupName) -> Vec<String> {
+fn member_names(call: &Call, group: &GroupName) -> Vec<String> {
     let has_all = call.view.is_implicit_default_group(group.as_str());
     let members = call.view.members.values().filter(|member| has_all || member.groups.contains(group));
     members.map(|m| m.name.to_string()).collect()
 }
 
-fn show(call: &Call, group: &Group) -> wire::Group {
+fn to_wire(call: &Call, group: &Group) -> wire::Group {
     wire::Group {
         name: group.name.to_string(),
         description: group.description.clone(),
-        members: members(call, &group.name),
+        members: member_names(call, &group.name),
         config: Some(group.config.clone()),
     }
 }
@@ -65,36 +65,36 @@ fn find(call: &Call, name: &str) -> Result<Group, Error> {
     call.view.groups.get(&name).cloned().ok_or_else(missing)
 }
 
-fn names(given: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
+fn parse_member_names(given: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
     given.into_iter().map(|m| MemberName::new(m).map_err(|e| Error::invalid("members", e))).collect()
 }
 
-pub async fn list(call: Call) -> Listed<wire::Group> {
-    let groups = everybody(&call).into_iter().chain(call.view.groups.values().map(|g| show(&call, g)));
+pub async fn list(call: Call) -> ListResult<wire::Group> {
+    let groups = implicit_default_group(&call).into_iter().chain(call.view.groups.values().map(|g| to_wire(&call, g)));
     Ok(groups.map(|group| (format!("/1.0/cluster/groups/{}", group.name), group)).collect())
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
-    let shown = match everybody(&call).filter(|group| group.name == name) {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Group> {
+    let shown = match implicit_default_group(&call).filter(|group| group.name == name) {
         Some(group) => group,
-        None => show(&call, &find(&call, &name)?),
+        None => to_wire(&call, &find(&call, &name)?),
     };
     let etag = etag::of(&shown);
-    outcome::tagged(shown, &etag)
+    outcome::with_etag(shown, &etag)
 }
 
 pub async fn create(call: Call, body: wire::Group) -> Outcome {
     let name = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let wanted = names(body.members)?;
-    if let Some(missing) = wanted.iter().find(|m| call.view.member_named(m).is_none()) {
+    let initial_members = parse_member_names(body.members)?;
+    if let Some(missing) = initial_members.iter().find(|m| call.view.member_named(m).is_none()) {
         return Err(Error::invalid("members", format!("there is no member {missing:?}")));
     }
-    let config = spec::merged(&Map::new(), body.config.unwrap_or_default());
-    spec::check(&call.view, keys::group::TABLE, &config)?;
+    let config = spec::config_after_patch(&Map::new(), body.config.unwrap_or_default());
+    spec::check_config(&call.view, keys::group::TABLE, &config)?;
     let group = Group { name: name.clone(), description: body.description.clone(), config };
     call.propose(Command::Member(MemberCommand::AddGroup(group))).await?;
-    if !wanted.is_empty() {
-        let members = Some(wanted);
+    if !initial_members.is_empty() {
+        let members = Some(initial_members);
         let update =
             MemberCommand::UpdateGroup { name: name.clone(), description: body.description, members, config: None };
         call.propose(Command::Member(update)).await?;
@@ -106,15 +106,15 @@ pub async fn create(call: Call, body: wire::Group) -> Outcome {
 
 pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
-    let members = Some(names(body.members.unwrap_or_default())?);
-    let config = body.config.map(|given| spec::merged(&Map::new(), given));
+    let members = Some(parse_member_names(body.members.unwrap_or_default())?);
+    let config = body.config.map(|given| spec::config_after_patch(&Map::new(), given));
     update(&call, &group, body.description.unwrap_or_default(), config, members).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
     let group = find_to_update(&call, &name)?;
-    let members = body.members.map(names).transpose()?;
-    let config = body.config.map(|given| spec::merged(&group.config, given));
+    let members = body.members.map(parse_member_names).transpose()?;
+    let config = body.config.map(|given| spec::config_after_patch(&group.config, given));
     update(&call, &group, body.description.unwrap_or_else(|| group.description.clone()), config, members).await
 }
 
@@ -125,9 +125,9 @@ async fn update(
     config: Option<Map>,
     members: Option<BTreeSet<MemberName>>,
 ) -> Outcome {
-    call.check_tag(|| etag::of(&show(call, group)))?;
+    call.check_etag(|| etag::of(&to_wire(call, group)))?;
     let config = config.filter(|config| *config != group.config);
-    config.iter().try_for_each(|config| spec::check(&call.view, keys::group::TABLE, config))?;
+    config.iter().try_for_each(|config| spec::check_config(&call.view, keys::group::TABLE, config))?;
     let update = MemberCommand::UpdateGroup { name: group.name.clone(), description, members, config };
     call.propose(Command::Member(update)).await?;
     call.publish_event("cluster-group-updated", format!("/1.0/cluster/groups/{}", group.name), None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use basalt_model::command::{IdentityCommand, MemberCommand};
 use basalt_model::identity::{Grant, Token};
 use basalt_model::member::{DEFAULT_GROUP, Duty, Group, Health, Member, Role};
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::warning::{Status, Warning};
 use basalt_model::{ClusterState, Command, GroupName, MemberName, PoolName, TokenId, keys};
 use basalt_port::clock;
@@ -19,14 +19,14 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::operation::new_id;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec, token, token_operation};
 
 /// Roles computed from the state of the Raft group. Users can neither assign nor remove them.
 const COMPUTED_ROLES: [&str; 3] = ["database", "database-leader", "database-standby"];
 
-fn roles(call: &Call, member: &Member) -> Vec<String> {
-    let standing = call.tasks.cluster.standing();
+fn role_names(call: &Call, member: &Member) -> Vec<String> {
+    let standing = call.tasks.cluster.raft_status();
     let mut roles = Vec::new();
     if standing.leader == Some(member.id) {
         roles.push("database-leader".to_owned());
@@ -34,53 +34,53 @@ fn roles(call: &Call, member: &Member) -> Vec<String> {
     if standing.voters.contains(&member.id) {
         roles.push("database".into());
     }
-    let given = &member.roles;
-    if standing.learners.contains(&member.id) && !given.contains(&Role::DatabaseClient) {
+    let assigned = &member.roles;
+    if standing.learners.contains(&member.id) && !assigned.contains(&Role::DatabaseClient) {
         roles.push("database-standby".into());
     }
-    roles.extend(given.iter().map(|role| role.as_str().to_owned()));
+    roles.extend(assigned.iter().map(|role| role.as_str().to_owned()));
     roles
 }
 
 /// Returns the requested roles that users can assign, without the computed ones.
-fn given_roles(asked: &[String]) -> Result<BTreeSet<Role>, Error> {
-    let ours = asked.iter().filter(|name| !COMPUTED_ROLES.contains(&name.as_str()));
+fn parse_assignable_roles(requested: &[String]) -> Result<BTreeSet<Role>, Error> {
+    let assignable = requested.iter().filter(|name| !COMPUTED_ROLES.contains(&name.as_str()));
     let role = |name: &String| {
-        Role::named(name).ok_or_else(|| {
+        Role::from_name(name).ok_or_else(|| {
             let known: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
             Error::invalid("roles", format!("{name:?} is not an assignable role: use {}", known.join(", ")))
         })
     };
-    ours.map(role).collect()
+    assignable.map(role).collect()
 }
 
-/// Returns a computed role that `asked` adds or omits, if there is one.
-fn changed_computed_role<'a>(shown: &'a [String], asked: &'a [String]) -> Option<&'a str> {
-    let in_one = |name: &&&str| {
+/// Returns a computed role that `requested` adds or omits, if there is one.
+fn changed_computed_role<'a>(current: &'a [String], requested: &'a [String]) -> Option<&'a str> {
+    let differs = |name: &&&str| {
         let has = |all: &[String]| all.iter().any(|role| role == **name);
-        has(shown) != has(asked)
+        has(current) != has(requested)
     };
-    COMPUTED_ROLES.iter().find(in_one).copied()
+    COMPUTED_ROLES.iter().find(differs).copied()
 }
 
 /// Returns the status of a member, and a sentence about it.
 fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, String) {
-    let (status, usual) = match (member.health, member.duty) {
+    let (status, default_message) = match (member.health, member.duty) {
         (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::text(since))),
         (Health::Online, Duty::Evacuated) => {
-            let usual = match member.order {
+            let default_message = match member.order {
                 Some(_) => "Its instances are still being moved or stopped",
                 None => "Unavailable due to maintenance",
             };
-            ("Evacuated", usual.into())
+            ("Evacuated", default_message.into())
         }
         (Health::Online, Duty::Active) => ("Online", "Fully operational".into()),
     };
     // The leader may receive heartbeats from a member that it cannot connect to.
-    let cause = member.unreachable();
-    let open = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
-    let one_way = state.warnings.values().find(open).map(|warning| warning.message.clone());
-    let message = one_way.unwrap_or(usual);
+    let cause = member.unreachable_warning_cause();
+    let is_open_warning = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
+    let unreachable_message = state.warnings.values().find(is_open_warning).map(|warning| warning.message.clone());
+    let message = unreachable_message.unwrap_or(default_message);
     match state.failover.fenced.get(&member.id) {
         Some(at) => (status, format!("{message}; fenced at {}", clock::text(*at))),
         None => (status, message),
@@ -89,16 +89,20 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
 
 /// Returns the status `Unknown` for another member if this one has lost the quorum: only a leader with a quorum records
 /// failures, so the recorded status may be stale.
-fn unknown(state: &ClusterState, standing: &Standing, member: &Member) -> Option<(&'static str, String)> {
+fn status_without_quorum(
+    state: &ClusterState,
+    standing: &RaftStatus,
+    member: &Member,
+) -> Option<(&'static str, String)> {
     let threshold = Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&state.config));
     let is_cut_off = standing.stale && standing.last_contact.is_none_or(|silence| silence >= threshold);
     (is_cut_off && member.id != standing.me && member.health == Health::Online)
         .then(|| ("Unknown", "The member that answers has no contact with a majority".to_owned()))
 }
 
-fn show(call: &Call, member: &Member) -> wire::Member {
-    let roles = roles(call, member);
-    let unknown = unknown(&call.view, &call.tasks.cluster.standing(), member);
+fn to_wire(call: &Call, member: &Member) -> wire::Member {
+    let roles = role_names(call, member);
+    let unknown = status_without_quorum(&call.view, &call.tasks.cluster.raft_status(), member);
     let (status, message) = unknown.unwrap_or_else(|| status_and_message(&call.view, member));
     wire::Member {
         server_name: member.name.to_string(),
@@ -115,13 +119,13 @@ fn show(call: &Call, member: &Member) -> wire::Member {
         },
         description: member.description.clone(),
         config: member.config.clone(),
-        groups: groups(call, member),
+        groups: group_names(call, member),
     }
 }
 
-fn groups(call: &Call, member: &Member) -> Vec<String> {
-    let everybody = call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| DEFAULT_GROUP.to_owned());
-    everybody.into_iter().chain(member.groups.iter().map(ToString::to_string)).collect()
+fn group_names(call: &Call, member: &Member) -> Vec<String> {
+    let default_group = call.view.is_implicit_default_group(DEFAULT_GROUP).then(|| DEFAULT_GROUP.to_owned());
+    default_group.into_iter().chain(member.groups.iter().map(ToString::to_string)).collect()
 }
 
 fn find(call: &Call, name: &str) -> Result<Member, Error> {
@@ -129,34 +133,34 @@ fn find(call: &Call, name: &str) -> Result<Member, Error> {
     found.cloned().ok_or_else(|| Error::NotFound("Cluster member".into()))
 }
 
-fn tag(member: &Member) -> String {
+fn compute_etag(member: &Member) -> String {
     etag::of(&(&member.failure_domain, &member.description, &member.config, &member.groups, &member.roles))
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Member> {
-    filter.select(call.view.members.values().map(|m| (format!("/1.0/cluster/members/{}", m.name), show(&call, m))))
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Member> {
+    filter.select(call.view.members.values().map(|m| (format!("/1.0/cluster/members/{}", m.name), to_wire(&call, m))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Member> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Member> {
     let member = find(&call, &name)?;
-    outcome::tagged(show(&call, &member), &tag(&member))
+    outcome::with_etag(to_wire(&call, &member), &compute_etag(&member))
 }
 
 /// Creates a join token. Clients read all of it from this response.
-pub async fn invite(call: Call, body: wire::MemberName) -> Outcome {
+pub async fn create_join_token(call: Call, body: wire::MemberName) -> Outcome {
     let name = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
     let now = clock::now();
     let secret = random_secret();
-    let made = Token {
-        id: TokenId(new_id(call.me())),
+    let stored_token = Token {
+        id: TokenId(new_id(call.local_member_id())),
         secret_hash: token::hash_secret(&secret),
         grant: Grant::Join(name),
         created_at: now,
         expires_at: now.plus_secs(keys::cluster::JOIN_TOKEN_EXPIRY.of(&call.view.config)),
     };
-    call.propose(Command::Identity(IdentityCommand::AddToken(made.clone()))).await?;
+    call.propose(Command::Identity(IdentityCommand::AddToken(stored_token.clone()))).await?;
     call.publish_event("cluster-token-created", "/1.0/cluster/members".into(), None);
-    outcome::started(&token_operation::token_operation(&call, &made, Some(&secret)))
+    outcome::started(&token_operation::token_operation(&call, &stored_token, Some(&secret)))
 }
 
 pub async fn put(call: Call, name: String, body: wire::MemberPut) -> Outcome {
@@ -168,9 +172,9 @@ pub async fn put(call: Call, name: String, body: wire::MemberPut) -> Outcome {
 
 pub async fn patch(call: Call, name: String, body: wire::MemberPut) -> Outcome {
     let member = find(&call, &name)?;
-    let present = member.groups.iter().map(ToString::to_string).collect();
-    let groups = body.groups.clone().unwrap_or(present);
-    let config = spec::merged(&member.config, body.config.clone().unwrap_or_default());
+    let current_groups = member.groups.iter().map(ToString::to_string).collect();
+    let groups = body.groups.clone().unwrap_or(current_groups);
+    let config = spec::config_after_patch(&member.config, body.config.clone().unwrap_or_default());
     update(&call, &member, body, groups, config, false).await
 }
 
@@ -180,28 +184,28 @@ async fn update(
     body: wire::MemberPut,
     groups: Vec<String>,
     config: basalt_types::Map,
-    replace: bool,
+    replaces_all: bool,
 ) -> Outcome {
-    call.check_tag(|| tag(member))?;
-    spec::check_new(&call.view, keys::member::TABLE, &config, &member.config)?;
-    let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), given_roles)?;
-    let omits_everybody = call.view.is_implicit_default_group(DEFAULT_GROUP)
-        && body.groups.as_ref().is_some_and(|asked| !asked.iter().any(|name| name == DEFAULT_GROUP));
+    call.check_etag(|| compute_etag(member))?;
+    spec::check_changed_config(&call.view, keys::member::TABLE, &config, &member.config)?;
+    let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), parse_assignable_roles)?;
+    let omits_default_group = call.view.is_implicit_default_group(DEFAULT_GROUP)
+        && body.groups.as_ref().is_some_and(|requested| !requested.iter().any(|name| name == DEFAULT_GROUP));
     let groups: BTreeSet<GroupName> = groups
         .into_iter()
         // In LXD and Incus every member is in the default group, and clients may send that back.
         .filter(|name| !call.view.is_implicit_default_group(name))
         .map(|g| GroupName::new(g).map_err(|e| Error::invalid("groups", e)))
         .collect::<Result<_, _>>()?;
-    let keep = |given: Option<String>, present: &str| match given {
+    let field_value = |given: Option<String>, current: &str| match given {
         Some(text) => text,
-        None if replace => String::new(),
-        None => present.to_owned(),
+        None if replaces_all => String::new(),
+        None => current.to_owned(),
     };
-    let domain = keep(body.failure_domain, &member.failure_domain);
-    let wanted = Member {
+    let domain = field_value(body.failure_domain, &member.failure_domain);
+    let updated = Member {
         failure_domain: if domain.is_empty() { "default".to_owned() } else { domain },
-        description: keep(body.description, &member.description),
+        description: field_value(body.description, &member.description),
         groups,
         roles,
         config: config.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
@@ -209,24 +213,24 @@ async fn update(
     };
     // Clients send back the roles that they were shown, and the computed ones may have changed since. A difference in
     // computed roles is intended only if the request changes nothing else.
-    if let (true, Some(asked)) = (wanted == *member && !omits_everybody, &body.roles)
-        && let Some(role) = changed_computed_role(&self::roles(call, member), asked)
+    if let (true, Some(requested)) = (updated == *member && !omits_default_group, &body.roles)
+        && let Some(role) = changed_computed_role(&role_names(call, member), requested)
     {
         let why = format!("{role:?} cannot be assigned or removed: the cluster chooses its voters and leader");
         return Err(Error::invalid("roles", why));
     }
-    if omits_everybody {
+    if omits_default_group {
         let Group { name, description, .. } = super::group::find_to_update(call, DEFAULT_GROUP)?;
         let store = MemberCommand::UpdateGroup { name, description, members: None, config: None };
         call.propose(Command::Member(store)).await?;
     }
     let update = MemberCommand::Update {
         id: member.id,
-        failure_domain: wanted.failure_domain,
-        description: wanted.description,
-        groups: wanted.groups,
-        config: wanted.config,
-        roles: (wanted.roles != member.roles).then_some(wanted.roles),
+        failure_domain: updated.failure_domain,
+        description: updated.description,
+        groups: updated.groups,
+        config: updated.config,
+        roles: (updated.roles != member.roles).then_some(updated.roles),
     };
     call.propose(Command::Member(update)).await?;
     call.publish_event("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
@@ -250,12 +254,16 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         call.view.check_forced_removal(member.id)?;
     }
     call.ports.membership.remove(member.id, force).await?;
-    let left = call.latest();
-    for instance in call.view.concerning(member.id).filter(|instance| !left.instances.contains_key(&instance.id)) {
+    let after_removal = call.latest_view();
+    for instance in call
+        .view
+        .instances_on_or_moving_to(member.id)
+        .filter(|instance| !after_removal.instances.contains_key(&instance.id))
+    {
         call.trace_instance("deleted-with-member", instance);
     }
     for volume in call.view.volumes.values() {
-        if volume.owner == member.id && !left.volumes.contains_key(&volume.id) {
+        if volume.owner == member.id && !after_removal.volumes.contains_key(&volume.id) {
             call.trace_volume("deleted-with-member", volume);
         }
     }
@@ -264,14 +272,14 @@ pub async fn delete(call: Call, name: String) -> Outcome {
 }
 
 /// Returns the load of a member, which only that member and the leader know.
-pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
+pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberState> {
     let member = find(&call, &name)?;
-    if member.id != call.me() && !call.who.from_member {
+    if member.id != call.local_member_id() && !call.caller.is_from_member {
         return Err(Error::Elsewhere(member.id));
     }
     let telemetry = &call.ports.telemetry;
     let load = telemetry.load(member.id).unwrap_or_default();
-    let disks = telemetry.pool_disks();
+    let disks = telemetry.pool_device_numbers();
     let pools = telemetry.pool_space().into_iter().map(|(name, (free, total))| {
         let space = Usage { used: total.saturating_sub(free), total };
         let is_shared = PoolName::new(name.as_str()).is_ok_and(|pool| call.view.is_shared_pool(&pool));
@@ -282,7 +290,7 @@ pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
         };
         (name, wire::PoolState { space, inodes: Usage::default(), disk })
     });
-    outcome::shown(wire::MemberState {
+    outcome::without_etag(wire::MemberState {
         sysinfo: wire::SysInfo {
             uptime: i64::try_from(load.uptime.as_secs()).unwrap_or(i64::MAX),
             load_averages: vec![load.load1],
@@ -297,17 +305,21 @@ pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
 
 pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) -> Outcome {
     if body.plan.is_some() {
-        call.on_leader()?;
+        call.forward_to_leader()?;
     }
     let member = find(&call, &name)?;
     match body.action.as_str() {
-        fence::ACTION => fence::act(call, member, body.plan.as_deref()).await,
-        _ => evacuation::act(call, member, &body).await,
+        fence::ACTION => fence::fence_member(call, member, body.plan.as_deref()).await,
+        _ => evacuation::evacuate_or_restore(call, member, &body).await,
     }
 }
 
-pub async fn plan(call: Call, name: String, body: wire::MemberStatePost) -> Shown<Vec<basalt_types::migration::Plan>> {
-    call.on_leader()?;
+pub async fn plan_state_change(
+    call: Call,
+    name: String,
+    body: wire::MemberStatePost,
+) -> ObjectResult<Vec<basalt_types::migration::Plan>> {
+    call.forward_to_leader()?;
     let member = find(&call, &name)?;
     match body.action.as_str() {
         fence::ACTION => fence::plan(call, member).await,
@@ -331,7 +343,8 @@ mod tests {
         let id = WarningId(uuid::Uuid::from_u128(1));
         let at = Timestamp(1);
         let message = "node1 cannot reach 127.0.0.2:8444; heartbeats arrive".to_owned();
-        let raise = WarningCommand::Raise { id, cause: member.unreachable(), message: message.clone(), at };
+        let raise =
+            WarningCommand::Raise { id, cause: member.unreachable_warning_cause(), message: message.clone(), at };
         state.apply(&Command::Warning(raise)).unwrap();
         assert_eq!(status_and_message(&state, &member), ("Online", message.clone()));
         let offline = Member { health: Health::Offline { since: at }, ..member.clone() };
@@ -348,7 +361,7 @@ mod tests {
     fn without_a_majority_other_members_are_not_known_to_be_online() {
         let state = ClusterState::default();
         let status = |number, stale, silence: Option<u64>| {
-            let standing = Standing {
+            let standing = RaftStatus {
                 me: NodeId(1),
                 leader: None,
                 term: 1,
@@ -359,7 +372,7 @@ mod tests {
                 last_log: 0,
                 applied: basalt_model::Version(0),
             };
-            unknown(&state, &standing, &testing::member(NodeId(number), "n")).map(|(status, _)| status)
+            status_without_quorum(&state, &standing, &testing::member(NodeId(number), "n")).map(|(status, _)| status)
         };
         assert_eq!([status(2, true, Some(20)), status(2, true, None)], [Some("Unknown"); 2]);
         assert_eq!([status(1, true, None), status(2, true, Some(1)), status(2, false, None)], [None; 3]);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use basalt_model::ClusterState;
 use basalt_model::instance::Instance;
 use basalt_port::{LiveState, clock};
-use basalt_scheduler::{Reason, Request, Step, Usage, fits};
+use basalt_scheduler::{Reason, Request, Step, Usage, check_member};
 use basalt_types::cluster::RebalancePost;
 use basalt_types::migration::Plan;
 use serde_json::{Map, json};
@@ -13,40 +13,42 @@ use serde_json::{Map, json};
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::migrate;
-use crate::operation::{Handle, New};
-use crate::outcome::{self, Outcome, Shown};
-use crate::render::{self, Live};
+use crate::operation::{OperationHandle, OperationSpec};
+use crate::outcome::{self, ObjectResult, Outcome};
+use crate::render::{self, LiveStates};
 
 /// Minimum period over which CPU usage is averaged, in microseconds. A guest uses far more CPU while it starts, and
 /// every move restarts a container, so a container that has just moved would otherwise be moved back at once.
 const MIN_CPU_WINDOW_MICROS: u64 = 5 * 60 * 1_000_000;
 
-pub async fn get(call: Call) -> Shown<Vec<Plan>> {
-    call.on_leader()?;
-    let live = call.ports.telemetry.live().await;
+pub async fn get(call: Call) -> ObjectResult<Vec<Plan>> {
+    call.forward_to_leader()?;
+    let live = call.ports.telemetry.live_states().await;
     let plan = |step: Step| {
         let instance = call.view.instances.get(&step.id)?;
-        let plan = render::with_running_guest(render::plan(&call.view, instance, &live), instance, &live);
-        Some((instance, Plan { to: render::member(&call.view, Some(step.to)), ..plan }))
+        let plan = render::with_running_guest(render::base_move_plan(&call.view, instance, &live), instance, &live);
+        Some((instance, Plan { to: render::member_name(&call.view, Some(step.to)), ..plan }))
     };
-    let plans = steps(&call, &live)?.into_iter().filter_map(plan).collect();
-    outcome::shown(migrate::plan::with_sizes(&call, plans).await)
+    let plans = compute_steps(&call, &live)?.into_iter().filter_map(plan).collect();
+    outcome::without_etag(migrate::plan::add_size_estimates(&call, plans).await)
 }
 
 /// Moves the instances in an operation. If one cannot be moved, the others still are.
 pub async fn post(call: Call, body: RebalancePost) -> Outcome {
-    call.on_leader()?;
+    call.forward_to_leader()?;
     let steps: Vec<Step> = match &body.plan {
-        Some(shown) => shown.iter().map(|plan| planned_step(&call.view, plan)).collect::<Result<_, _>>()?,
-        None => steps(&call, &call.ports.telemetry.live().await)?,
+        Some(reviewed) => {
+            reviewed.iter().map(|plan| step_from_reviewed_plan(&call.view, plan)).collect::<Result<_, _>>()?
+        }
+        None => compute_steps(&call, &call.ports.telemetry.live_states().await)?,
     };
-    let new = New { description: "Rebalancing cluster", may_cancel: true, ..New::default() };
-    call.start(new, |call, handle| async move {
+    let new = OperationSpec { description: "Rebalancing cluster", may_cancel: true, ..OperationSpec::default() };
+    call.continue_in_operation(new, |call, handle| async move {
         let mut moved = 0;
         let mut failed = Vec::new();
         for (at, step) in steps.iter().enumerate() {
             handle.allow_cancel();
-            match execute(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
+            match execute_step(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
                 Ok(true) => moved += 1,
                 Ok(false) => {}
                 Err(why) => failed.push(why.to_string()),
@@ -61,36 +63,37 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
 }
 
 /// Converts an entry of the plan that a client was shown into a step.
-fn planned_step(view: &ClusterState, plan: &Plan) -> Result<Step, Error> {
-    let outdated = || Error::Conflict(format!("the plan is out of date for {}: review the new one", plan.instance));
-    let from = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated)?;
-    let to = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated)?;
+fn step_from_reviewed_plan(view: &ClusterState, plan: &Plan) -> Result<Step, Error> {
+    let outdated_error =
+        || Error::Conflict(format!("the plan is out of date for {}: review the new one", plan.instance));
+    let from = view.members.values().find(|member| member.name.as_str() == plan.from).ok_or_else(outdated_error)?;
+    let to = view.members.values().find(|member| member.name.as_str() == plan.to).ok_or_else(outdated_error)?;
     let is_named = |found: &&Instance| found.name.as_str() == plan.instance && found.project.as_str() == plan.project;
     let instance = view
         .undeleted_instances_on(from.id)
         .find(is_named)
         .filter(|found| found.can_move_live())
-        .ok_or_else(outdated)?;
+        .ok_or_else(outdated_error)?;
     if from.id == to.id {
         return Err(Error::invalid("plan", format!("{} is on {} already", plan.instance, plan.to)));
     }
     Ok(Step { id: instance.id, from: from.id, to: to.id })
 }
 
-fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
-    let standing = call.tasks.cluster.standing();
+fn compute_steps(call: &Call, live: &LiveStates) -> Result<Vec<Step>, Error> {
+    let standing = call.tasks.cluster.raft_status();
     if standing.leader != Some(standing.me) {
         // Without the load of the members, there would seem to be nothing to move.
         let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
         return Err(Error::Unavailable(why.into()));
     }
-    let usage: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, usage(live))).collect();
-    Ok(basalt_scheduler::rebalance(&call.view, &call.loads(), &usage))
+    let usage: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, guest_usage(live))).collect();
+    Ok(basalt_scheduler::rebalance(&call.view, &call.member_loads(), &usage))
 }
 
 /// Returns the resource usage of a guest: its memory without the inactive page cache, which the host counts as free,
 /// and its average CPU usage since it started.
-fn usage(live: &LiveState) -> Usage {
+fn guest_usage(live: &LiveState) -> Usage {
     let cache = live.memory_parts.get("inactive_file").copied().unwrap_or_default();
     let micros = clock::now().0.saturating_sub(live.started_at.0).max(MIN_CPU_WINDOW_MICROS);
     Usage { memory: live.memory.saturating_sub(cache), cpus: live.cpu_ns as f64 / 1000.0 / micros as f64 }
@@ -98,17 +101,18 @@ fn usage(live: &LiveState) -> Usage {
 
 /// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
 /// accept it. Returns whether it was moved.
-async fn execute(call: &Call, step: Step, count: &str, handle: &Handle) -> Result<bool, Error> {
-    let view = call.latest();
-    let is_there =
+async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &OperationHandle) -> Result<bool, Error> {
+    let view = call.latest_view();
+    let is_still_on_source =
         |i: &&Instance| i.can_move_live() && i.placement.owner().is_some_and(|(owner, _)| owner == step.from);
-    let instance = view.instances.get(&step.id).filter(is_there).filter(|i| i.pending.evacuation.is_none());
+    let instance = view.instances.get(&step.id).filter(is_still_on_source).filter(|i| i.pending.evacuation.is_none());
     let (Some(instance), Some(to)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
-    handle.progress("balance_progress", format!("Moving {} to {} ({count})", instance.name, to.name));
-    let cannot = |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
-    fits(&view, &call.loads(), &Request::of(&view, instance), to.id).map_err(cannot)?;
-    let failed = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
-    migrate::move_running(call, instance, to.id, handle).await.map_err(failed)?;
+    handle.set_progress("balance_progress", format!("Moving {} to {} ({position_text})", instance.name, to.name));
+    let no_capacity_error =
+        |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
+    check_member(&view, &call.member_loads(), &Request::of(&view, instance), to.id).map_err(no_capacity_error)?;
+    let move_error = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
+    migrate::move_running(call, instance, to.id, handle).await.map_err(move_error)?;
     Ok(true)
 }
 
@@ -145,16 +149,16 @@ mod tests {
             to: "node3".into(),
             ..Plan::default()
         };
-        let step = planned_step(&state, &shown("node1")).unwrap();
+        let step = step_from_reviewed_plan(&state, &shown("node1")).unwrap();
         assert_eq!((step.id, step.from, step.to), (web.id, NodeId(1), NodeId(3)));
-        assert!(matches!(planned_step(&state, &shown("node2")), Err(Error::Conflict(_))));
+        assert!(matches!(step_from_reviewed_plan(&state, &shown("node2")), Err(Error::Conflict(_))));
     }
 
     #[test]
     fn a_start_hardly_counts() {
         let ran_for = |seconds: u64| {
             let started_at = Timestamp(clock::now().0 - seconds * 1_000_000);
-            usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).cpus
+            guest_usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).cpus
         };
         assert!((0.09..0.11).contains(&ran_for(30)), "{}", ran_for(30));
         assert!((0.009..0.011).contains(&ran_for(3000)), "{}", ran_for(3000));

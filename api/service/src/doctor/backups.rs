@@ -5,7 +5,7 @@ use basalt_model::keys::backup_target::VERIFY_SCHEDULE;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET};
 use basalt_model::{ClusterState, Timestamp};
 use basalt_port::clock;
-use basalt_scheduler::backup_due::{DueTimes, MONTH};
+use basalt_scheduler::backup_due::{DueTimes, MONTH_MINUTES};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
 use basalt_types::manual;
@@ -16,59 +16,61 @@ pub(crate) fn check(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
         let finding = Finding::new(NOTE, "backups", "no instance has scheduled backups", remedy);
         return state.ready_volumes().next().map(|_| finding).into_iter().collect();
     }
-    let mut found = overdue(state, now);
-    found.extend(state.backup_targets.values().filter_map(|target| damaged(state, target)));
-    found.extend(state.backup_targets.values().filter_map(|target| unverified(state, target, now)));
-    found
+    let mut findings = find_overdue_backups(state, now);
+    findings.extend(state.backup_targets.values().filter_map(|target| check_damaged_backups(state, target)));
+    findings.extend(state.backup_targets.values().filter_map(|target| check_verification_age(state, target, now)));
+    findings
 }
 
-fn overdue(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
-    let mut found = Vec::new();
+fn find_overdue_backups(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let mut due_times = DueTimes::new(now);
     for volume in state.ready_volumes() {
         let name = BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name()));
         let Some(target) = name.and_then(|name| state.backup_targets.get(&name)) else { continue };
-        let own = volume.config_value(BACKUPS_SCHEDULE.name());
+        let own_schedule = volume.config_value(BACKUPS_SCHEDULE.name());
         let series = state.series.get(&(volume.id, target.name.clone()));
-        let last = series.and_then(|series| series.last.as_ref());
-        let has_failed = last.is_some_and(|run| run.failed.is_some());
-        if has_failed || !due_times.is_overdue(target, own, series, volume.created_at()) {
+        let last_run = series.and_then(|series| series.last.as_ref());
+        let has_failed = last_run.is_some_and(|run| run.failed.is_some());
+        if has_failed || !due_times.is_overdue(target, own_schedule, series, volume.created_at()) {
             continue;
         }
-        let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().suffix());
-        let (severity, what) = match last {
+        let object = format!("{}{}", volume.path().trim_start_matches("/1.0/"), volume.project().query_suffix());
+        let (severity, message) = match last_run {
             Some(run) => (ERROR, format!("is overdue: the last one ended at {}", clock::text(run.at))),
             // The target may have been set after the backup was due.
             None => (WARNING, "has never been made".to_owned()),
         };
-        let what = format!("the backup of {object} to {} {what}", target.name);
+        let message = format!("the backup of {object} to {} {message}", target.name);
         let remedy = format!("see `basalt warning list`, and run `basalt backup run {} NAME`", target.name);
-        found.push(Finding::new(severity, "backups", what, remedy));
+        findings.push(Finding::new(severity, "backups", message, remedy));
     }
-    found
+    findings
 }
 
 /// Reports a target that has damaged backups. A restore can detect damage even if no verification has run.
-fn damaged(state: &ClusterState, target: &BackupTarget) -> Option<Finding> {
+fn check_damaged_backups(state: &ClusterState, target: &BackupTarget) -> Option<Finding> {
     let name = &target.name;
-    let count = state.damaged_backups(name);
+    let count = state.count_damaged_backups(name);
     let remedy =
         format!("check the storage of the target, then delete what `basalt backup list {name}` shows as damaged");
     // A failed verification has its own warning.
-    let is_news = count > 0 && state.failed_trials(target).is_empty();
-    is_news
+    let is_unreported = count > 0 && state.failed_trials(target).is_empty();
+    is_unreported
         .then(|| Finding::new(ERROR, "backups", format!("{count} of the backups in {name} cannot be restored"), remedy))
 }
 
-fn unverified(state: &ClusterState, target: &BackupTarget, now: Timestamp) -> Option<Finding> {
+fn check_verification_age(state: &ClusterState, target: &BackupTarget, now: Timestamp) -> Option<Finding> {
     let name = &target.name;
     let has_backups = state.series.iter().any(|((_, of), series)| of == name && series.newest != Timestamp::NEVER);
-    let what = match &target.verified {
+    let message = match &target.verified {
         None => format!("no backup in {name} has ever been verified"),
-        Some(last) if last.at.plus_secs(MONTH * 60) < now => format!("no backup in {name} was verified for a month"),
+        Some(last) if last.at.plus_secs(MONTH_MINUTES * 60) < now => {
+            format!("no backup in {name} was verified for a month")
+        }
         Some(_) => return None,
     };
     let remedy =
         format!("run `basalt backup verify {name}`, and `basalt backup target set {name} {VERIFY_SCHEDULE}=@weekly`");
-    has_backups.then(|| Finding::new(WARNING, "backups", what, remedy))
+    has_backups.then(|| Finding::new(WARNING, "backups", message, remedy))
 }

@@ -8,25 +8,25 @@ use basalt_types::manual;
 /// Seconds before its end from which a certificate is reported: 30 days.
 const EXPIRY_NOTICE_SECS: u64 = 30 * 86_400;
 
-pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
+pub(crate) fn find_expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
     let check = |pem: &str, name: &str, severity: &str, remedy: &str| {
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
-        let until = pem.parse_x509().ok()?.validity().not_after;
-        let end = u64::try_from(until.timestamp()).unwrap_or_default();
-        let day = until.to_datetime().date();
-        let (severity, verb) = if end < now.secs() { (severity, "expired") } else { (WARNING, "expires") };
+        let not_after = pem.parse_x509().ok()?.validity().not_after;
+        let expiry_secs = u64::try_from(not_after.timestamp()).unwrap_or_default();
+        let day = not_after.to_datetime().date();
+        let (severity, verb) = if expiry_secs < now.secs() { (severity, "expired") } else { (WARNING, "expires") };
         let what = format!("{name} {verb} on {day}");
-        (end < now.secs() + EXPIRY_NOTICE_SECS).then(|| Finding::new(severity, "certificates", what, remedy))
+        (expiry_secs < now.secs() + EXPIRY_NOTICE_SECS).then(|| Finding::new(severity, "certificates", what, remedy))
     };
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     let remedy = "run `basalt cluster update-certificate CERTIFICATE KEY`, and add the remote again on each client";
-    found.extend(check(&state.secrets.api_certificate, "the certificate of the API", ERROR, remedy));
+    findings.extend(check(&state.secrets.api_certificate, "the certificate of the API", ERROR, remedy));
     let remedy = "check the clock, and run `basalt cluster rotate-ca` before it expires";
-    found.extend(check(&state.secrets.ca_certificate, "the certificate of the cluster's authority", ERROR, remedy));
+    findings.extend(check(&state.secrets.ca_certificate, "the certificate of the cluster's authority", ERROR, remedy));
     for member in state.members.values() {
         let remedy = "check the clock, and run `basalt cluster rotate-ca`, which gives every member a new certificate";
         let finding = check(&member.certificate_pem, "the certificate of the member", ERROR, remedy);
-        found.extend(finding.map(|finding| finding.at(member.name.as_str())));
+        findings.extend(finding.map(|finding| finding.with_location(member.name.as_str())));
     }
     for client in state.certificates.values() {
         let name = format!("the certificate of client {:?}", client.name);
@@ -34,7 +34,7 @@ pub(crate) fn expiring(state: &ClusterState, now: Timestamp) -> Vec<Finding> {
             "let the client renew it (see {}), or remove it with `basalt trust remove`",
             manual::path("security.md")
         );
-        found.extend(check(&client.certificate, &name, WARNING, &remedy));
+        findings.extend(check(&client.certificate, &name, WARNING, &remedy));
     }
-    found
+    findings
 }

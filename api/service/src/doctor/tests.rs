@@ -22,8 +22,8 @@ fn days_ago(days: u64) -> Timestamp {
 
 struct Bed {
     state: ClusterState,
-    standing: Standing,
-    answers: Answers,
+    standing: RaftStatus,
+    answers: HostCheckResponses,
 }
 
 impl Bed {
@@ -32,18 +32,21 @@ impl Bed {
         let mut state = ClusterState::default();
         state.apply(&Command::Cluster(ClusterCommand::Init(Box::new(testing::init())))).unwrap();
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
-        let mut answers = Answers::new();
+        let mut answers = HostCheckResponses::new();
         for (id, name) in voters.iter().zip(["node1", "node2", "node3"]) {
             state.members.insert(*id, testing::member(*id, name));
             let host = Examined { began: NOW.0, ended: NOW.0, links: BTreeMap::new() };
             let checkup = Checkup { hosts: [(name.to_owned(), host)].into(), ..Checkup::default() };
             // A slow answer is no sign of a wrong clock.
-            answers.insert(name.into(), Answer::Checked { checkup, sent: days_ago(1), received: NOW.plus_secs(4) });
+            answers.insert(
+                name.into(),
+                HostCheckResponse::Checked { checkup, sent: days_ago(1), received: NOW.plus_secs(4) },
+            );
         }
         let me = NodeId(1);
         let learners = Vec::new();
         let applied = Version(1);
-        let standing = Standing {
+        let standing = RaftStatus {
             me,
             leader: Some(me),
             term: 1,
@@ -58,12 +61,12 @@ impl Bed {
     }
 
     fn host(&mut self, name: &str) -> &mut Examined {
-        let Some(Answer::Checked { checkup, .. }) = self.answers.get_mut(name) else { panic!("no {name}") };
+        let Some(HostCheckResponse::Checked { checkup, .. }) = self.answers.get_mut(name) else { panic!("no {name}") };
         checkup.hosts.get_mut(name).unwrap()
     }
 
     fn checkup(&self) -> Checkup {
-        conclude(&self.state, &self.standing, &self.answers, None, NOW)
+        build_checkup(&self.state, &self.standing, &self.answers, None, NOW)
     }
 
     #[track_caller]
@@ -107,18 +110,18 @@ fn members_are_compared() {
 fn silent_members_are_reported_once_and_may_end_the_quorum() {
     let mut bed = Bed::new();
     bed.host("node1").links.insert("node3".into(), Link { cluster_error: "refused".into(), ..Link::default() });
-    bed.answers.insert("node3".into(), Answer::Missing("refused".into()));
+    bed.answers.insert("node3".into(), HostCheckResponse::Missing("refused".into()));
     bed.expect(&["error [members] (node3)"]);
-    bed.answers.insert("node2".into(), Answer::Missing("refused".into()));
+    bed.answers.insert("node2".into(), HostCheckResponse::Missing("refused".into()));
     bed.expect(&["error [members] (node2)", "error [members] (node3)", "error [quorum]: 2 of 3 voters"]);
     bed.answers.retain(|name, _| name == "node3");
-    assert!(conclude(&bed.state, &bed.standing, &bed.answers, Some("node3"), NOW).passed.is_empty());
+    assert!(build_checkup(&bed.state, &bed.standing, &bed.answers, Some("node3"), NOW).passed.is_empty());
 }
 
 #[test]
 fn a_lost_member_is_one_finding_that_says_what_has_failed_over() {
     let mut bed = Bed::new();
-    bed.answers.insert("node3".into(), Answer::Missing("refused".into()));
+    bed.answers.insert("node3".into(), HostCheckResponse::Missing("refused".into()));
     bed.state.members.get_mut(&NodeId(3)).unwrap().health = Health::Offline { since: NOW };
     let mut web = testing::instance("web");
     let placed = Placed { cause: instance::Cause::Failover, from: Some(NodeId(3)), why: String::new() };
@@ -134,7 +137,7 @@ fn open_warnings_are_findings() {
     let mut bed = Bed::new();
     bed.warn(Kind::PoolFilling, Status::New, "full");
     bed.expect(&["error [pools] (node2): Storage pool filling up (storage-pools/p): full"]);
-    assert_eq!(conclude(&bed.state, &bed.standing, &bed.answers, Some("node1"), NOW).findings, []);
+    assert_eq!(build_checkup(&bed.state, &bed.standing, &bed.answers, Some("node1"), NOW).findings, []);
     bed.warn(Kind::PoolFilling, Status::Acknowledged, "full");
     bed.expect(&["note [pools]"]);
     bed.warn(Kind::PoolFilling, Status::Resolved, "full");
@@ -224,7 +227,7 @@ fn a_bundle_has_no_secrets() {
     bed.warn(Kind::PoolDegraded, Status::New, &quoting);
 
     let files = [("members/node1/agent.log".to_owned(), quoting)].into();
-    let text = serde_json::to_string(&bundle::complete(&bed.state, &bed.standing, bed.checkup(), files)).unwrap();
+    let text = serde_json::to_string(&bundle::build_bundle(&bed.state, &bed.standing, bed.checkup(), files)).unwrap();
     assert!(!text.contains("s3cr3t"), "{:?}", text.split("\\n").find(|line| line.contains("s3cr3t")));
     assert!(text.contains(r#"\"limits.cpu\": \"7\""#) && text.matches("refused").count() == 3);
 }

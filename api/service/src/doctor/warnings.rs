@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use basalt_model::decision::warning::causes;
-use basalt_model::port::Standing;
+use basalt_model::decision::warning::find_problems;
+use basalt_model::port::RaftStatus;
 use basalt_model::warning::{Cause, Kind, Status};
 use basalt_model::{ClusterState, ProjectName, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
 use basalt_types::manual;
 
-use crate::doctor::members::{Answer, Answers};
+use crate::doctor::members::{HostCheckResponse, HostCheckResponses};
 
 /// Returns the check that reports a type of warning, and what to do beyond what the message says.
 fn check_and_remedy(kind: Kind) -> (&'static str, String) {
@@ -35,16 +35,21 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
     }
 }
 
-pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers, now: Timestamp) -> Vec<Finding> {
+pub(crate) fn findings_from_open_warnings(
+    state: &ClusterState,
+    standing: &RaftStatus,
+    answers: &HostCheckResponses,
+    now: Timestamp,
+) -> Vec<Finding> {
     // Without a quorum no warnings are recorded, so they are also derived from the state here.
-    let derived = causes(state, &standing.voters, now);
+    let derived = find_problems(state, &standing.voters, now);
     let mut all: BTreeMap<&Cause, (&String, Status)> =
         derived.iter().map(|(cause, message)| (cause, (message, Status::New))).collect();
     let recorded = state.warnings.values().filter(|warning| warning.status != Status::Resolved);
     all.extend(recorded.map(|warning| (&warning.cause, (&warning.message, warning.status))));
     let finding = |(cause, (message, status)): (&Cause, (&String, Status))| {
         let member = cause.node.and_then(|node| state.members.get(&node)).map_or("", |member| member.name.as_str());
-        if is_covered(cause, message, answers.get(member)) || follows_from_a_lost_member(state, cause) {
+        if is_covered_by_host_check(cause, message, answers.get(member)) || follows_from_a_lost_member(state, cause) {
             return None;
         }
         let severity = match (status, cause.kind.severity()) {
@@ -53,10 +58,10 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
             _ => WARNING,
         };
         let (check, remedy) = check_and_remedy(cause.kind);
-        let project = cause.project.as_ref().map(ProjectName::suffix).unwrap_or_default();
+        let project = cause.project.as_ref().map(ProjectName::query_suffix).unwrap_or_default();
         let object = cause.entity.trim_start_matches("/1.0/");
         let what = format!("{} ({object}{project}): {message}", cause.kind.as_str());
-        Some(Finding::new(severity, check, what, remedy).at(member))
+        Some(Finding::new(severity, check, what, remedy).with_location(member))
     };
     all.into_iter().filter_map(finding).collect()
 }
@@ -64,18 +69,18 @@ pub(crate) fn open(state: &ClusterState, standing: &Standing, answers: &Answers,
 /// Whether a warning only repeats that a member is offline.
 fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
     if matches!(cause.kind, Kind::LowVoters | Kind::ImageReplicas) {
-        return state.members.keys().any(|node| !state.online(*node));
+        return state.members.keys().any(|node| !state.is_online(*node));
     }
-    let is_of_lost = cause.node.is_some_and(|node| state.members.contains_key(&node) && !state.online(node));
+    let is_of_lost = cause.node.is_some_and(|node| state.members.contains_key(&node) && !state.is_online(node));
     is_of_lost && cause.kind == Kind::StandbyCopy
 }
 
 /// Whether the answer of the member that a warning is about already reports the problem, or shows that it is gone.
-fn is_covered(cause: &Cause, message: &str, answer: Option<&Answer>) -> bool {
+fn is_covered_by_host_check(cause: &Cause, message: &str, answer: Option<&HostCheckResponse>) -> bool {
     match (answer, cause.kind) {
-        (Some(Answer::Missing(_)), Kind::OfflineMember) => true,
-        (Some(Answer::Checked { .. }), Kind::HostLacks) => cause.project.is_none(),
-        (Some(Answer::Checked { checkup, .. }), Kind::NetworkFailure) => {
+        (Some(HostCheckResponse::Missing(_)), Kind::OfflineMember) => true,
+        (Some(HostCheckResponse::Checked { .. }), Kind::HostLacks) => cause.project.is_none(),
+        (Some(HostCheckResponse::Checked { checkup, .. }), Kind::NetworkFailure) => {
             checkup.findings.iter().any(|found| found.what.ends_with(message))
         }
         _ => false,

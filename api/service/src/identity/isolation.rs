@@ -8,15 +8,15 @@ use tokio::time::{sleep, timeout};
 use crate::error::Error;
 
 /// Time without a leader for which the member relies on the rights that it knows.
-const MAX_SILENCE: Duration = Duration::from_secs(30);
+const MAX_TIME_WITHOUT_LEADER: Duration = Duration::from_secs(30);
 /// Time for an election. A member that has just started, or was the leader, has no recent contact to go by.
-const ELECTION_TIME: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 async fn is_isolated(cluster: &dyn Cluster) -> bool {
-    let standing = cluster.standing();
-    if !standing.stale || standing.last_contact.is_some_and(|silence| silence < MAX_SILENCE) {
+    let standing = cluster.raft_status();
+    if !standing.stale || standing.last_contact.is_some_and(|silence| silence < MAX_TIME_WITHOUT_LEADER) {
         return false;
     }
     let confirmed = async {
@@ -24,7 +24,7 @@ async fn is_isolated(cluster: &dyn Cluster) -> bool {
             sleep(RETRY_INTERVAL).await;
         }
     };
-    timeout(ELECTION_TIME, confirmed).await.is_err()
+    timeout(ELECTION_TIMEOUT, confirmed).await.is_err()
 }
 
 /// Checks that this member's knowledge of a remote caller's rights is recent enough.

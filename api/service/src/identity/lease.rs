@@ -21,7 +21,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Rights that a stream depends on.
 #[derive(Debug, Clone)]
-pub struct Lease {
+pub struct RightsLease {
     cluster: Arc<dyn Cluster>,
     caller: ForwardedIdentity,
     need: Need,
@@ -29,12 +29,12 @@ pub struct Lease {
     opened_at: Instant,
 }
 
-impl Lease {
+impl RightsLease {
     pub fn new(cluster: Arc<dyn Cluster>, who: &Identity) -> Self {
-        Lease {
+        RightsLease {
             cluster,
-            caller: who.seen.clone(),
-            need: who.need,
+            caller: who.principal.clone(),
+            need: who.required_right,
             local_login: who.local_login.clone(),
             opened_at: Instant::now(),
         }
@@ -43,73 +43,73 @@ impl Lease {
     /// Waits until the caller no longer has all the rights that the request was checked with: its identity was removed
     /// or disabled, its login has ended, its credential has expired, or it has lost the required right in a project. A
     /// stream that is not read-only also ends when this member is isolated and cannot learn of such changes.
-    pub async fn ended(&self) {
+    pub async fn wait_until_ended(&self) {
         // The state has no credential of callers on the host itself, and untrusted ones have no rights.
-        let on_host = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
-        if on_host || self.caller.access == Trust::Untrusted {
-            return local_login::ended(self.local_login.clone()).await;
+        let is_on_unix_socket = self.caller.protocol == Protocol::Unix && self.caller.login.is_none();
+        if is_on_unix_socket || self.caller.access == Trust::Untrusted {
+            return local_login::wait_until_ended(self.local_login.clone()).await;
         }
         if matches!(self.need, Need::Nothing | Need::View | Need::Inspect) || self.caller.protocol == Protocol::Cluster
         {
-            return self.revoked().await;
+            return self.wait_until_revoked().await;
         }
         tokio::select! {
-            () = self.revoked() => {}
+            () = self.wait_until_revoked() => {}
             () = isolation::wait_until_isolated(&*self.cluster) => {}
         }
     }
 
-    async fn revoked(&self) {
+    async fn wait_until_revoked(&self) {
         let mut view = self.cluster.view();
-        if self.granted_for(&view).is_none() {
+        if self.remaining_validity(&view).is_none() {
             // The member that checked the request may be ahead of this one.
             let Ok(Ok(confirmed)) = timeout(CONFIRMATION_TIMEOUT, self.cluster.linearizable()).await else { return };
             view = confirmed;
         }
         // Parsing the certificate is too slow for every change of the state.
-        let mut parse_at = Instant::now();
-        while let Some(left) = self.granted_for(&view) {
-            if Instant::now() >= parse_at {
+        let mut next_certificate_check = Instant::now();
+        while let Some(remaining) = self.remaining_validity(&view) {
+            if Instant::now() >= next_certificate_check {
                 if self.caller.has_expired_certificate(&view) {
                     return;
                 }
-                parse_at = Instant::now() + EXPIRY_CHECK_INTERVAL;
+                next_certificate_check = Instant::now() + EXPIRY_CHECK_INTERVAL;
             }
             // Both arms are cancel-safe.
             tokio::select! {
                 next = self.cluster.settings_changed_since(view.version) => view = next,
-                () = sleep(left.min(EXPIRY_CHECK_INTERVAL)) => {}
+                () = sleep(remaining.min(EXPIRY_CHECK_INTERVAL)) => {}
             }
         }
     }
 
     /// Runs a stream, and cancels `stop` when the lease ends. The stream must watch `stop`.
-    pub async fn run<T>(&self, stop: &CancellationToken, stream: impl Future<Output = T>) -> T {
+    pub async fn run_stream<T>(&self, stop: &CancellationToken, stream: impl Future<Output = T>) -> T {
         tokio::pin!(stream);
         tokio::select! {
             result = &mut stream => return result,
-            () = self.ended() => stop.cancel(),
+            () = self.wait_until_ended() => stop.cancel(),
         }
         stream.await
     }
 
     /// Returns how long the caller keeps its rights unless the state changes; `None` if it has lost them.
-    fn granted_for(&self, view: &StateView) -> Option<Duration> {
-        let (trust, rights) = self.caller.granted(self.need, view);
-        let left = rights.until.map(|until| Duration::from_micros(until.0.saturating_sub(clock::now().0)));
-        let mut left = left.unwrap_or(Duration::MAX);
+    fn remaining_validity(&self, view: &StateView) -> Option<Duration> {
+        let (trust, rights) = self.caller.trust_and_rights(self.need, view);
+        let remaining = rights.until.map(|until| Duration::from_micros(until.0.saturating_sub(clock::now().0)));
+        let mut remaining = remaining.unwrap_or(Duration::MAX);
         // The provider does not report that it has removed a user, so a stream lasts no longer than a login would.
         if self.caller.protocol == Protocol::Oidc && self.caller.login.is_none() {
             let lifetime = Duration::from_secs(AUTH_LOGIN_EXPIRY.of(&view.config));
-            left = left.min(lifetime.checked_sub(self.opened_at.elapsed())?);
+            remaining = remaining.min(lifetime.checked_sub(self.opened_at.elapsed())?);
         }
-        self.caller.keeps_trust(&trust, view).then_some(left)
+        self.caller.keeps_trust(&trust, view).then_some(remaining)
     }
 }
 
 impl ForwardedIdentity {
     pub(super) fn has_expired_certificate(&self, view: &StateView) -> bool {
-        let valid = |pem: &str| crate::token::pem_der(pem).is_some_and(|der| super::check_certificate(&der).is_ok());
+        let valid = |pem: &str| crate::token::pem_to_der(pem).is_some_and(|der| super::check_certificate(&der).is_ok());
         self.certificate(view).is_some_and(|known| !valid(&known.certificate))
     }
 }

@@ -9,13 +9,13 @@ use tokio::sync::watch;
 #[derive(Debug, Clone)]
 pub struct LocalLogin {
     /// Its sender is dropped when the login is ended.
-    pub open: watch::Receiver<()>,
+    pub end_signal: watch::Receiver<()>,
     pub expires_at: Timestamp,
 }
 
 /// Waits until the login is ended or has expired; for ever if there is none.
-pub async fn ended(login: Option<LocalLogin>) {
-    let Some(LocalLogin { mut open, expires_at }) = login else { return std::future::pending().await };
-    let left = Duration::from_micros(expires_at.0.saturating_sub(clock::now().0));
-    let _ = tokio::time::timeout(left, open.changed()).await;
+pub async fn wait_until_ended(login: Option<LocalLogin>) {
+    let Some(LocalLogin { end_signal: mut open, expires_at }) = login else { return std::future::pending().await };
+    let remaining = Duration::from_micros(expires_at.0.saturating_sub(clock::now().0));
+    let _ = tokio::time::timeout(remaining, open.changed()).await;
 }

@@ -12,14 +12,17 @@ use crate::error::Error;
 
 impl Trust {
     /// Returns where `rights` grant `need`. Without a need, only administrators are fully trusted.
-    fn of(rights: &Rights, need: Need, view: &StateView) -> Self {
-        let (everywhere, need) = if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
-        if rights.on_server(everywhere) {
+    fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
+        let (need_for_full_trust, need) =
+            if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
+        if rights.has_on_server(need_for_full_trust) {
             Trust::Full
-        } else if rights.on_server(need) {
+        } else if rights.has_on_server(need) {
             Trust::Projects(view.projects.keys().cloned().collect())
         } else {
-            Trust::Projects(rights.projects.keys().filter(|project| rights.may(need, project)).cloned().collect())
+            Trust::Projects(
+                rights.projects.keys().filter(|project| rights.has_in_project(need, project)).cloned().collect(),
+            )
         }
     }
 
@@ -32,11 +35,11 @@ impl Trust {
         }
     }
 
-    /// Whether this trust includes all of `earlier`, apart from the projects that are `gone`.
-    pub(super) fn includes(&self, earlier: &Trust, gone: impl Fn(&ProjectName) -> bool) -> bool {
+    /// Whether this trust includes all of `earlier`, apart from the projects that are `is_deleted`.
+    pub(super) fn includes(&self, earlier: &Trust, is_deleted: impl Fn(&ProjectName) -> bool) -> bool {
         match (self, earlier) {
             (Trust::Full, _) | (_, Trust::Untrusted) => true,
-            (Trust::Projects(now), Trust::Projects(then)) => then.difference(now).all(gone),
+            (Trust::Projects(now), Trust::Projects(then)) => then.difference(now).all(is_deleted),
             (Trust::Projects(_) | Trust::Metrics | Trust::Untrusted, _) => self == earlier,
         }
     }
@@ -69,39 +72,40 @@ impl ForwardedIdentity {
         let now = clock::now();
         let rights = view.access.rights(&id, &**view, now)?;
         match &self.login {
-            Some(login) => rights.expiring(view.access.logins.expires_at(login, &id)?, now),
+            Some(login) => rights.with_expiry(view.access.logins.expires_at(login, &id)?, now),
             None => Some(rights),
         }
     }
 
     /// Returns the caller's trust for a need, and its rights.
-    pub(super) fn granted(&self, need: Need, view: &StateView) -> (Trust, Rights) {
-        let metrics = self.certificate(view).is_some_and(|known| known.kind == CertificateKind::Metrics);
+    pub(super) fn trust_and_rights(&self, need: Need, view: &StateView) -> (Trust, Rights) {
+        let is_metrics_certificate = self.certificate(view).is_some_and(|known| known.kind == CertificateKind::Metrics);
         match self.rights(view) {
             None => (Trust::Untrusted, Rights::default()),
-            Some(_) if metrics => (Trust::Metrics, Rights::default()),
-            Some(rights) => (Trust::of(&rights, need, view), rights),
+            Some(_) if is_metrics_certificate => (Trust::Metrics, Rights::default()),
+            Some(rights) => (Trust::from_rights(&rights, need, view), rights),
         }
     }
 
-    /// Whether `now` includes the trust that the caller was admitted with. A project manager reaches all tenants, and
+    /// Whether `current` includes the trust that the caller was admitted with. A project manager reaches all tenants, and
     /// its requests must survive the deletion of any of them.
-    pub(super) fn keeps_trust(&self, now: &Trust, view: &StateView) -> bool {
-        now.includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
+    pub(super) fn keeps_trust(&self, current: &Trust, view: &StateView) -> bool {
+        current.includes(&self.access, |project| self.checked_at.is_some() && !view.projects.contains_key(project))
     }
 }
 
 impl Identity {
     /// Returns the caller with the rights that it has in `view`, and its trust for `need`.
     #[must_use]
-    pub fn admitted(mut self, need: Need, view: &StateView) -> Self {
-        self.need = need;
-        let seen = &mut self.seen;
+    pub fn with_rights_for(mut self, need: Need, view: &StateView) -> Self {
+        self.required_right = need;
+        let seen = &mut self.principal;
         // Rights are read from the state only for callers whose trust does not describe them fully.
-        let has_record = !self.from_member && seen.id().is_some_and(|id| view.access.identities.contains_key(&id));
-        let plain = matches!(seen.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster) && seen.login.is_none();
-        if seen.checked_at.is_some() || seen.access != Trust::Untrusted && (has_record || !plain) {
-            let (trust, rights) = seen.granted(need, view);
+        let has_record = !self.is_from_member && seen.id().is_some_and(|id| view.access.identities.contains_key(&id));
+        let is_described_by_trust =
+            matches!(seen.protocol, Protocol::Unix | Protocol::Tls | Protocol::Cluster) && seen.login.is_none();
+        if seen.checked_at.is_some() || seen.access != Trust::Untrusted && (has_record || !is_described_by_trust) {
+            let (trust, rights) = seen.trust_and_rights(need, view);
             seen.checked_at = (trust != Trust::Untrusted).then_some(view.version);
             seen.access = trust;
             self.rights = Arc::new(rights);
@@ -113,20 +117,20 @@ impl Identity {
     ///
     /// # Errors
     /// The caller has lost a right, or is no longer authenticated.
-    pub fn check_again(&mut self, newer: &StateView) -> Result<(), Error> {
+    pub fn revalidate(&mut self, newer: &StateView) -> Result<(), Error> {
         if !self.is_revocable() {
             return Ok(());
         }
-        let (trust, rights) = self.seen.granted(self.need, newer);
-        if !self.seen.keeps_trust(&trust, newer) {
+        let (trust, rights) = self.principal.trust_and_rights(self.required_right, newer);
+        if !self.principal.keeps_trust(&trust, newer) {
             return Err(Error::NotTrusted);
         }
-        if self.seen.checked_at.is_some() {
-            if self.rights.anywhere(self.need) && !rights.anywhere(self.need) {
+        if self.principal.checked_at.is_some() {
+            if self.rights.has_anywhere(self.required_right) && !rights.has_anywhere(self.required_right) {
                 return Err(Error::NotTrusted);
             }
-            self.seen.access = trust;
-            self.seen.checked_at = Some(newer.version);
+            self.principal.access = trust;
+            self.principal.checked_at = Some(newer.version);
             self.rights = Arc::new(rights);
         }
         Ok(())

@@ -21,7 +21,7 @@ fn the_state_decides_about_the_rights_of_a_stream() {
     for (certificate, expired) in [(&good.cert, false), (&old, true)] {
         let fingerprint = sha256(certificate.der());
         let mut state = basalt_model::ClusterState::default();
-        let caller = seen(Trust::Full, Protocol::Tls, fingerprint.to_string(), String::new());
+        let caller = new_forwarded_identity(Trust::Full, Protocol::Tls, fingerprint.to_string(), String::new());
         assert_eq!(caller.rights(&view(&state)), None);
         let trusted = Certificate {
             fingerprint: fingerprint.clone(),
@@ -53,10 +53,10 @@ fn a_stream_outlives_additional_rights() {
 fn a_certificate_is_forwarded_as_by_earlier_releases() {
     let earlier =
         serde_json::json!({"access": {"projects": ["a"]}, "protocol": "tls", "username": "f", "address": "x"});
-    let who = Identity { from_member: true, ..Identity::new(serde_json::from_value(earlier.clone()).unwrap()) };
-    let who = who.admitted(Need::Edit, &StateView::default());
-    assert!(who.may(Need::Edit, &ProjectName::new("a").unwrap()));
-    assert_eq!(token::decode::<serde_json::Value>(&who.encode()), Some(earlier));
+    let who = Identity { is_from_member: true, ..Identity::new(serde_json::from_value(earlier.clone()).unwrap()) };
+    let who = who.with_rights_for(Need::Edit, &StateView::default());
+    assert!(who.has_right(Need::Edit, &ProjectName::new("a").unwrap()));
+    assert_eq!(token::decode::<serde_json::Value>(&who.to_header_value()), Some(earlier));
 }
 
 fn view(state: &basalt_model::ClusterState) -> StateView {

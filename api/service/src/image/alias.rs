@@ -6,12 +6,12 @@ use basalt_model::{AliasKey, AliasName, Command};
 use basalt_types::image as wire;
 use basalt_types::network::Rename;
 
-use super::scope::Scope;
+use super::scope::ImageScope;
 use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 
 fn render(call: &Call, alias: &Alias) -> wire::Alias {
     let image = call.view.images.get(&alias.image());
@@ -23,8 +23,8 @@ fn render(call: &Call, alias: &Alias) -> wire::Alias {
     }
 }
 
-fn visible(call: &Call, scope: &Scope, alias: &Alias) -> bool {
-    call.view.images.get(&alias.image()).is_some_and(|image| scope.shows(image))
+fn is_visible(call: &Call, scope: &ImageScope, alias: &Alias) -> bool {
+    call.view.images.get(&alias.image()).is_some_and(|image| scope.includes(image))
 }
 
 fn find(call: &Call, name: &str) -> Result<Alias, Error> {
@@ -32,10 +32,10 @@ fn find(call: &Call, name: &str) -> Result<Alias, Error> {
     let name = AliasName::new(name).map_err(|_| missing())?;
     let scope = call.image_scope()?;
     let mut named = call.view.aliases.values().filter(|alias| alias.name == name);
-    named.find(|alias| visible(call, &scope, alias)).cloned().ok_or_else(missing)
+    named.find(|alias| is_visible(call, &scope, alias)).cloned().ok_or_else(missing)
 }
 
-fn tag(alias: &Alias) -> String {
+fn compute_etag(alias: &Alias) -> String {
     etag::of(&(&alias.description, &alias.target))
 }
 
@@ -43,19 +43,19 @@ fn url(name: &AliasName) -> String {
     format!("/1.0/images/aliases/{name}")
 }
 
-fn shown_url(id: &AliasKey) -> String {
-    url(&id.name) + &id.project.suffix()
+fn url_with_project(id: &AliasKey) -> String {
+    url(&id.name) + &id.project.query_suffix()
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Alias> {
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Alias> {
     let scope = call.image_scope()?;
-    let aliases = call.view.aliases.values().filter(|a| visible(&call, &scope, a));
-    filter.select(aliases.map(|a| (shown_url(&a.id()), render(&call, a))))
+    let aliases = call.view.aliases.values().filter(|a| is_visible(&call, &scope, a));
+    filter.select(aliases.map(|a| (url_with_project(&a.id()), render(&call, a))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Alias> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Alias> {
     let alias = find(&call, &name)?;
-    outcome::tagged(render(&call, &alias), &tag(&alias))
+    outcome::with_etag(render(&call, &alias), &compute_etag(&alias))
 }
 
 pub async fn create(call: Call, body: wire::Alias) -> Outcome {
@@ -63,12 +63,12 @@ pub async fn create(call: Call, body: wire::Alias) -> Outcome {
     if body.target.is_empty() {
         return Err(Error::invalid("target", "is missing"));
     }
-    let image = call.image(&body.target)?;
+    let image = call.find_image(&body.target)?;
     let alias = Alias { project: image.project, name, target: image.fingerprint, description: body.description };
     let id = alias.id();
     call.propose(Command::Image(ImageCommand::SetAlias { alias, replace: false })).await?;
     call.publish_project_event("image-alias-created", url(&id.name), &id.project);
-    outcome::created(&shown_url(&id))
+    outcome::created(&url_with_project(&id))
 }
 
 pub async fn put(call: Call, name: String, body: wire::AliasPut) -> Outcome {
@@ -86,10 +86,10 @@ pub async fn patch(call: Call, name: String, body: wire::AliasPut) -> Outcome {
     update(&call, Alias { description, ..alias.clone() }, &alias, body.target).await
 }
 
-async fn update(call: &Call, mut alias: Alias, present: &Alias, target: Option<String>) -> Outcome {
-    call.check_tag(|| tag(present))?;
+async fn update(call: &Call, mut alias: Alias, old_alias: &Alias, target: Option<String>) -> Outcome {
+    call.check_etag(|| compute_etag(old_alias))?;
     if let Some(target) = target.filter(|t| !t.is_empty()) {
-        alias.target = call.image(&target)?.fingerprint;
+        alias.target = call.find_image(&target)?.fingerprint;
     }
     let id = alias.id();
     call.propose(Command::Image(ImageCommand::SetAlias { alias, replace: true })).await?;
@@ -103,7 +103,7 @@ pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     call.propose(Command::Image(ImageCommand::RenameAlias { name: alias.id(), to: to.clone() })).await?;
     let renamed = AliasKey { project: alias.project, name: to };
     call.publish_project_event("image-alias-renamed", url(&renamed.name), &renamed.project);
-    outcome::created(&shown_url(&renamed))
+    outcome::created(&url_with_project(&renamed))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {

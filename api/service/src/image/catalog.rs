@@ -13,7 +13,7 @@ use crate::error::Error;
 /// # Errors
 /// The project may not use the server, or the server has no readable catalog.
 pub async fn list(call: &Call, server: &str) -> Result<Vec<wire::Image>, Error> {
-    call.tasks.remotes.check(server).map_err(|error| Error::invalid("server", error))?;
+    call.tasks.remotes.check_url(server).map_err(|error| Error::invalid("server", error))?;
     let images = call.tasks.remotes.list(server, &call.server_policy()?).await?;
     Ok(images.into_iter().map(render).collect())
 }

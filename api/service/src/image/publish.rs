@@ -5,20 +5,20 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::IMAGES_COMPRESSION_ALGORITHM;
 use basalt_model::{AliasKey, AliasName, SnapshotId, SnapshotName, StateView};
 use basalt_port::clock;
-use basalt_port::image::Publish;
+use basalt_port::image::PublishRequest;
 use basalt_types::image::{Post, PostSource};
 use basalt_types::instance::running;
 
 use super::register;
 use crate::call::Call;
-use crate::error::{Error, refuse};
-use crate::operation::New;
+use crate::error::{Error, fail_if_some};
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::pull::ImageOptions;
 use crate::wait;
 
 /// Metadata key in which clients look for progress.
-const PROGRESS: &str = "create_image_from_container_pack_progress";
+const PROGRESS_KEY: &str = "create_image_from_container_pack_progress";
 
 pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     let source = post.source.clone().unwrap_or_default();
@@ -27,22 +27,22 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         "" => IMAGES_COMPRESSION_ALGORITHM.of(&call.view.config),
         text => text,
     };
-    let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
-    let compression = compression.parse::<Compression>().map_err(bad)?;
+    let invalid_error = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
+    let compression = compression.parse::<Compression>().map_err(invalid_error)?;
     let options = register::parse_options(&call, &post, None)?;
-    refuse(wait::lost_owner(&call.view, instance.id))?;
+    fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let Some((node, _)) = instance.placement.owner() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
     };
     check_aliases_free(&mut call, &options).await?;
     // Checked last, so that the user does not stop the guest for a request that then fails for another reason.
-    let runs = instance.runs() || !instance.settled();
-    if snapshot.is_none() && runs {
+    let may_be_running = instance.runs() || !instance.is_settled();
+    if snapshot.is_none() && may_be_running {
         return Err(Error::Refused(running::PUBLISH.into()));
     }
-    call.on(node)?;
+    call.forward_unless_local(node)?;
     call.trace_instance("published-as-image", &instance);
-    let wanted = Publish {
+    let request = PublishRequest {
         instance: instance.id,
         snapshot,
         compression,
@@ -51,25 +51,27 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         created_at: clock::now(),
         expires_at: options.expires_at.unwrap_or_default(),
     };
-    let new = New { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
-    call.start(new, |call, handle| async move {
-        let say = |bytes: u64| handle.progress(PROGRESS, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
-        register::add_stored(&call, call.tasks.images.publish(wanted, &say).await?, &options).await
+    let new = OperationSpec { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
+    call.continue_in_operation(new, |call, handle| async move {
+        let report_progress =
+            |bytes: u64| handle.set_progress(PROGRESS_KEY, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
+        register::register_stored_image(&call, call.tasks.images.publish(request, &report_progress).await?, &options)
+            .await
     })
 }
 
 /// Refuses aliases that are in use. If the conflict were found only after publishing, the image would lack its alias.
 /// Confirms the state with a quorum before refusing, because this member may not know yet that an alias was removed.
 async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(), Error> {
-    let taken = |view: &StateView| {
+    let find_taken_alias = |view: &StateView| {
         let key = |name: &AliasName| AliasKey { project: options.project.clone(), name: name.clone() };
         options.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
     };
-    if taken(&call.view).is_none() {
+    if find_taken_alias(&call.view).is_none() {
         return Ok(());
     }
-    call.confirm().await?;
-    match taken(&call.view) {
+    call.refresh_with_quorum().await?;
+    match find_taken_alias(&call.view) {
         Some(name) => Err(Error::Conflict(format!("image alias already exists: {name}"))),
         None => Ok(()),
     }
@@ -77,15 +79,15 @@ async fn check_aliases_free(call: &mut Call, options: &ImageOptions) -> Result<(
 
 /// Returns the instance to create the image from, and the snapshot if one is named.
 fn find_source(call: &Call, source: &PostSource) -> Result<(Instance, Option<SnapshotId>), Error> {
-    let bad = |why: &str| Error::invalid("source.name", format!("{:?} {why}", source.name));
+    let invalid_error = |why: &str| Error::invalid("source.name", format!("{:?} {why}", source.name));
     let (name, snapshot) = match (source.kind.as_str(), source.name.split_once('/')) {
         (_, None) if source.name.is_empty() => return Err(Error::invalid("source.name", "is missing")),
-        ("snapshot", None) => return Err(bad("is not INSTANCE/SNAPSHOT")),
+        ("snapshot", None) => return Err(invalid_error("is not INSTANCE/SNAPSHOT")),
         ("snapshot", Some((name, snapshot))) => (name, Some(snapshot)),
         (_, None) => (source.name.as_str(), None),
-        (_, Some(_)) => return Err(bad("names a snapshot: set source.type to snapshot")),
+        (_, Some(_)) => return Err(invalid_error("names a snapshot: set source.type to snapshot")),
     };
-    let instance = call.instance(name)?;
+    let instance = call.find_instance(name)?;
     let kind = match source.kind.as_str() {
         "container" => Some(Kind::Container),
         "virtual-machine" => Some(Kind::VirtualMachine),

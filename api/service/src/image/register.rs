@@ -11,14 +11,14 @@ use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::Metadata;
+use crate::outcome::OperationResult;
 use crate::pull::{self, ImageOptions};
 use crate::{image, spec};
 
 /// Reads the image options from the body.
 pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
-    call.check_adds_images()?;
-    spec::plain_text("properties", &post.properties)?;
+    call.check_may_add_images()?;
+    spec::check_plain_text("properties", &post.properties)?;
     let alias =
         |a: &basalt_types::image::ImageAlias| AliasName::new(a.name.as_str()).map_err(|e| Error::invalid("aliases", e));
     let expires_at =
@@ -30,37 +30,42 @@ pub(crate) fn parse_options(call: &Call, post: &Post, source: Option<&UpdateSour
         cached: false,
         properties: post.properties.clone(),
         aliases: post.aliases.iter().map(alias).collect::<Result<_, _>>()?,
-        profiles: image::profiles(call, post.profiles.as_deref())?,
+        profiles: image::parse_profiles(call, post.profiles.as_deref())?,
         expires_at: expires_at.filter(|at| *at != basalt_model::Timestamp::NEVER),
         source: source.cloned(),
-        ..call.image_options()?
+        ..call.default_image_options()?
     })
 }
 
 /// Applies the options of the request to an image that is now in the project. Returns the metadata of the operation.
-pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, options: &ImageOptions) -> Metadata {
-    let view = call.latest();
-    let present = view.images.get(&options.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
+pub(crate) async fn apply_options(call: &Call, fingerprint: &Fingerprint, options: &ImageOptions) -> OperationResult {
+    let view = call.latest_view();
+    let existing = view.images.get(&options.image_key(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
     // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
     if !options.cached
-        && let Some(edit) = merged_edit(call, present, options)
+        && let Some(edit) = merged_edit(call, existing, options)
     {
-        let edit = ImageCommand::Edit { image: present.id(), edit: Box::new(edit) };
+        let edit = ImageCommand::Edit { image: existing.id(), edit: Box::new(edit) };
         call.propose(Command::Image(edit)).await?;
     }
-    announce(call, fingerprint, present.size, options).await
+    add_aliases_and_publish(call, fingerprint, existing.size, options).await
 }
 
 /// Adds an image whose files this member has stored. Returns the metadata of the operation.
-pub(crate) async fn add_stored(call: &Call, facts: ImageFacts, options: &ImageOptions) -> Metadata {
+pub(crate) async fn register_stored_image(call: &Call, facts: ImageFacts, options: &ImageOptions) -> OperationResult {
     let fingerprint = facts.fingerprint.clone();
     let size = facts.size;
-    pull::add(&call.tasks, facts, &Offer::default(), options).await?;
-    announce(call, &fingerprint, size, options).await
+    pull::add_image_record(&call.tasks, facts, &Offer::default(), options).await?;
+    add_aliases_and_publish(call, &fingerprint, size, options).await
 }
 
-async fn announce(call: &Call, fingerprint: &Fingerprint, size: u64, options: &ImageOptions) -> Metadata {
-    pull::name(&call.tasks, fingerprint, options).await?;
+async fn add_aliases_and_publish(
+    call: &Call,
+    fingerprint: &Fingerprint,
+    size: u64,
+    options: &ImageOptions,
+) -> OperationResult {
+    pull::add_aliases(&call.tasks, fingerprint, options).await?;
     call.publish_project_event("image-created", pull::url(fingerprint), &options.project);
     Ok(Map::from_iter([("fingerprint".into(), json!(fingerprint)), ("size".into(), json!(size.to_string()))]))
 }
@@ -69,13 +74,13 @@ async fn announce(call: &Call, fingerprint: &Fingerprint, size: u64, options: &I
 /// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
 /// fingerprint.
 fn merged_edit(call: &Call, image: &Image, options: &ImageOptions) -> Option<Edit> {
-    let mut edit = Edit { cached: false, ..image::editable(image) };
-    if call.changes_images_of(&image.project) {
+    let mut edit = Edit { cached: false, ..image::editable_fields(image) };
+    if call.may_change_images_of(&image.project) {
         edit.properties.extend(options.properties.clone());
         edit.public |= options.public;
         edit.auto_update = options.auto_update || (image.auto_update && !image.cached);
         edit.expires_at = options.expires_at.unwrap_or(image.expires_at);
         edit.profiles = options.profiles.clone().or(edit.profiles);
     }
-    (edit != image::editable(image)).then_some(edit)
+    (edit != image::editable_fields(image)).then_some(edit)
 }

@@ -11,38 +11,38 @@ use crate::pull::ImageOptions;
 
 /// Images that a request covers.
 #[derive(Debug)]
-pub(crate) struct Scope {
+pub(crate) struct ImageScope {
     /// Project whose images are covered; `None` for all projects.
-    of: Option<ProjectName>,
+    project: Option<ProjectName>,
     /// Projects in which the caller sees all images; in others it sees only public ones.
-    open: BTreeSet<ProjectName>,
+    fully_visible_projects: BTreeSet<ProjectName>,
 }
 
-impl Scope {
+impl ImageScope {
     /// Whether the request covers an image and the caller may see it.
-    pub(crate) fn shows(&self, image: &Image) -> bool {
-        let meant = self.of.as_ref().is_none_or(|of| *of == image.project);
-        meant && (image.public || self.open.contains(&image.project))
+    pub(crate) fn includes(&self, image: &Image) -> bool {
+        let is_in_project = self.project.as_ref().is_none_or(|of| *of == image.project);
+        is_in_project && (image.public || self.fully_visible_projects.contains(&image.project))
     }
 }
 
 impl Call {
     /// Returns the default options for an image that this request adds.
-    pub fn image_options(&self) -> Result<ImageOptions, Error> {
+    pub fn default_image_options(&self) -> Result<ImageOptions, Error> {
         let project = self.project()?;
-        let tenant = if self.who.has_full_access() { None } else { Some(project) };
-        Ok(ImageOptions { tenant, ..ImageOptions::of(self.image_project()?) })
+        let tenant = if self.caller.has_full_access() { None } else { Some(project) };
+        Ok(ImageOptions { tenant, ..ImageOptions::for_project(self.image_project()?) })
     }
 
     /// Whether the caller may only cache downloads, because its project shares the images of the default project. Other
     /// tenants would trust whatever else it added there.
-    pub(crate) fn only_caches_images(&self) -> Result<bool, Error> {
-        Ok(!self.who.sees(&self.image_project()?))
+    pub(crate) fn may_only_cache_images(&self) -> Result<bool, Error> {
+        Ok(!self.caller.is_allowed_in(&self.image_project()?))
     }
 
     /// Checks that the caller may add an image with its own contents, aliases and properties.
-    pub(crate) fn check_adds_images(&self) -> Result<(), Error> {
-        if !self.only_caches_images()? {
+    pub(crate) fn check_may_add_images(&self) -> Result<(), Error> {
+        if !self.may_only_cache_images()? {
             return Ok(());
         }
         Err(Error::Forbidden(
@@ -57,29 +57,32 @@ impl Call {
     ///
     /// # Errors
     /// The project does not exist, and the caller may know that.
-    pub(crate) fn image_scope(&self) -> Result<Scope, Error> {
+    pub(crate) fn image_scope(&self) -> Result<ImageScope, Error> {
         match self.project() {
             Ok(project) => {
-                let of = self.view.image_project(&project);
-                let open = self.who.trusted().then(|| of.clone()).into_iter().collect();
-                Ok(Scope { of: Some(of), open })
+                let image_project = self.view.image_project(&project);
+                let open = self.caller.is_trusted().then(|| image_project.clone()).into_iter().collect();
+                Ok(ImageScope { project: Some(image_project), fully_visible_projects: open })
             }
-            Err(error) if self.who.has_full_access() => Err(error),
+            Err(error) if self.caller.has_full_access() => Err(error),
             Err(_) => {
                 let named = self.parameters.project.as_deref().and_then(|name| ProjectName::new(name).ok());
-                let of = self.view.image_project(&named.unwrap_or_else(ProjectName::default_project));
-                Ok(Scope { of: Some(of), open: BTreeSet::new() })
+                let image_project = self.view.image_project(&named.unwrap_or_else(ProjectName::default_project));
+                Ok(ImageScope { project: Some(image_project), fully_visible_projects: BTreeSet::new() })
             }
         }
     }
 
     /// Returns the images that a list covers: those of one project, or of all projects with `all-projects`.
-    pub(crate) fn listed_images(&self) -> Result<Scope, Error> {
+    pub(crate) fn image_list_scope(&self) -> Result<ImageScope, Error> {
         if !self.parameters.all_projects {
             return self.image_scope();
         }
-        let seen = self.projects()?;
-        let seen = if self.who.trusted() { seen } else { Vec::new() };
-        Ok(Scope { of: None, open: seen.iter().map(|project| self.view.image_project(project)).collect() })
+        let visible_projects = self.projects()?;
+        let visible_projects = if self.caller.is_trusted() { visible_projects } else { Vec::new() };
+        Ok(ImageScope {
+            project: None,
+            fully_visible_projects: visible_projects.iter().map(|project| self.view.image_project(project)).collect(),
+        })
     }
 }

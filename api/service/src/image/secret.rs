@@ -11,27 +11,27 @@ use serde_json::Map;
 use super::register;
 use crate::call::Call;
 use crate::error::Error;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::pull;
-use crate::secret::{self, Purpose};
+use crate::secret::{self, SecretPurpose};
 
 impl Call {
     /// Returns the image whose fingerprint starts with `text`, if the caller is trusted, the image is public, or a secret
     /// allows it. Only the member that issued a secret can check it.
-    pub fn readable(&self, text: &str) -> Result<Image, Error> {
-        if self.who.trusted() {
-            return self.image(text);
+    pub fn find_readable_image(&self, text: &str) -> Result<Image, Error> {
+        if self.caller.is_trusted() {
+            return self.find_image(text);
         }
         let Some(secret) = self.parameters.secret.as_deref() else {
-            return self.image(text);
+            return self.find_image(text);
         };
-        self.on_issuer(secret)?;
-        match self.secrets.look(secret) {
-            Some(Purpose::Download(id)) if id.name.as_str().starts_with(text) => {
+        self.forward_to_secret_issuer(secret)?;
+        match self.image_secrets.peek(secret) {
+            Some(SecretPurpose::Download(id)) if id.name.as_str().starts_with(text) => {
                 self.view.images.get(&id).cloned().ok_or_else(|| Error::NotFound("Image".into()))
             }
-            Some(_) | None => self.image(text),
+            Some(_) | None => self.find_image(text),
         }
     }
 
@@ -41,7 +41,11 @@ impl Call {
     /// # Errors
     /// The image is private, and the caller's project only shares it.
     pub fn check_download(&self, image: &Image) -> Result<(), Error> {
-        if image.public || image.cached || !self.who.trusted() || self.who.may(Need::Guest, &image.project) {
+        if image.public
+            || image.cached
+            || !self.caller.is_trusted()
+            || self.caller.has_right(Need::Guest, &image.project)
+        {
             return Ok(());
         }
         Err(Error::Forbidden(format!(
@@ -51,46 +55,47 @@ impl Call {
         )))
     }
 
-    fn on_issuer(&self, secret: &str) -> Result<(), Error> {
-        let issuer = secret::owner(secret).filter(|node| self.view.members.contains_key(node) && !self.who.from_member);
-        issuer.map_or(Ok(()), |node| self.on(node))
+    fn forward_to_secret_issuer(&self, secret: &str) -> Result<(), Error> {
+        let issuer = secret::issuing_member(secret)
+            .filter(|node| self.view.members.contains_key(node) && !self.caller.is_from_member);
+        issuer.map_or(Ok(()), |node| self.forward_unless_local(node))
     }
 }
 
 /// Creates a secret that lets an untrusted client download the image once.
 pub async fn create(call: Call, text: String) -> Outcome {
-    let image = call.image(&text)?;
+    let image = call.find_image(&text)?;
     call.check_download(&image)?;
     call.publish_project_event("image-secret-created", pull::url(&image.fingerprint), &image.project);
-    let purpose = Purpose::Download(image.id());
+    let purpose = SecretPurpose::Download(image.id());
     start_token_operation(&call, &image.fingerprint, purpose)
 }
 
 /// Announces an image that another server is going to send. The response contains the secret for the upload.
-pub(crate) fn announce(call: &Call, post: &Post, source: &PostSource) -> Outcome {
+pub(crate) fn announce_upload(call: &Call, post: &Post, source: &PostSource) -> Outcome {
     let fingerprint =
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
     let options = register::parse_options(call, post, None)?;
-    if call.view.images.contains_key(&options.image(&fingerprint)) {
+    if call.view.images.contains_key(&options.image_key(&fingerprint)) {
         return Err(Error::Conflict("Image with same fingerprint already exists".into()));
     }
-    start_token_operation(call, &fingerprint, Purpose::Upload(fingerprint.clone(), Box::new(options)))
+    start_token_operation(call, &fingerprint, SecretPurpose::Upload(fingerprint.clone(), Box::new(options)))
 }
 
-fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: Purpose) -> Outcome {
-    let pending = call.secrets.make(call.me(), purpose)?;
-    let new = New {
+fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: SecretPurpose) -> Outcome {
+    let pending = call.image_secrets.issue(call.local_member_id(), purpose)?;
+    let new = OperationSpec {
         class: Class::Token,
         description: "Image download token",
         resources: vec![("images", pull::url(fingerprint))],
         project: Some(call.project()?),
         may_cancel: true,
-        ..New::default()
+        ..OperationSpec::default()
     };
-    call.start(new, |_, handle| {
-        handle.private("secret", pending.text.clone().into());
+    call.continue_in_operation(new, |_, handle| {
+        handle.set_private_metadata("secret", pending.text.clone().into());
         async move {
-            pending.used().await?;
+            pending.wait_until_used().await?;
             Ok(Map::new())
         }
     })
@@ -100,11 +105,11 @@ fn start_token_operation(call: &Call, fingerprint: &Fingerprint, purpose: Purpos
 pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
     let profiles = body.profiles.into_iter().map(ProfileName::new).collect::<Result<Vec<_>, _>>();
     let profiles = profiles.map_err(|e| Error::invalid("profiles", e))?;
-    let image = Image { profiles: Some(profiles).filter(|names| !names.is_empty()), ..call.image(&text)? };
+    let image = Image { profiles: Some(profiles).filter(|names| !names.is_empty()), ..call.find_image(&text)? };
     if body.target.is_empty() {
         return Err(Error::invalid("target", "is missing"));
     }
-    call.tasks.remotes.check(&body.target).map_err(|e| Error::invalid("target", e))?;
+    call.tasks.remotes.check_url(&body.target).map_err(|e| Error::invalid("target", e))?;
     if body.secret.is_empty() {
         return Err(Error::invalid("secret", "is missing: request one from the other server"));
     }
@@ -115,15 +120,15 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
         project: body.project,
         policy: call.server_policy()?,
     };
-    let new = New {
+    let new = OperationSpec {
         description: "Sending image",
         resources: vec![("images", pull::url(&image.fingerprint))],
         project: Some(call.project()?),
         may_cancel: true,
-        ..New::default()
+        ..OperationSpec::default()
     };
-    call.start(new, |call, handle| async move {
-        let notify = |text: String| handle.progress("upload_progress", text);
+    call.continue_in_operation(new, |call, handle| async move {
+        let notify = |text: String| handle.set_progress("upload_progress", text);
         call.tasks.remotes.push(&image, &target, &notify).await?;
         call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
         Ok(Map::new())
@@ -131,21 +136,25 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
 }
 
 /// Returns what authorises an upload: the caller's trust, or a secret with the options announced for the image, whose
-/// fingerprint is `named`.
+/// fingerprint is `claimed_fingerprint`.
 ///
 /// # Errors
 /// The caller is not trusted and has no valid secret.
-pub fn bearer(call: &Call, secret: Option<&str>, named: &str) -> Result<Bearer, Error> {
-    if call.who.trusted() {
-        return Ok(Bearer::Trusted);
+pub fn authorize_upload(
+    call: &Call,
+    secret: Option<&str>,
+    claimed_fingerprint: &str,
+) -> Result<UploadAuthorization, Error> {
+    if call.caller.is_trusted() {
+        return Ok(UploadAuthorization::Trusted);
     }
     let secret = secret.ok_or(Error::NotTrusted)?;
-    call.on_issuer(secret)?;
-    match call.secrets.look(secret) {
-        Some(Purpose::Upload(fingerprint, options)) if fingerprint.as_str() == named => {
+    call.forward_to_secret_issuer(secret)?;
+    match call.image_secrets.peek(secret) {
+        Some(SecretPurpose::Upload(fingerprint, options)) if fingerprint.as_str() == claimed_fingerprint => {
             // Redeemed now: two uploads for one announcement would only get in each other's way.
-            call.secrets.redeem(secret);
-            Ok(Bearer::Secret(secret.to_owned(), options))
+            call.image_secrets.redeem(secret);
+            Ok(UploadAuthorization::Secret(secret.to_owned(), options))
         }
         Some(_) | None => Err(Error::NotTrusted),
     }
@@ -153,7 +162,7 @@ pub fn bearer(call: &Call, secret: Option<&str>, named: &str) -> Result<Bearer, 
 
 /// Authorisation of an upload.
 #[derive(Debug)]
-pub enum Bearer {
+pub enum UploadAuthorization {
     Trusted,
     /// A secret, and the announced options.
     Secret(String, Box<pull::ImageOptions>),

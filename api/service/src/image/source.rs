@@ -12,13 +12,13 @@ use super::register::{apply_options, parse_options};
 use super::{here, publish, secret};
 use crate::call::Call;
 use crate::error::Error;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::pull::ImageOptions;
 use crate::{pull, spec};
 
 /// Maximum size of a certificate, in bytes.
-const MAX_CERTIFICATE: usize = 64 << 10;
+const MAX_CERTIFICATE_BYTES: usize = 64 << 10;
 
 /// Adds an image from the source that the body names.
 pub async fn post(call: Call, post: Post) -> Outcome {
@@ -30,19 +30,19 @@ pub async fn post(call: Call, post: Post) -> Outcome {
         "image" | "" => match source.mode.as_str() {
             // Automatic updates will need the server's address, so with `auto_update` the image is always downloaded,
             // which checks the address.
-            "pull" | "" => match here::find(&call, source) {
-                Some(image) if !post.auto_update => here::copy(call, &post, &source.secret, image),
+            "pull" | "" => match here::find_local_source(&call, source) {
+                Some(image) if !post.auto_update => here::copy_to_project(call, &post, &source.secret, image),
                 Some(_) | None => {
-                    let wanted = parse_server_source(&call, source)?;
-                    start(call, post, wanted)
+                    let remote_image = parse_server_source(&call, source)?;
+                    start_download(call, post, remote_image)
                 }
             },
-            "push" => secret::announce(&call, &post, source),
+            "push" => secret::announce_upload(&call, &post, source),
             other => Err(Error::invalid("source.mode", format!("{other:?} is not one of pull, push"))),
         },
         "url" => {
-            let wanted = parse_url_source(&call, source)?;
-            start(call, post, wanted)
+            let remote_image = parse_url_source(&call, source)?;
+            start_download(call, post, remote_image)
         }
         "instance" | "container" | "virtual-machine" | "snapshot" => publish::post(call, post).await,
         other => Err(Error::invalid("source.type", format!("{other:?} is unknown"))),
@@ -50,7 +50,7 @@ pub async fn post(call: Call, post: Post) -> Outcome {
 }
 
 /// Returns the image of another server to create an instance from; `None` if the source is not on another server.
-pub(crate) fn of_instance(call: &Call, source: &Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
+pub(crate) fn parse_instance_source(call: &Call, source: &Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
     if source.kind != "image" || source.server.is_empty() {
         return Ok(None);
     }
@@ -69,19 +69,21 @@ pub(crate) fn of_instance(call: &Call, source: &Source, kind: &str) -> Result<Op
 }
 
 /// Returns the options of an image that is downloaded for an instance, or for a caller that may only cache.
-pub(crate) fn cache_options(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
-    let keep = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
+pub(crate) fn cache_options(call: &Call, remote_image: &RemoteImage) -> Result<ImageOptions, Error> {
+    let updates_cached = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {
         cached: true,
         // An image named by its fingerprint never changes.
-        auto_update: keep && wanted.name == wanted.source.alias && Fingerprint::new(wanted.name.as_str()).is_err(),
-        source: Some(wanted.source.clone()),
-        ..call.image_options()?
+        auto_update: updates_cached
+            && remote_image.name == remote_image.source.alias
+            && Fingerprint::new(remote_image.name.as_str()).is_err(),
+        source: Some(remote_image.source.clone()),
+        ..call.default_image_options()?
     })
 }
 
 fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
-    let server = url(call, "source.server", &source.server)?;
+    let server = parse_url(call, "source.server", &source.server)?;
     let protocol = match source.protocol.as_str() {
         "simplestreams" => Protocol::Simplestreams,
         "lxd" | "" => Protocol::Lxd,
@@ -103,7 +105,7 @@ fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, 
     if !source.project.is_empty() {
         AliasName::new(source.project.as_str()).map_err(|e| Error::invalid("source.project", e))?;
     }
-    if source.certificate.len() > MAX_CERTIFICATE {
+    if source.certificate.len() > MAX_CERTIFICATE_BYTES {
         return Err(Error::invalid("source.certificate", "is too large for a certificate"));
     }
     let alias = if source.alias.is_empty() { name } else { &source.alias };
@@ -112,7 +114,7 @@ fn parse_server_source(call: &Call, source: &PostSource) -> Result<RemoteImage, 
         protocol,
         certificate: basalt_model::pem::without_private_keys(&source.certificate),
         alias: alias.clone(),
-        kind: kind(&source.image_type)?,
+        kind: parse_image_type(&source.image_type)?,
         project: source.project.clone(),
     };
     Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone(), policy: call.server_policy()? })
@@ -123,11 +125,11 @@ fn parse_url_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Err
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
     }
     let update = UpdateSource {
-        server: url(call, "source.url", &source.url)?,
+        server: parse_url(call, "source.url", &source.url)?,
         protocol: Protocol::Direct,
         certificate: String::new(),
         alias: String::new(),
-        kind: kind(&source.image_type)?,
+        kind: parse_image_type(&source.image_type)?,
         project: String::new(),
     };
     Ok(RemoteImage {
@@ -138,32 +140,36 @@ fn parse_url_source(call: &Call, source: &PostSource) -> Result<RemoteImage, Err
     })
 }
 
-fn url(call: &Call, field: &str, text: &str) -> Result<String, Error> {
+fn parse_url(call: &Call, field: &str, text: &str) -> Result<String, Error> {
     if text.is_empty() {
         return Err(Error::invalid(field, "is missing"));
     }
-    call.tasks.remotes.check(text).map_err(|e| Error::invalid(field, e))?;
+    call.tasks.remotes.check_url(text).map_err(|e| Error::invalid(field, e))?;
     Ok(text.trim_end_matches('/').to_owned())
 }
 
-fn kind(text: &str) -> Result<Option<Kind>, Error> {
+fn parse_image_type(text: &str) -> Result<Option<Kind>, Error> {
     match text {
         "" => Ok(None),
-        text => spec::kind(text).map(Some).map_err(|e| Error::invalid("source.image_type", e)),
+        text => spec::parse_kind(text).map(Some).map_err(|e| Error::invalid("source.image_type", e)),
     }
 }
 
-fn start(call: Call, post: Post, wanted: RemoteImage) -> Outcome {
-    let options = if call.only_caches_images()? && post.aliases.is_empty() && !post.public {
-        let cached = cache_options(&call, &wanted)?;
+fn start_download(call: Call, post: Post, remote_image: RemoteImage) -> Outcome {
+    let options = if call.may_only_cache_images()? && post.aliases.is_empty() && !post.public {
+        let cached = cache_options(&call, &remote_image)?;
         ImageOptions { auto_update: cached.auto_update && post.auto_update, ..cached }
     } else {
-        parse_options(&call, &post, Some(&wanted.source))?
+        parse_options(&call, &post, Some(&remote_image.source))?
     };
-    let new =
-        New { description: "Downloading image", project: Some(call.project()?), may_cancel: true, ..New::default() };
-    call.start(new, |call, handle| async move {
-        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
+    let new = OperationSpec {
+        description: "Downloading image",
+        project: Some(call.project()?),
+        may_cancel: true,
+        ..OperationSpec::default()
+    };
+    call.continue_in_operation(new, |call, handle| async move {
+        let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
         apply_options(&call, &fingerprint, &options).await
     })
 }

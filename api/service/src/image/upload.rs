@@ -3,34 +3,38 @@
 use basalt_model::ProjectName;
 use basalt_port::image::ImageUpload;
 
-use super::secret::Bearer;
+use super::secret::UploadAuthorization;
 use crate::call::Call;
-use crate::operation::New;
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::pull::ImageOptions;
 
 /// Checks the received files and adds the image to the cluster.
-pub fn keep(
+pub fn register_upload(
     call: &Call,
     upload: Box<dyn ImageUpload>,
     options: ImageOptions,
     project: ProjectName,
-    bearer: Bearer,
+    authorization: UploadAuthorization,
 ) -> Outcome {
-    let secret = match bearer {
+    let secret = match authorization {
         // With the secret, the sender may also wait for the end of the operation.
-        Bearer::Secret(secret, _) => Some(secret),
-        Bearer::Trusted => call.check_adds_images().map(|()| None)?,
+        UploadAuthorization::Secret(secret, _) => Some(secret),
+        UploadAuthorization::Trusted => call.check_may_add_images().map(|()| None)?,
     };
-    let new =
-        New { description: "Downloading image", project: Some(project), secret: secret.clone(), ..New::default() };
-    call.start(new, |call, handle| {
+    let new = OperationSpec {
+        description: "Downloading image",
+        project: Some(project),
+        wait_secret: secret.clone(),
+        ..OperationSpec::default()
+    };
+    call.continue_in_operation(new, |call, handle| {
         if let Some(secret) = secret {
-            handle.private("secret", secret.into());
+            handle.set_private_metadata("secret", secret.into());
         }
         async move {
-            handle.progress("create_image_from_file_progress", "Checking the image");
-            super::register::add_stored(&call, upload.finish().await?, &options).await
+            handle.set_progress("create_image_from_file_progress", "Checking the image");
+            super::register::register_stored_image(&call, upload.finish().await?, &options).await
         }
     })
 }

@@ -7,29 +7,33 @@ use basalt_model::instance::Spec;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ProfileName, ProjectName, StateView};
 
-/// Gives `spec` the root disk of `present`: the instance has since moved to another pool, or `spec` does not have the
+/// Gives `spec` the root disk of `current`: the instance has since moved to another pool, or `spec` does not have the
 /// profile that provided the disk.
-pub(crate) fn keep_root(view: &StateView, project: &ProjectName, present: &Spec, spec: &mut Spec) {
+pub(crate) fn keep_root_disk(view: &StateView, project: &ProjectName, current: &Spec, spec: &mut Spec) {
     if let Some((old, _)) = view.root_device(project, spec) {
         spec.devices.remove(&old);
     }
-    if let Some((name, properties)) = view.root_device(project, present) {
+    if let Some((name, properties)) = view.root_device(project, current) {
         spec.devices.insert(name, properties);
     }
 }
 
 /// Returns the devices of a snapshot that refer to a deleted object, each with a description of that object.
-pub(crate) fn lost_devices(view: &StateView, project: &ProjectName, spec: &Spec) -> BTreeMap<String, String> {
-    let lost = |properties| {
+pub(crate) fn devices_with_deleted_targets(
+    view: &StateView,
+    project: &ProjectName,
+    spec: &Spec,
+) -> BTreeMap<String, String> {
+    let describe_missing = |properties| {
         let device = device::parse(properties).ok()?;
-        let missing = device.references().into_iter().find(|reference| !exists(view, project, *reference));
+        let missing = device.references().into_iter().find(|reference| !reference_exists(view, project, *reference));
         missing.map(|missing| missing.to_string())
     };
-    spec.devices.iter().filter_map(|(name, properties)| Some((name.clone(), lost(properties)?))).collect()
+    spec.devices.iter().filter_map(|(name, properties)| Some((name.clone(), describe_missing(properties)?))).collect()
 }
 
 /// Returns the profiles of a snapshot that were deleted since.
-pub(crate) fn lost_profiles(view: &StateView, project: &ProjectName, spec: &Spec) -> Vec<ProfileName> {
+pub(crate) fn deleted_profiles(view: &StateView, project: &ProjectName, spec: &Spec) -> Vec<ProfileName> {
     spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
 }
 
@@ -40,11 +44,11 @@ pub(crate) fn describe_omissions(profiles: &[ProfileName], devices: &BTreeMap<St
     profiles.chain(devices).collect()
 }
 
-fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> bool {
+fn reference_exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> bool {
     match reference {
         Reference::Pool(pool) => view.pools.contains_key(pool),
         Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(CustomVolume::is_ready),
-        Reference::Network(network) => view.network_of(project, network).is_some(),
+        Reference::Network(network) => view.find_network(project, network).is_some(),
         Reference::Acl(acl) => view.acls.contains_key(&view.resolve_network_name(project, acl)),
         // Only the member that hosts the instance can check these references.
         Reference::Bridge(_)

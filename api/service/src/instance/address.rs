@@ -16,23 +16,25 @@ const FIXED_ADDRESS_KEYS: [&str; 5] = [
     nic::IPV6_ROUTES.name(),
 ];
 /// Value that disables an address. Any number of interfaces may have it.
-const NONE: &str = "none";
+const NO_ADDRESS: &str = "none";
 
 /// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own address in
-/// `present` keeps it, unless it is an IP address and the interface moves to another network. Returns a warning for
+/// `current` keeps it, unless it is an IP address and the interface moves to another network. Returns a warning for
 /// each removed address.
-pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices) -> Vec<String> {
+pub(crate) fn remove_source_addresses(given: &mut Devices, source: &Devices, current: &Devices) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, properties) in given {
-        let Some(theirs) = source.get(name) else { continue };
-        let own = present.get(name);
-        let stays = own.is_some_and(|own| parent(own) == parent(properties));
+        let Some(source_properties) = source.get(name) else { continue };
+        let own = current.get(name);
+        let has_same_parent = own.is_some_and(|own| nic_parent(own) == nic_parent(properties));
         for key in FIXED_ADDRESS_KEYS {
-            let own = if stays || key == nic::HWADDR.name() { own.and_then(|own| own.get(key)) } else { None };
-            let is_theirs = |sent: &&String| *sent != NONE && theirs.get(key) == Some(*sent) && own != Some(*sent);
-            let Some(sent) = properties.get(key).filter(is_theirs) else { continue };
-            let what = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
-            warnings.push(format!("devices.{name}.{key} {what}: {sent} belongs to another instance or subnet"));
+            let own =
+                if has_same_parent || key == nic::HWADDR.name() { own.and_then(|own| own.get(key)) } else { None };
+            let is_source_address =
+                |sent: &&String| *sent != NO_ADDRESS && source_properties.get(key) == Some(*sent) && own != Some(*sent);
+            let Some(sent) = properties.get(key).filter(is_source_address) else { continue };
+            let effect = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
+            warnings.push(format!("devices.{name}.{key} {effect}: {sent} belongs to another instance or subnet"));
             match own {
                 Some(own) => properties.insert(key.to_owned(), own.clone()),
                 None => properties.remove(key),
@@ -42,16 +44,17 @@ pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices
     warnings
 }
 
-/// Like [`leave_out`], for a copy that is refreshed: it also keeps the addresses that its source does not fix.
-pub(crate) fn keep_own(given: &mut Devices, source: &Devices, present: &Devices) {
-    leave_out(given, source, present);
+/// Like [`remove_source_addresses`], for a copy that is refreshed: it also keeps the addresses that its source does not fix.
+pub(crate) fn keep_own_addresses(given: &mut Devices, source: &Devices, current: &Devices) {
+    remove_source_addresses(given, source, current);
     for (name, properties) in given {
-        let Some(own) = present.get(name).filter(|own| parent(own).is_some() && parent(own) == parent(properties))
+        let Some(own) =
+            current.get(name).filter(|own| nic_parent(own).is_some() && nic_parent(own) == nic_parent(properties))
         else {
             continue;
         };
         for (key, value) in
-            own.iter().filter(|(key, value)| FIXED_ADDRESS_KEYS.contains(&key.as_str()) && *value != NONE)
+            own.iter().filter(|(key, value)| FIXED_ADDRESS_KEYS.contains(&key.as_str()) && *value != NO_ADDRESS)
         {
             properties.entry(key.clone()).or_insert_with(|| value.clone());
         }
@@ -59,25 +62,26 @@ pub(crate) fn keep_own(given: &mut Devices, source: &Devices, present: &Devices)
 }
 
 /// Returns the fixed addresses of `devices` that a new instance of `project` cannot have, by device.
-pub(crate) fn taken(state: &ClusterState, project: &ProjectName, devices: &Devices) -> Devices {
-    let of = |properties: &Map| -> Map {
-        let is_free =
-            |key: &str| state.can_fix_address(project, properties, key) && state.can_route(project, properties, key);
+pub(crate) fn unavailable_addresses(state: &ClusterState, project: &ProjectName, devices: &Devices) -> Devices {
+    let unavailable_in = |properties: &Map| -> Map {
+        let is_free = |key: &str| {
+            state.can_keep_fixed_address(project, properties, key) && state.can_keep_routes(project, properties, key)
+        };
         let is_taken = |key: &str| FIXED_ADDRESS_KEYS.contains(&key) && !is_free(key);
         properties.iter().filter(|(key, _)| is_taken(key)).map(|(key, value)| (key.clone(), value.clone())).collect()
     };
-    devices.iter().map(|(name, properties)| (name.clone(), of(properties))).collect()
+    devices.iter().map(|(name, properties)| (name.clone(), unavailable_in(properties))).collect()
 }
 
-/// Describes the addresses that are [`taken`].
-pub(crate) fn describe_taken(taken: &Devices) -> Vec<String> {
+/// Describes the addresses that are [`unavailable_addresses`].
+pub(crate) fn describe_unavailable(taken: &Devices) -> Vec<String> {
     let all = taken.iter().flat_map(|(name, addresses)| addresses.iter().map(move |address| (name, address)));
     all.map(|(name, (key, address))| format!("devices.{name}.{key}: {address} is not available on its network"))
         .collect()
 }
 
 /// Returns what an interface is attached to.
-fn parent(properties: &Map) -> Option<Parent> {
+fn nic_parent(properties: &Map) -> Option<Parent> {
     device::parse(properties).ok()?.nic().map(|nic| nic.parent.clone())
 }
 
@@ -107,11 +111,11 @@ mod tests {
             (nic("lab", three, "10.9.0.7"), nic("lab", two, "10.9.0.6"), nic("lab", three, "10.9.0.7"), 0),
         ] {
             let mut devices = given;
-            let reported = leave_out(&mut devices, &source, &present);
+            let reported = remove_source_addresses(&mut devices, &source, &present);
             assert_eq!((devices, reported.len()), (left, warnings), "{present:?}: {reported:?}");
         }
         let mut devices = source.clone();
-        assert!(leave_out(&mut devices, &Devices::new(), &Devices::new()).is_empty());
+        assert!(remove_source_addresses(&mut devices, &Devices::new(), &Devices::new()).is_empty());
         assert_eq!(devices, source, "another device");
     }
 }

@@ -12,19 +12,19 @@ use crate::error::Error;
 use crate::{snapshot, spec};
 
 /// Returns the instance to copy, the snapshot if one is named, and the spec to copy.
-pub(crate) fn source(
+pub(crate) fn find_source(
     call: &Call,
     project: &ProjectName,
     body: &Post,
 ) -> Result<(Instance, Option<SnapshotId>, Spec), Error> {
-    let wanted = &body.source;
-    let project = match wanted.project.as_str() {
+    let requested = &body.source;
+    let project = match requested.project.as_str() {
         "" => project.clone(),
         text => call.project_named(text)?,
     };
-    let (name, point) = match wanted.source.split_once('/') {
+    let (name, point) = match requested.source.split_once('/') {
         Some((name, point)) => (name, Some(point)),
-        None => (wanted.source.as_str(), None),
+        None => (requested.source.as_str(), None),
     };
     if name.is_empty() {
         return Err(Error::invalid("source.source", "names no instance"));
@@ -45,44 +45,57 @@ pub(crate) fn source(
 }
 
 /// Returns the copy's spec: the source's, overridden by the request. Values generated for the source are generated
-/// again. `present` are the devices of a copy that is refreshed.
-pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &Devices) -> Result<Spec, Error> {
-    let (instance, point, from) = source(call, project, body)?;
-    if !body.kind.is_empty() && spec::kind(&body.kind)? != from.kind {
-        return Err(Error::invalid("type", format!("the source is a {}", from.kind.as_str())));
+/// again. `refreshed_devices` are the devices of a copy that is refreshed.
+pub(crate) fn build_spec(
+    call: &Call,
+    project: &ProjectName,
+    body: &Post,
+    refreshed_devices: &Devices,
+) -> Result<Spec, Error> {
+    let (instance, point, source_spec) = find_source(call, project, body)?;
+    if !body.kind.is_empty() && spec::parse_kind(&body.kind)? != source_spec.kind {
+        return Err(Error::invalid("type", format!("the source is a {}", source_spec.kind.as_str())));
     }
-    let mut config = from.config.clone();
+    let mut config = source_spec.config.clone();
     config.extend(body.config.clone());
-    let mut config = spec::config(&call.view, spec::Given::over(&from.config, config))?;
-    config.retain(|key, _| keeps_key(key, &body.config, &from.config));
-    config.extend(from.saved_memory_keys());
+    let mut config = spec::validate_config(&call.view, spec::ConfigInput::replacing(&source_spec.config, config))?;
+    config.retain(|key, _| keeps_key(key, &body.config, &source_spec.config));
+    config.extend(source_spec.saved_memory_keys());
     volatile::generate_identity(&mut config);
-    let mut devices = from.devices.clone();
+    let mut devices = source_spec.devices.clone();
     devices.extend(body.devices.clone());
-    let mut named = match &body.profiles {
+    let mut profile_names = match &body.profiles {
         Some(names) => names.clone(),
-        None => from.profiles.iter().map(ToString::to_string).collect(),
+        None => source_spec.profiles.iter().map(ToString::to_string).collect(),
     };
     // A snapshot may refer to objects that have since been deleted, and clients send those references back.
-    let lost = adapt::lost_devices(&call.view, &instance.project, &from);
+    let lost = adapt::devices_with_deleted_targets(&call.view, &instance.project, &source_spec);
     let mut unusable = devices.clone();
-    unusable.retain(|name, properties| lost.contains_key(name) && from.devices.get(name) == Some(properties));
-    let lost = adapt::lost_profiles(&call.view, &instance.project, &from);
+    unusable.retain(|name, properties| lost.contains_key(name) && source_spec.devices.get(name) == Some(properties));
+    let lost = adapt::deleted_profiles(&call.view, &instance.project, &source_spec);
     let exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
-    named.retain(|named| !lost.iter().any(|name| name.as_str() == named && !exists(name)));
-    let alone = point.is_some() || body.source.instance_only || body.source.container_only;
-    let snapshots = if alone { Vec::new() } else { snapshots(call, &instance) };
-    let mut devices = spec::devices(&call.view, devices, &from.devices)?;
-    address::keep_own(&mut devices, &address::taken(&call.view, project, &from.devices), present);
+    profile_names.retain(|profile_names| !lost.iter().any(|name| name.as_str() == profile_names && !exists(name)));
+    let without_snapshots = point.is_some() || body.source.instance_only || body.source.container_only;
+    let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
+    let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
+    address::keep_own_addresses(
+        &mut devices,
+        &address::unavailable_addresses(&call.view, project, &source_spec.devices),
+        refreshed_devices,
+    );
     let mut spec = Spec {
-        kind: from.kind,
-        architecture: from.architecture.clone(),
+        kind: source_spec.kind,
+        architecture: source_spec.architecture.clone(),
         origin: Origin::Copy(Box::new(CopyOf { source: instance.id, point, snapshots })),
-        description: if body.description.is_empty() { from.description.clone() } else { body.description.clone() },
+        description: if body.description.is_empty() {
+            source_spec.description.clone()
+        } else {
+            body.description.clone()
+        },
         ephemeral: body.ephemeral,
         config,
         devices,
-        profiles: spec::profiles(&call.view, project, &named)?,
+        profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
     };
     set_aside::devices(&call.view, project, &mut spec, unusable.keys());
     // Preserve the security settings that the source has from its profiles. Another project has different profiles, and
@@ -90,16 +103,26 @@ pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post, present: &De
     let has_same_profiles = body
         .profiles
         .as_ref()
-        .is_none_or(|names| names.iter().map(String::as_str).eq(from.profiles.iter().map(ProfileName::as_str)));
+        .is_none_or(|names| names.iter().map(String::as_str).eq(source_spec.profiles.iter().map(ProfileName::as_str)));
     if has_same_profiles {
-        let model = if lost.is_empty() { &from } else { &instance.spec };
-        protection::keep_filters(&call.view, project, &mut spec, &call.view.expanded_devices(&instance.project, model));
-        protection::keep_security(&call.view, project, &mut spec, &call.view.expanded_config(&instance.project, model));
+        let security_source = if lost.is_empty() { &source_spec } else { &instance.spec };
+        protection::keep_filters(
+            &call.view,
+            project,
+            &mut spec,
+            &call.view.expanded_devices(&instance.project, security_source),
+        );
+        protection::keep_security(
+            &call.view,
+            project,
+            &mut spec,
+            &call.view.expanded_config(&instance.project, security_source),
+        );
     }
     if call.view.root_disk(project, &spec).is_none() {
-        adapt::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
+        adapt::keep_root_disk(&call.view, &instance.project, &instance.spec, &mut spec);
     }
-    spec::complete(&call.view, project, spec, Some(&from))
+    spec::complete(&call.view, project, spec, Some(&source_spec))
 }
 
 /// Returns warnings about what a copy omits: profiles and devices that were deleted after the source snapshot was
@@ -108,42 +131,43 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
     if body.source.kind != "copy" {
         return Ok(Vec::new());
     }
-    let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
-    let profiles = adapt::lost_profiles(&call.view, &project, &from);
-    let left_out = adapt::describe_omissions(&profiles, &adapt::lost_devices(&call.view, &project, &from));
+    let (Instance { project, .. }, _, source_spec) = find_source(call, &call.project()?, body)?;
+    let profiles = adapt::deleted_profiles(&call.view, &project, &source_spec);
+    let left_out =
+        adapt::describe_omissions(&profiles, &adapt::devices_with_deleted_targets(&call.view, &project, &source_spec));
     let deleted = (!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; ")));
-    let mut taken = address::taken(&call.view, &call.project()?, &from.devices);
+    let mut taken = address::unavailable_addresses(&call.view, &call.project()?, &source_spec.devices);
     for (name, addresses) in &mut taken {
         addresses.retain(|key, address| body.devices.get(name).is_none_or(|asked| asked.get(key) == Some(&*address)));
     }
-    Ok(deleted.into_iter().chain(crate::backup::omission_warnings(address::describe_taken(&taken))).collect())
+    Ok(deleted.into_iter().chain(crate::backup::omission_warnings(address::describe_unavailable(&taken))).collect())
 }
 
 /// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
-pub(crate) fn lost_interface(view: &StateView, copy: &Instance) -> Option<String> {
-    let Origin::Copy(made_from) = &copy.spec.origin else { return None };
-    let source = view.instances.get(&made_from.source)?;
-    let from = match made_from.point {
+pub(crate) fn lost_interface_warning(view: &StateView, copy: &Instance) -> Option<String> {
+    let Origin::Copy(copy_origin) = &copy.spec.origin else { return None };
+    let source = view.instances.get(&copy_origin.source)?;
+    let source_spec = match copy_origin.point {
         Some(point) => &view.snapshots.get(&(source.id, point))?.spec,
         None => &source.spec,
     };
-    spec::lost_interface::warning(view, &source.project, from, &copy.project, &copy.spec)
+    spec::lost_interface::warning(view, &source.project, source_spec, &copy.project, &copy.spec)
 }
 
 /// Returns all snapshots to copy, each with its id in the copy. Ids grow with time, so the copy's snapshots keep the
 /// order of the source's.
-pub(crate) fn snapshots(call: &Call, source: &Instance) -> Vec<(SnapshotId, SnapshotId)> {
+pub(crate) fn assign_snapshot_ids(call: &Call, source: &Instance) -> Vec<(SnapshotId, SnapshotId)> {
     let ready = call.view.snapshots_of(source.id).filter(|s| s.is_ready());
     ready.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
 }
 
 /// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and addresses that the
 /// request sets. Clients send the source's configuration back, so an address of the source was not asked for.
-fn keeps_key(key: &str, asked: &Map, source: &Map) -> bool {
-    match instance::VOLATILE.rest(key) {
+fn keeps_key(key: &str, requested: &Map, source: &Map) -> bool {
+    match instance::VOLATILE.wildcard_part(key) {
         None => true,
         Some(_) if key == instance::VOLATILE_BASE_IMAGE.name() => true,
-        Some(_) => instance::is_editable(key) && asked.contains_key(key) && asked.get(key) != source.get(key),
+        Some(_) => instance::is_editable(key) && requested.contains_key(key) && requested.get(key) != source.get(key),
     }
 }
 

@@ -28,8 +28,8 @@ use super::shared_volumes::{copied_from, refreshed_from};
 use super::{copy, set_aside, shared_volumes};
 use crate::backup::{omission_warnings, wait_for_operation};
 use crate::call::Call;
-use crate::error::{Error, refuse};
-use crate::operation::Handle;
+use crate::error::{Error, fail_if_some};
+use crate::operation::OperationHandle;
 use crate::outcome::Effect;
 use crate::volume::{config, copy as volume_copy, record};
 use crate::{host_access, volume_resource, wait};
@@ -64,13 +64,13 @@ impl VolumeCopies {
             return Ok(None);
         }
         let view = &call.view;
-        let (source, point, spec) = copy::source(call, &instance.project, body)?;
+        let (source, point, spec) = copy::find_source(call, &instance.project, body)?;
         let original = Instance { spec, ..source.clone() };
         let mut warnings = Vec::new();
-        let their_paths = shared_volumes::host_paths(view, &original);
-        for (name, path) in shared_volumes::host_paths(view, instance) {
-            if their_paths.iter().any(|(_, theirs)| *theirs == path) {
-                set_aside::detach(view, &instance.project, &mut instance.spec, &name);
+        let source_paths = shared_volumes::writable_host_paths(view, &original);
+        for (name, path) in shared_volumes::writable_host_paths(view, instance) {
+            if source_paths.iter().any(|(_, source_path)| *source_path == path) {
+                set_aside::detach_or_mask(view, &instance.project, &mut instance.spec, &name);
                 warnings.push(shared_volumes::host_path_warning(&name, &path));
             }
         }
@@ -78,20 +78,20 @@ impl VolumeCopies {
             VolumeCopies { source, volumes: Vec::new(), preview: view.clone(), warnings: omission_warnings(warnings) };
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         for volume in view.volumes_of(&original) {
-            let mut users = devices.clone();
-            users.retain(|_, properties| device::is_volume(properties, &volume.pool, &volume.name));
-            if volume.content == Content::Iso || users.values().all(|user| disk::READONLY.of(user)) {
+            let mut volume_devices = devices.clone();
+            volume_devices.retain(|_, properties| device::is_volume(properties, &volume.pool, &volume.name));
+            if volume.content == Content::Iso || volume_devices.values().all(|user| disk::READONLY.of(user)) {
                 continue;
             }
-            let new = planned.add(call, instance, volume, point, &body.source)?;
-            for (name, mut properties) in users {
+            let new = planned.plan_volume_copy(call, instance, volume, point, &body.source)?;
+            for (name, mut properties) in volume_devices {
                 device::set_volume(&mut properties, &new.pool, &new.name);
                 // This overrides a device of a profile, which refers to the original.
                 instance.spec.devices.insert(name, properties);
             }
         }
         if let Some(first) = planned.volumes.first() {
-            call.on(first.record.owner)?;
+            call.forward_unless_local(first.record.owner)?;
             planned.apply_to_preview(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
         }
         Ok(Some(planned))
@@ -101,20 +101,20 @@ impl VolumeCopies {
         self.volumes.is_empty()
     }
 
-    fn add(
+    fn plan_volume_copy(
         &mut self,
         call: &Call,
         instance: &Instance,
         source: &CustomVolume,
         instance_point: Option<SnapshotId>,
-        wanted: &Source,
+        requested: &Source,
     ) -> Result<CustomVolume, Error> {
         let view = &call.view;
-        host_access::check_volume(&call.who, view, source)?;
-        refuse(wait::lost_owner(view, source.id))?;
-        let pool = self.pool(instance, source);
+        host_access::check_volume(&call.caller, view, source)?;
+        fail_if_some(wait::owner_offline_error(view, source.id))?;
+        let pool = self.choose_pool(instance, source);
         let keeps_name = view.volume_project(&instance.project) != source.project;
-        let name = new_volumes::free_name(
+        let name = new_volumes::choose_free_name(
             &self.preview,
             &pool,
             &instance.project,
@@ -122,17 +122,18 @@ impl VolumeCopies {
             source.name.as_str(),
             keeps_name,
         )?;
-        let mut config = config::copied(view, source, Default::default())?;
+        let mut config = config::for_copy(view, source, Default::default())?;
         config.insert(VOLATILE_RESTORES.to_string(), instance.id.to_string());
-        let blank = record::record(call, &pool, name.as_str(), source.content, volume::Origin::Empty, config)?;
-        let is_alone = instance_point.is_some() || wanted.instance_only || wanted.container_only;
-        let snapshots = if is_alone { Vec::new() } else { volume_copy::copied_snapshots(view, source, blank.id) };
-        let point = instance_point.and_then(|point| self.taken_with(view, point, source.id));
-        let (copy, snapshots) = volume_copy::plan(source.id, point, snapshots);
+        let blank = record::new_volume(call, &pool, name.as_str(), source.content, volume::Origin::Empty, config)?;
+        let without_snapshots = instance_point.is_some() || requested.instance_only || requested.container_only;
+        let snapshots =
+            if without_snapshots { Vec::new() } else { volume_copy::copied_snapshots(view, source, blank.id) };
+        let point = instance_point.and_then(|point| self.simultaneous_snapshot(view, point, source.id));
+        let (copy, snapshots) = volume_copy::plan_copy(source.id, point, snapshots);
         let record = CustomVolume {
             origin: volume::Origin::Copy(Box::new(copy)),
             description: source.description.clone(),
-            owner: self.owner(call, instance, source)?,
+            owner: self.choose_owner(call, instance, source)?,
             // A refresh of the instance uses the equal timestamp to distinguish these volumes from those that a user
             // has copied.
             created_at: instance.created_at,
@@ -149,7 +150,7 @@ impl VolumeCopies {
     }
 
     /// Returns the pool of the copy's root disk if the request has chosen another one, or else that of the volume.
-    fn pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
+    fn choose_pool(&self, instance: &Instance, volume: &CustomVolume) -> PoolName {
         let of_source = self.preview.root_pool(&self.source.project, &self.source.spec);
         match self.preview.root_pool(&instance.project, &instance.spec) {
             Some(pool) if of_source.as_ref() != Some(&pool) => pool,
@@ -158,15 +159,15 @@ impl VolumeCopies {
     }
 
     /// Returns the member that will own the new volumes, and therefore the instance.
-    fn owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
+    fn choose_owner(&self, call: &Call, instance: &Instance, volume: &CustomVolume) -> Result<NodeId, Error> {
         match self.volumes.first() {
             Some(first) => Ok(first.record.owner),
-            None => owner::choose_near(&call.view, &instance.project, &instance.target, volume.owner),
+            None => owner::choose_preferring(&call.view, &instance.project, &instance.target, volume.owner),
         }
     }
 
     /// Returns the snapshot of a volume that was taken together with a snapshot of the source.
-    fn taken_with(&self, view: &StateView, point: SnapshotId, volume: VolumeId) -> Option<SnapshotId> {
+    fn simultaneous_snapshot(&self, view: &StateView, point: SnapshotId, volume: VolumeId) -> Option<SnapshotId> {
         let time = view.snapshots.get(&(self.source.id, point))?.created_at;
         let mut snapshots = view.snapshots_of_volume(volume);
         snapshots.find(|snapshot| snapshot.is_ready() && snapshot.created_at == time).map(|snapshot| snapshot.id)
@@ -181,19 +182,24 @@ impl VolumeCopies {
     }
 
     /// Copies the volumes and then the instance. If either step fails, the new volumes are deleted.
-    pub(super) async fn run(mut self, call: &Call, mut instance: Instance, handle: &Handle) -> Result<(), Error> {
+    pub(super) async fn run(
+        mut self,
+        call: &Call,
+        mut instance: Instance,
+        handle: &OperationHandle,
+    ) -> Result<(), Error> {
         let mut temporary = Vec::new();
-        let mut begun = Vec::new();
+        let mut created_volumes = Vec::new();
         let copied = async {
             self.snapshot_sources(call, &mut instance, &mut temporary).await?;
             for NewVolume { source, record, snapshots } in &self.volumes {
                 let create = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
-                let made = async {
+                let creation = async {
                     call.propose(Command::Volume(create)).await?;
-                    begun.push(record.id);
-                    wait::volume::made(&call.tasks, record.id, handle).await
+                    created_volumes.push(record.id);
+                    wait::volume::created_or_abandon(&call.tasks, record.id, handle).await
                 };
-                made.await.map_err(|error| match call.view.volumes.get(source) {
+                creation.await.map_err(|error| match call.view.volumes.get(source) {
                     Some(source) => copy_error(source, &error),
                     None => error,
                 })?;
@@ -207,8 +213,8 @@ impl VolumeCopies {
         }
         match copied {
             // An instance that only failed to start is kept.
-            Err(error) if !call.latest().instances.get(&instance.id).is_some_and(Instance::has_root_volume) => {
-                Err(new_volumes::undo(call, &begun, error).await)
+            Err(error) if !call.latest_view().instances.get(&instance.id).is_some_and(Instance::has_root_volume) => {
+                Err(new_volumes::delete_after_failure(call, &created_volumes, error).await)
             }
             outcome => {
                 for NewVolume { record, .. } in &self.volumes {
@@ -228,8 +234,8 @@ impl VolumeCopies {
         temporary: &mut Vec<(VolumeId, SnapshotId)>,
     ) -> Result<(), Error> {
         let Origin::Copy(copy) = &mut instance.spec.origin else { return Ok(()) };
-        let is_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
-        if copy.point.is_some() || !is_written || call.view.saved_volumes(&self.source).is_empty() {
+        let may_be_written = call.view.group_of(&self.source).instances.iter().any(|user| user.may_run());
+        if copy.point.is_some() || !may_be_written || call.view.volumes_to_back_up(&self.source).is_empty() {
             return Ok(());
         }
         let id = SnapshotId(uuid::Uuid::now_v7());
@@ -240,12 +246,12 @@ impl VolumeCopies {
         // Bypasses the check in `Call::propose`: a project that blocks snapshots may still copy, as these are
         // temporary.
         call.tasks.propose(Command::Snapshot(create)).await?;
-        wait::snapshot::taken(&call.tasks, self.source.id.into(), id).await?;
+        wait::snapshot::taken_or_delete(&call.tasks, self.source.id.into(), id).await?;
         temporary.push((self.source.id.into(), id));
         copy.point = Some(id);
-        let view = call.latest();
+        let view = call.latest_view();
         for volume in call.view.volumes_of(&self.source) {
-            let Some(point) = self.taken_with(&view, id, volume.id) else { continue };
+            let Some(point) = self.simultaneous_snapshot(&view, id, volume.id) else { continue };
             temporary.push((volume.id, point));
             let new = self.volumes.iter_mut().find(|new| new.source == volume.id);
             if let Some(volume::Origin::Copy(copy)) = new.map(|new| &mut new.record.origin) {
@@ -257,7 +263,9 @@ impl VolumeCopies {
 }
 
 async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
-    let Some(delete) = call.latest().volume(volume).map(|volume| volume.delete_snapshot(snapshot)) else { return };
+    let Some(delete) = call.latest_view().volume(volume).map(|volume| volume.delete_snapshot_command(snapshot)) else {
+        return;
+    };
     let deleted = async {
         call.tasks.propose(delete).await?;
         wait::snapshot::gone(&call.tasks, volume, snapshot).await
@@ -280,18 +288,20 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
     if body.source.share_disks {
         return Ok(());
     }
-    let held = view.volumes_of(copy);
-    let is_automatic = |properties: &Map| {
-        held.iter().any(|own| copied_from(copy, own).is_some() && device::is_volume(properties, &own.pool, &own.name))
+    let own_volumes = view.volumes_of(copy);
+    let is_automatic_copy = |properties: &Map| {
+        own_volumes
+            .iter()
+            .any(|own| copied_from(copy, own).is_some() && device::is_volume(properties, &own.pool, &own.name))
     };
-    let mut present = view.expanded_devices(&copy.project, &copy.spec);
+    let mut own_devices = view.expanded_devices(&copy.project, &copy.spec);
     // Also include the devices of type `none`, which expansion removes.
-    present.extend(copy.spec.devices.clone());
+    own_devices.extend(copy.spec.devices.clone());
     let devices = view.expanded_devices(&source.project, &source.spec);
     for original in view.volumes_of(source) {
         let is_current =
             |own: &&CustomVolume| own.id == original.id || refreshed_from(view, copy, own) == Some(original.id);
-        if original.content == Content::Iso || held.iter().any(is_current) {
+        if original.content == Content::Iso || own_volumes.iter().any(is_current) {
             continue;
         }
         for (name, properties) in &devices {
@@ -299,11 +309,11 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
                 continue;
             }
             let path = disk::PATH.text(properties);
-            let at_path = present.values().find(|own| path.is_some() && disk::PATH.text(own) == path);
-            let was_replaced = at_path.or(present.get(name)).is_some_and(|own| !is_automatic(own));
+            let at_path = own_devices.values().find(|own| path.is_some() && disk::PATH.text(own) == path);
+            let was_replaced = at_path.or(own_devices.get(name)).is_some_and(|own| !is_automatic_copy(own));
             // The copy of an earlier volume of the source is no replacement: it would silently stay outdated.
             let is_replacement =
-                |asked: &Map| !device::is_volume(asked, &original.pool, &original.name) && !is_automatic(asked);
+                |asked: &Map| !device::is_volume(asked, &original.pool, &original.name) && !is_automatic_copy(asked);
             let is_requested = body.devices.get(name).is_some_and(is_replacement);
             if !was_replaced && !is_requested {
                 return Err(Error::Refused(format!(
@@ -318,12 +328,17 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
 }
 
 /// Refreshes the volumes that `copy` got as copies of those of `source`, unless another instance uses them too.
-pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, wanted: &Source) -> Result<(), Error> {
-    let view = call.latest();
+pub(super) async fn refresh_copied_volumes(
+    call: &Call,
+    source: InstanceId,
+    copy: InstanceId,
+    requested: &Source,
+) -> Result<(), Error> {
+    let view = call.latest_view();
     let Some((source, copy)) = view.instances.get(&source).zip(view.instances.get(&copy)) else { return Ok(()) };
     // A refresh from a snapshot skips the volumes, because their current content does not match the snapshot's root
     // disk.
-    if wanted.source.contains('/') {
+    if requested.source.contains('/') {
         return Ok(());
     }
     let originals = view.volumes_of(source);
@@ -339,15 +354,15 @@ pub(super) async fn refresh(call: &Call, source: InstanceId, copy: InstanceId, w
                 project: source.project.to_string(),
                 location: member(original).unwrap_or_default(),
                 refresh: true,
-                refresh_exclude_older: wanted.refresh_exclude_older,
-                volume_only: wanted.instance_only || wanted.container_only,
+                refresh_exclude_older: requested.refresh_exclude_older,
+                volume_only: requested.instance_only || requested.container_only,
                 ..Default::default()
             },
             ..Default::default()
         };
-        let mut request = Call { view: call.latest(), ..call.clone() };
+        let mut request = Call { view: call.latest_view(), ..call.clone() };
         request.parameters.target = member(own);
-        let pool = call.pool(own.pool.as_str())?;
+        let pool = call.find_pool(own.pool.as_str())?;
         let refreshed = match Box::pin(volume_copy::post(request, &pool, body)).await.map(|done| done.effect) {
             Ok(Effect::Started(operation)) => {
                 let operation = wait_for_operation(call, *operation).await;

@@ -10,16 +10,16 @@ use basalt_types::instance::{Post, Source};
 use serde_json::Map;
 
 use super::copy_volumes::VolumeCopies;
-use super::image_source::{local, remote_copy, source};
+use super::image_source::{local_image_source, resolve_remote_image, resolve_source_image};
 use super::migrate::receive;
-use super::new_instance::{name, target};
+use super::new_instance::{allowed_target, choose_name};
 use super::{copy, refresh, restore, size, volatile};
 use crate::backup::omission_warnings;
 use crate::call::Call;
 use crate::error::Error;
 use crate::image::source::cache_options;
-use crate::instance_resource::operation;
-use crate::operation::New;
+use crate::instance_resource::creation_operation_spec;
+use crate::operation::OperationSpec;
 use crate::outcome::{self, Outcome};
 use crate::{pull, spec, wait};
 
@@ -29,15 +29,15 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     }
     if body.source.kind == "copy"
         && body.source.refresh
-        && let Some(target) = refresh::target(&call, &body)?
+        && let Some(target) = refresh::find_target(&call, &body)?
     {
         return refresh::refresh(call, target, body).await;
     }
-    if let Some(wanted) = remote_copy(&call, &mut body.source, &body.kind)? {
-        return from_remote(call, body, wanted);
+    if let Some(remote_image) = resolve_remote_image(&call, &mut body.source, &body.kind)? {
+        return create_from_remote_image(call, body, remote_image);
     }
     let mut left_out = copy::omission_warnings(&call, &body)?;
-    let mut instance = instance(&call, body.clone())?;
+    let mut instance = new_instance_record(&call, body.clone())?;
     let failover = spec::unfulfilled::drop_unusable_failover(&call.view, &instance.project, &mut instance.spec);
     left_out.extend(omission_warnings(Vec::from_iter(failover)));
     check_project_requirements(&call, &instance)?;
@@ -45,7 +45,7 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     let starts_later = defer_start(&call, &mut instance);
     let view = volumes.as_ref().map_or(&call.view, |volumes| &volumes.preview);
     let mut warnings = spec::warnings(view, &instance.project, &instance.spec, None);
-    warnings.extend(left_out.into_iter().chain(copy::lost_interface(&call.view, &instance)));
+    warnings.extend(left_out.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
     warnings.extend(volumes.iter_mut().flat_map(|volumes| volumes.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
         && let Some(source) = call.view.instances.get(&copy.source)
@@ -59,32 +59,32 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
         Some(volumes) => Some((volumes, instance)),
         None => {
             // The record is created before the response, so that a refusal becomes the response.
-            call.propose(command(&call, instance)).await?;
+            call.propose(create_command(&call, instance)).await?;
             None
         }
     };
     let url = format!("/1.0/instances/{name}");
-    let new = operation(&name, &project);
-    let operation = call.start(new, |call, handle| async move {
+    let new = creation_operation_spec(&name, &project);
+    let operation = call.continue_in_operation(new, |call, handle| async move {
         match with_volumes {
             Some((volumes, instance)) => Box::pin(volumes.run(&call, instance, &handle)).await?,
             None => wait::created(&call.tasks, id, &handle).await?,
         }
         call.publish_event("instance-created", url, Some(&project));
         if starts_later {
-            restore::start(&call, id).await?;
+            restore::start_and_wait(&call, id).await?;
         }
         Ok(Map::new())
     });
-    outcome::warned(operation, warnings)
+    outcome::with_warnings(operation, warnings)
 }
 
 /// Refuses an instance that lacks several settings that its project requires, and names them all. The state machine
 /// would name only the first.
 pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Result<(), Error> {
-    let lacks = basalt_model::quota::missing_settings(&call.view, instance);
-    let why = format!("lacks {}, which project {:?} requires", lacks.join(", "), instance.project.as_str());
-    if lacks.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
+    let missing = basalt_model::quota::missing_settings(&call.view, instance);
+    let why = format!("lacks {}, which project {:?} requires", missing.join(", "), instance.project.as_str());
+    if missing.len() > 1 { Err(Error::invalid("instance", why)) } else { Ok(()) }
 }
 
 /// Defers the start of a new instance to a separate request if every start takes a snapshot, because the cluster
@@ -101,9 +101,9 @@ fn defer_start(call: &Call, instance: &mut Instance) -> bool {
 
 /// Returns the command that creates an instance. If only one member is possible, the command also places the instance,
 /// which saves a commit.
-fn command(call: &Call, instance: Instance) -> Command {
+fn create_command(call: &Call, instance: Instance) -> Command {
     let instance = Box::new(instance);
-    Command::Instance(match basalt_scheduler::only_member(&call.view, &call.loads(), &instance) {
+    Command::Instance(match basalt_scheduler::only_eligible_member(&call.view, &call.member_loads(), &instance) {
         Some(node) => InstanceCommand::CreateOn { instance, node },
         None => InstanceCommand::Create(instance),
     })
@@ -111,9 +111,9 @@ fn command(call: &Call, instance: Instance) -> Command {
 
 /// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the
 /// response.
-fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
-    let without = Source { kind: "none".into(), ..Source::default() };
-    let probe = instance(&call, Post { source: without, ..body.clone() })?;
+fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImage) -> Outcome {
+    let no_source = Source { kind: "none".into(), ..Source::default() };
+    let probe = new_instance_record(&call, Post { source: no_source, ..body.clone() })?;
     check_project_requirements(&call, &probe)?;
     let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
     let name = probe.name;
@@ -122,44 +122,44 @@ fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Outcome {
         return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
     }
     body.name = name.to_string();
-    let new = New { may_cancel: true, ..operation(&name, &project) };
-    let options = cache_options(&call, &wanted)?;
-    let started = call.start(new, |call, handle| async move {
+    let new = OperationSpec { may_cancel: true, ..creation_operation_spec(&name, &project) };
+    let options = cache_options(&call, &remote_image)?;
+    let started = call.continue_in_operation(new, |call, handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
-        handle.commit();
-        call.view = call.latest();
-        body.source = local(&fingerprint);
-        let mut instance = instance(&call, body)?;
+        let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
+        handle.forbid_cancel();
+        call.view = call.latest_view();
+        body.source = local_image_source(&fingerprint);
+        let mut instance = new_instance_record(&call, body)?;
         let id = instance.id;
         let starts_later = defer_start(&call, &mut instance);
-        call.propose(command(&call, instance)).await?;
+        call.propose(create_command(&call, instance)).await?;
         wait::created(&call.tasks, id, &handle).await?;
         call.publish_event("instance-created", format!("/1.0/instances/{name}"), Some(&project));
         if starts_later {
-            restore::start(&call, id).await?;
+            restore::start_and_wait(&call, id).await?;
         }
         Ok(Map::new())
     });
-    outcome::warned(started, warnings)
+    outcome::with_warnings(started, warnings)
 }
 
-pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
+pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instance, Error> {
     let project = call.project()?;
-    size::add(&mut body.config, &body.instance_type)?;
+    size::add_type_limits(&mut body.config, &body.instance_type)?;
     // Clients set `stateful` for a copy whose source has saved memory.
     if body.stateful && body.source.kind != "copy" {
         return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
     }
     let spec = match body.source.kind.as_str() {
-        "copy" => copy::spec(call, &project, &body, &Default::default())?,
+        "copy" => copy::build_spec(call, &project, &body, &Default::default())?,
         _ => {
-            let image = source(call, &body.source)?;
-            wanted_spec(call, &project, &body, image.as_ref())?
+            let image = resolve_source_image(call, &body.source)?;
+            spec_from_request(call, &project, &body, image.as_ref())?
         }
     };
     let original = if matches!(spec.origin, Origin::Copy(_)) {
-        let (source, _, copied) = copy::source(call, &project, &body)?;
+        let (source, _, copied) = copy::find_source(call, &project, &body)?;
         // Clients send the configuration of the source back, so only a different value is a request.
         if !keys::instance::REPLICATION_FAILOVER.of(&copied.config)
             && keys::instance::REPLICATION_FAILOVER.of(&body.config)
@@ -170,16 +170,16 @@ pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
     } else {
         None
     };
-    spec::check_effect(&call.view, &project, &spec, original.as_ref())?;
+    spec::check_ineffective_settings(&call.view, &project, &spec, original.as_ref())?;
     let now = clock::now();
     Ok(Instance {
         // A version 7 UUID starts with the time, so instances are listed in the order of their creation.
         id: InstanceId(uuid::Uuid::now_v7()),
-        name: name(call, &project, &body.name)?,
+        name: choose_name(call, &project, &body.name)?,
         created_at: now,
         last_used_at: if body.start { now } else { Timestamp::NEVER },
         generation: Generation(1),
-        target: target(call, &project)?,
+        target: allowed_target(call, &project)?,
         run: Run { intent: if body.start { Intent::Running } else { Intent::Stopped }, ..Run::stopped() },
         placement: Placement::Unplaced { refused: None },
         report: None,
@@ -189,30 +189,30 @@ pub(super) fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
     })
 }
 
-fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&Image>) -> Result<Spec, Error> {
+fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Option<&Image>) -> Result<Spec, Error> {
     let kind = match (body.kind.as_str(), image) {
         ("", Some(image)) => image.kind,
         ("", None) => Kind::Container,
-        (text, _) => spec::kind(text)?,
+        (text, _) => spec::parse_kind(text)?,
     };
     if let Some(image) = image.filter(|i| i.kind != kind) {
         return Err(Error::invalid("type", format!("the image is for a {}", image.kind.as_str())));
     }
     let architecture = match (body.architecture.as_str(), image) {
         ("", Some(image)) => image.architecture.clone(),
-        ("", None) => call.ports.membership.host().kernel_architecture,
-        (text, _) => spec::architecture(text)?,
+        ("", None) => call.ports.membership.host_facts().kernel_architecture,
+        (text, _) => spec::parse_architecture(text)?,
     };
-    let default = match image.and_then(|image| image.profiles.as_ref()) {
+    let default_profiles = match image.and_then(|image| image.profiles.as_ref()) {
         None => vec!["default".to_owned()],
         Some(profiles) => profiles.iter().map(ToString::to_string).collect(),
     };
-    let mut config = spec::config(&call.view, body.config.clone())?;
+    let mut config = spec::validate_config(&call.view, body.config.clone())?;
     volatile::check_patch(&Default::default(), &config)?;
     config.retain(|key, _| keys::instance::is_editable(key));
     if let Some(image) = image {
         for (key, value) in &image.properties {
-            config.entry(keys::instance::IMAGE.with(key)).or_insert_with(|| value.clone());
+            config.entry(keys::instance::IMAGE.key_for(key)).or_insert_with(|| value.clone());
         }
         config.insert(keys::instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string());
     }
@@ -224,8 +224,8 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         description: body.description.clone(),
         ephemeral: body.ephemeral,
         config,
-        devices: spec::edited_devices(&call.view, body.devices.clone(), &Default::default())?,
-        profiles: spec::profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default))?,
+        devices: spec::validate_edited_devices(&call.view, body.devices.clone(), &Default::default())?,
+        profiles: spec::resolve_profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default_profiles))?,
     };
     spec::unfulfilled::check(&call.view, project, &spec, None)?;
     spec::complete(&call.view, project, spec, None)

@@ -17,7 +17,7 @@ use crate::{render, wait};
 
 /// Refuses to delete an instance that is protected by its own configuration or by a profile.
 pub(crate) fn check_deletable(call: &Call, instance: &Instance) -> Result<(), Error> {
-    if call.view.protected(instance) {
+    if call.view.is_delete_protected(instance) {
         Err(Error::Refused(format!("instance {} is protected from deletion", instance.name)))
     } else {
         Ok(())
@@ -26,7 +26,7 @@ pub(crate) fn check_deletable(call: &Call, instance: &Instance) -> Result<(), Er
 
 /// Refuses to replace the content of a protected instance, because that destroys the data just as a deletion does.
 pub(crate) fn check_replaceable(call: &Call, instance: &Instance) -> Result<(), Error> {
-    if call.view.protected(instance) {
+    if call.view.is_delete_protected(instance) {
         Err(Error::Refused(format!(
             "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
              first",
@@ -38,36 +38,36 @@ pub(crate) fn check_replaceable(call: &Call, instance: &Instance) -> Result<(), 
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     check_deletable(&call, &instance)?;
-    let lost = wait::lost_owner(&call.view, instance.id);
+    let offline_error = wait::owner_offline_error(&call.view, instance.id);
     let delete = Command::Instance(InstanceCommand::SetRun {
         id: instance.id,
         intent: Intent::Deleted,
         restart: false,
-        stop: StopMode { force: lost.is_some(), timeout_secs: None },
+        stop: StopMode { force: offline_error.is_some(), timeout_secs: None },
         at: clock::now(),
     });
-    match &lost {
-        None => stopped::check(&call, &instance, &delete, running::DELETE)?,
+    match &offline_error {
+        None => stopped::require_stopped(&call, &instance, &delete, running::DELETE)?,
         Some(_) if call.view.is_owner_fenced(&instance) || call.parameters.force => {}
-        Some(lost) => {
-            let why = format!("{lost}: with force, it is deleted when the member is back online");
+        Some(offline_error) => {
+            let why = format!("{offline_error}: with force, it is deleted when the member is back online");
             return Err(Error::Unavailable(why));
         }
     }
     incomplete_copies::check_deletion(&call, instance.id.into()).await?;
     call.propose(delete).await?;
-    match lost {
+    match offline_error {
         None => start_deletion(&call, instance),
         Some(_) => report_deferred_deletion(&call, &instance),
     }
 }
 
 fn start_deletion(call: &Call, instance: Instance) -> Outcome {
-    let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
+    let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
     let new = call.instance_operation("Deleting instance", &instance);
-    call.start(new, |call, _| async move {
+    call.continue_in_operation(new, |call, _| async move {
         wait::gone(&call.tasks, instance.id, request).await?;
         call.publish_instance_event("instance-deleted", &instance);
         Ok(Map::new())
@@ -76,9 +76,9 @@ fn start_deletion(call: &Call, instance: Instance) -> Outcome {
 
 /// Responds at once with a warning that the deletion is pending, because the member may be offline for a long time.
 fn report_deferred_deletion(call: &Call, instance: &Instance) -> Outcome {
-    let view = call.latest();
+    let view = call.latest_view();
     let name = &instance.name;
-    let member = render::member(&view, instance.placement.owner().map(|(owner, _)| owner));
+    let member = render::member_name(&view, instance.placement.owner().map(|(owner, _)| owner));
     let warning = if view.instances.contains_key(&instance.id) {
         format!("{name} is deleted when member {member} is back online, and keeps its name until then")
     } else {
@@ -86,5 +86,5 @@ fn report_deferred_deletion(call: &Call, instance: &Instance) -> Outcome {
         format!("the disk of {name} is deleted when member {member} is back online")
     };
     let result = Map::from_iter([("warning".to_owned(), json!(warning))]);
-    call.start(call.instance_operation("Deleting instance", instance), |_, _| async { Ok(result) })
+    call.continue_in_operation(call.instance_operation("Deleting instance", instance), |_, _| async { Ok(result) })
 }

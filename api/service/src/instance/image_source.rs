@@ -12,38 +12,38 @@ use crate::pull;
 
 /// Returns the image of another server that a source names. If the image is already here, returns `None` and changes
 /// the source to name the local image.
-pub(crate) fn remote_copy(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
-    let Some(wanted) = source::of_instance(call, source, kind)? else { return Ok(None) };
+pub(crate) fn resolve_remote_image(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
+    let Some(remote_image) = source::parse_instance_source(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;
-    let here = pull::find_auto_updated(&call.view, &project, &wanted).or_else(|| {
+    let local_fingerprint = pull::find_auto_updated(&call.view, &project, &remote_image).or_else(|| {
         let named = Fingerprint::new(source.fingerprint.as_str()).ok();
         named.filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
     });
-    match here {
-        None => Ok(Some(wanted)),
+    match local_fingerprint {
+        None => Ok(Some(remote_image)),
         Some(fingerprint) => {
-            *source = local(&fingerprint);
+            *source = local_image_source(&fingerprint);
             Ok(None)
         }
     }
 }
 
 /// Returns a source that names a local image by its fingerprint.
-pub(crate) fn local(fingerprint: &Fingerprint) -> Source {
+pub(crate) fn local_image_source(fingerprint: &Fingerprint) -> Source {
     Source { kind: "image".into(), fingerprint: fingerprint.to_string(), ..Source::default() }
 }
 
 /// Returns the image that the source names; `None` for an empty root file system.
-pub(crate) fn source(call: &Call, source: &Source) -> Result<Option<Image>, Error> {
+pub(crate) fn resolve_source_image(call: &Call, source: &Source) -> Result<Option<Image>, Error> {
     match source.kind.as_str() {
         "none" => Ok(None),
-        "image" => image(call, source).map(Some),
+        "image" => find_local_image(call, source).map(Some),
         "" => Err(Error::invalid("source.type", "is missing: image, copy or none")),
         other => Err(Error::invalid("source.type", format!("{other:?} is not one of image, copy, none"))),
     }
 }
 
-fn image(call: &Call, source: &Source) -> Result<Image, Error> {
+fn find_local_image(call: &Call, source: &Source) -> Result<Image, Error> {
     let view = &call.view;
     let project = call.image_project()?;
     let found: Option<ImageKey> = if !source.fingerprint.is_empty() {
@@ -52,8 +52,8 @@ fn image(call: &Call, source: &Source) -> Result<Image, Error> {
         let name = AliasName::new(source.alias.as_str()).map_err(|e| Error::invalid("source.alias", e))?;
         view.aliases.get(&AliasKey { project, name }).map(Alias::image)
     } else if !source.properties.is_empty() {
-        let fits = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
-        view.images_of(&project).filter(fits).max_by_key(|i| i.created_at).map(Image::id)
+        let has_properties = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
+        view.images_of(&project).filter(has_properties).max_by_key(|i| i.created_at).map(Image::id)
     } else {
         return Err(Error::invalid("source", "specify an image by alias, fingerprint or properties"));
     };

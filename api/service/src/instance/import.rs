@@ -27,15 +27,15 @@ use basalt_types::backup_file::Index;
 use basalt_types::instance as wire;
 
 use super::{set_aside, shared_volumes};
-use crate::backup::progress::Arrived;
+use crate::backup::progress::ReceivedBytes;
 use crate::backup::{omission_warnings, parse_time_or_never, wait_for_operation};
 use crate::call::Call;
 use crate::error::Error;
-use crate::migration::snapshot_name;
+use crate::migration::sanitize_snapshot_name;
 use crate::outcome::{self, Outcome};
 use crate::spec;
 use new_volumes::NewVolumes;
-use translate::{Foreign, Translated};
+use translate::{ForeignSpec, Translated};
 
 /// The options of an import request.
 #[derive(Debug, Clone)]
@@ -79,65 +79,78 @@ impl std::fmt::Debug for Upload {
 }
 
 /// Imports an instance with its volumes.
-pub async fn restore(call: Call, wanted: ImportOptions, upload: Upload, arrived: Option<Arrived>) -> Outcome {
+pub async fn restore(
+    call: Call,
+    options: ImportOptions,
+    upload: Upload,
+    received_bytes: Option<ReceivedBytes>,
+) -> Outcome {
     let Upload { instance: mut file, volumes: mut volume_files, without_volumes, changes } = upload;
-    if wanted.purpose == Purpose::Move {
+    if options.purpose == Purpose::Move {
         file.mark_as_move();
     }
     if volume_files.is_empty() && !without_volumes {
-        volume_files = file.enclosed();
+        volume_files = file.enclosed_files();
     }
     let mut index = file.index().clone();
-    if let Some(found) = &mut index.config.container {
-        apply_changes(found, changes);
+    if let Some(saved) = &mut index.config.container {
+        apply_changes(saved, changes);
     }
     // A tenant may have written the file, and must not choose the address to which a forward still points.
-    if !call.who.has_full_access() && call.view.projects.get(&wanted.project).is_some_and(restriction::restricted) {
+    if !call.caller.has_full_access()
+        && call.view.projects.get(&options.project).is_some_and(restriction::is_restricted)
+    {
         index.addresses.clear();
     }
     let left_out = volumes::match_files(&mut index, &volume_files)?;
-    let planned = NewVolumes::plan(&call, &wanted, index, volume_files, volumes::WITHOUT_VOLUMES)?;
-    let (instance, snapshots, mut warnings) = planned.records(&wanted)?;
+    let planned = NewVolumes::plan(&call, &options, index, volume_files, volumes::IMPORT_WITHOUT_VOLUMES_HINT)?;
+    let (instance, snapshots, mut warnings) = planned.instance_records(&options)?;
     warnings.extend(omission_warnings(left_out));
-    let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), arrived)).await?;
+    let begun = Box::pin(planned.start((instance, snapshots, file), call.clone(), received_bytes)).await?;
     // Sending the response closes the request body, so wait for the operation first.
-    outcome::warned(outcome::started(&wait_for_operation(&call, begun).await), warnings)
+    outcome::with_warnings(outcome::started(&wait_for_operation(&call, begun).await), warnings)
 }
 
-fn apply_changes(found: &mut wire::Instance, changes: wire::Put) {
-    found.config.extend(changes.config.unwrap_or_default());
-    found.devices.extend(changes.devices.unwrap_or_default());
+fn apply_changes(saved: &mut wire::Instance, changes: wire::Put) {
+    saved.config.extend(changes.config.unwrap_or_default());
+    saved.devices.extend(changes.devices.unwrap_or_default());
     if let Some(profiles) = changes.profiles {
-        found.profiles = profiles;
+        saved.profiles = profiles;
     }
 }
 
-fn is_renamed(wanted: &ImportOptions, index: &Index, found: &wire::Instance) -> bool {
-    wanted.purpose != Purpose::Move && !wanted.name.is_empty() && wanted.name != *old_name(index, found)
+fn is_renamed(options: &ImportOptions, index: &Index, saved: &wire::Instance) -> bool {
+    options.purpose != Purpose::Move && !options.name.is_empty() && options.name != *old_name(index, saved)
 }
 
 /// Whether the instance is restored in addition to its original, rather than as its replacement.
-pub(crate) fn coexists_with_original(view: &StateView, wanted: &ImportOptions, index: &Index) -> bool {
-    let found = index.config.container.as_ref();
-    found.is_some_and(|found| is_renamed(wanted, index, found) || translate::exists_in_cluster(view, &found.config))
+pub(crate) fn coexists_with_original(view: &StateView, options: &ImportOptions, index: &Index) -> bool {
+    let saved = index.config.container.as_ref();
+    saved.is_some_and(|saved| is_renamed(options, index, saved) || translate::exists_in_cluster(view, &saved.config))
 }
 
-/// Like [`record`], without the disks of other instances. The volumes in `own` are restored with it.
+/// Like [`build_records`], without the disks of other instances. The volumes in `restored_volumes` are restored with it.
 fn records_without_shared_disks(
     call: &Call,
-    wanted: &ImportOptions,
+    options: &ImportOptions,
     index: &Index,
-    own: &[VolumeId],
+    restored_volumes: &[VolumeId],
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     let view = &call.view;
-    let (mut instance, mut snapshots, mut left_out) = record(call, wanted, index)?;
-    root::inherit(view, index, &mut instance, &mut snapshots);
-    if coexists_with_original(view, wanted, index) && !wanted.share_disks {
-        let is_other = |found: &_| volumes::is_unrelated_volume(view, index, found);
-        left_out.extend(shared_volumes::detach_all(view, &mut instance, &mut snapshots, own, is_other));
+    let (mut instance, mut snapshots, mut left_out) = build_records(call, options, index)?;
+    root::restore_root_inheritance(view, index, &mut instance, &mut snapshots);
+    if coexists_with_original(view, options, index) && !options.share_disks {
+        let is_other = |saved: &_| volumes::is_unrelated_volume(view, index, saved);
+        left_out.extend(shared_volumes::detach_original_volumes(
+            view,
+            &mut instance,
+            &mut snapshots,
+            restored_volumes,
+            is_other,
+        ));
         left_out.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
     }
-    let mut warnings = adapt_to_cluster(view, wanted, &mut instance, &mut snapshots, left_out)?;
+    let mut warnings = adapt_to_cluster(view, options, &mut instance, &mut snapshots, left_out)?;
     warnings.extend(spec::warnings(view, &instance.project, &instance.spec, None));
     Ok((instance, snapshots, warnings))
 }
@@ -149,18 +162,18 @@ fn records_without_shared_disks(
 /// A move would lose something.
 pub(crate) fn adapt_to_cluster(
     view: &StateView,
-    wanted: &ImportOptions,
+    options: &ImportOptions,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
     mut left_out: Vec<String>,
 ) -> Result<Vec<String>, Error> {
-    if !wanted.share_disks {
-        if wanted.purpose == Purpose::Copy {
+    if !options.share_disks {
+        if options.purpose == Purpose::Copy {
             left_out.extend(shared_volumes::detach_host_paths(view, instance, snapshots));
         }
-        left_out.extend(shared_volumes::detach_shared(view, instance));
+        left_out.extend(shared_volumes::detach_shared_disks(view, instance));
     }
-    if matches!(wanted.purpose, Purpose::Copy | Purpose::Move) {
+    if matches!(options.purpose, Purpose::Copy | Purpose::Move) {
         left_out.extend(spec::unfulfilled::drop_unusable_failover(view, &instance.project, &mut instance.spec));
     }
     let record = instance.clone();
@@ -170,7 +183,7 @@ pub(crate) fn adapt_to_cluster(
     };
     left_out.extend(set_aside::refused_settings(view, &record.project, &mut instance.spec, import));
     let warnings = omission_warnings(left_out);
-    if wanted.purpose == Purpose::Move && !warnings.is_empty() {
+    if options.purpose == Purpose::Move && !warnings.is_empty() {
         return Err(Error::Refused(format!(
             "the move would lose settings of the instance or its snapshots, so nothing was changed ({}). Create what is \
              missing here or remove it there, or copy the instance and check the copy before you delete the original",
@@ -181,18 +194,18 @@ pub(crate) fn adapt_to_cluster(
 }
 
 /// Returns the name that the instance had when the backup was made.
-fn old_name<'a>(index: &'a Index, found: &'a wire::Instance) -> &'a String {
-    if found.name.is_empty() { &index.name } else { &found.name }
+fn old_name<'a>(index: &'a Index, saved: &'a wire::Instance) -> &'a String {
+    if saved.name.is_empty() { &index.name } else { &saved.name }
 }
 
 /// Returns the records of the instance and its snapshots, and what was left out.
-pub(crate) fn record(
+pub(crate) fn build_records(
     call: &Call,
-    wanted: &ImportOptions,
+    options: &ImportOptions,
     index: &Index,
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
-    index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
-    let Some(found) = &index.config.container else {
+    index.check_size_limits().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
+    let Some(saved) = &index.config.container else {
         let why = "Backup file is missing required information: it contains a storage volume, not an instance. Import it \
              with `basalt storage volume import POOL FILE`";
         return Err(Error::Refused(why.into()));
@@ -201,30 +214,35 @@ pub(crate) fn record(
         "virtual-machine" => Kind::VirtualMachine,
         _ => Kind::Container,
     };
-    let ImportOptions { project, target, name, pool, .. } = wanted.clone();
-    let pool = self::pool(&call.view, &project, &pool, index)?;
-    let old_name = old_name(index, found);
+    let ImportOptions { project, target, name, pool, .. } = options.clone();
+    let pool = choose_pool(&call.view, &project, &pool, index)?;
+    let old_name = old_name(index, saved);
     let name = if name.is_empty() { old_name } else { &name };
-    let place = translate::Place { view: &call.view, project: &project, pool: &pool, kind };
-    let Translated { mut spec, mut left_out } = place.translate(&Foreign::from(found));
-    left_out.extend(place.identify(&mut spec, &Foreign::from(found), is_renamed(wanted, index, found)));
-    spec.devices = spec::devices(&call.view, spec.devices, &Default::default())?;
+    let destination = translate::ImportDestination { view: &call.view, project: &project, pool: &pool, kind };
+    let Translated { mut spec, mut left_out } = destination.translate(&ForeignSpec::from(saved));
+    left_out.extend(destination.assign_identity(
+        &mut spec,
+        &ForeignSpec::from(saved),
+        is_renamed(options, index, saved),
+    ));
+    spec.devices = spec::validate_devices(&call.view, spec.devices, &Default::default())?;
     let spec = spec::complete(&call.view, &project, spec, None)?;
     let id = InstanceId(uuid::Uuid::now_v7());
     let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
         // The indexes of old releases do not describe the snapshots.
-        let known = index.config.snapshots.iter().find(|snapshot| snapshot.name == *old);
-        let translated = place.translate(&known.map_or_else(|| Foreign::from(found), Foreign::from));
+        let saved_snapshot = index.config.snapshots.iter().find(|snapshot| snapshot.name == *old);
+        let translated =
+            destination.translate(&saved_snapshot.map_or_else(|| ForeignSpec::from(saved), ForeignSpec::from));
         left_out.extend(translated.left_out);
-        let created_at = known.map_or(now, |snapshot| parse_time_or_never(&snapshot.created_at));
+        let created_at = saved_snapshot.map_or(now, |snapshot| parse_time_or_never(&snapshot.created_at));
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: id.into(),
-            name: snapshot_name(old)?,
+            name: sanitize_snapshot_name(old)?,
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
-            expires_at: known.map_or(Timestamp::NEVER, |snapshot| parse_time_or_never(&snapshot.expires_at)),
+            expires_at: saved_snapshot.map_or(Timestamp::NEVER, |snapshot| parse_time_or_never(&snapshot.expires_at)),
             spec: translated.spec,
             stage: Stage::Receiving,
             size: 0,
@@ -240,7 +258,7 @@ pub(crate) fn record(
         spec,
         target,
         run: Run::stopped(),
-        placement: Placement::On { node: call.me(), epoch: Epoch(1) },
+        placement: Placement::On { node: call.local_member_id(), epoch: Epoch(1) },
         report: None,
         pending: Default::default(),
     };
@@ -249,56 +267,71 @@ pub(crate) fn record(
 
 /// Returns the pool named in the request, or else the pool named in the file if it exists, or else that of the default
 /// profile. If the project may use neither default for this content, returns a pool that it may use.
-pub(crate) fn pool(view: &StateView, project: &ProjectName, wanted: &str, index: &Index) -> Result<PoolName, Error> {
-    let is_shown = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
-    let (is_disk, owner) = match (&index.config.container, &index.config.volume) {
+pub(crate) fn choose_pool(
+    view: &StateView,
+    project: &ProjectName,
+    requested: &str,
+    index: &Index,
+) -> Result<PoolName, Error> {
+    let is_visible = |pool: &&Pool| !view.projects.get(project).is_some_and(|p| quota::hides_pool(p, &pool.name));
+    let (is_disk, owning_project) = match (&index.config.container, &index.config.volume) {
         (None, Some(volume)) => (matches!(&*volume.content_type, "block" | "iso"), view.volume_project(project)),
         _ => (index.kind == "virtual-machine", project.clone()),
     };
-    let is_open = |pool: &&Pool| is_disk || view.projects.get(&owner).is_none_or(|p| quota::opens_pool(view, p, pool));
-    let known = |name: &str| view.pools.get(&PoolName::new(name).ok()?).filter(is_shown);
-    let usual = || {
+    let is_allowed =
+        |pool: &&Pool| is_disk || view.projects.get(&owning_project).is_none_or(|p| quota::allows_pool(view, p, pool));
+    let find_visible = |name: &str| view.pools.get(&PoolName::new(name).ok()?).filter(is_visible);
+    let default_profile_pool = || {
         let profile = view.profile_of(project, &ProfileName::default_profile())?;
         let root = profile.devices.values().find(|device| device::is_root(device))?;
         view.pools.get(&keys::disk::POOL.of(root)?)
     };
-    let found = match wanted {
-        "" => known(&index.pool).or_else(usual).and_then(|first| {
-            [first].into_iter().chain(usual()).chain(view.pools.values()).filter(is_shown).find(is_open)
+    let saved = match requested {
+        "" => find_visible(&index.pool).or_else(default_profile_pool).and_then(|first| {
+            [first]
+                .into_iter()
+                .chain(default_profile_pool())
+                .chain(view.pools.values())
+                .filter(is_visible)
+                .find(is_allowed)
         }),
-        named => known(named),
+        named => find_visible(named),
     };
-    found.map(|pool| pool.name.clone()).ok_or_else(|| {
-        Error::NotFound(if wanted.is_empty() { "Storage pool".into() } else { format!("Storage pool {wanted:?}") })
+    saved.map(|pool| pool.name.clone()).ok_or_else(|| {
+        Error::NotFound(if requested.is_empty() {
+            "Storage pool".into()
+        } else {
+            format!("Storage pool {requested:?}")
+        })
     })
 }
 
-impl<'a> From<&'a wire::Instance> for Foreign<'a> {
-    fn from(found: &'a wire::Instance) -> Self {
-        Foreign {
-            architecture: &found.architecture,
-            description: &found.description,
-            ephemeral: found.ephemeral,
-            config: &found.config,
-            expanded_config: &found.expanded_config,
-            devices: &found.devices,
-            expanded_devices: &found.expanded_devices,
-            profiles: &found.profiles,
+impl<'a> From<&'a wire::Instance> for ForeignSpec<'a> {
+    fn from(saved: &'a wire::Instance) -> Self {
+        ForeignSpec {
+            architecture: &saved.architecture,
+            description: &saved.description,
+            ephemeral: saved.ephemeral,
+            config: &saved.config,
+            expanded_config: &saved.expanded_config,
+            devices: &saved.devices,
+            expanded_devices: &saved.expanded_devices,
+            profiles: &saved.profiles,
         }
     }
 }
 
-impl<'a> From<&'a wire::Snapshot> for Foreign<'a> {
-    fn from(found: &'a wire::Snapshot) -> Self {
-        Foreign {
-            architecture: &found.architecture,
+impl<'a> From<&'a wire::Snapshot> for ForeignSpec<'a> {
+    fn from(saved: &'a wire::Snapshot) -> Self {
+        ForeignSpec {
+            architecture: &saved.architecture,
             description: "",
-            ephemeral: found.ephemeral,
-            config: &found.config,
-            expanded_config: &found.expanded_config,
-            devices: &found.devices,
-            expanded_devices: &found.expanded_devices,
-            profiles: &found.profiles,
+            ephemeral: saved.ephemeral,
+            config: &saved.config,
+            expanded_config: &saved.expanded_config,
+            devices: &saved.devices,
+            expanded_devices: &saved.expanded_devices,
+            profiles: &saved.profiles,
         }
     }
 }

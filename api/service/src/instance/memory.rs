@@ -9,7 +9,7 @@ use basalt_types::state::Action;
 use crate::error::Error;
 
 /// Checks that the memory of an instance can be saved.
-pub(crate) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Error> {
+pub(crate) fn check_can_save(state: &ClusterState, instance: &Instance) -> Result<(), Error> {
     let config = state.expanded_config(&instance.project, &instance.spec);
     let why = match instance.spec.kind {
         Kind::Container => "is for virtual machines: the memory of containers cannot be saved",
@@ -23,13 +23,17 @@ pub(crate) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Err
 ///
 /// # Errors
 /// The memory cannot be saved, or `stateful` does not apply to this action.
-pub(crate) fn wanted(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Memory, Error> {
+pub(crate) fn requested_memory_handling(
+    state: &ClusterState,
+    instance: &Instance,
+    body: &StatePut,
+) -> Result<Memory, Error> {
     match (body.action, body.stateful) {
         (Some(Action::Stop), true) if instance.spec.ephemeral => Err(Error::invalid(
             "stateful",
             "is not supported for ephemeral instances, which are deleted when they stop",
         )),
-        (Some(Action::Stop), true) => check(state, instance).map(|()| Memory::Save),
+        (Some(Action::Stop), true) => check_can_save(state, instance).map(|()| Memory::Save),
         // Clients set `stateful` if they have seen saved memory and want to resume from it.
         (Some(Action::Start), false) if instance.spec.saved_memory().is_some() => Ok(Memory::Forget),
         (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),

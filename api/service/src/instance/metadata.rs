@@ -8,30 +8,30 @@ use tokio::sync::OwnedMutexGuard;
 use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
-use crate::outcome::{self, Outcome, Shown};
+use crate::outcome::{self, ObjectResult, Outcome};
 
-pub async fn get(mut call: Call, name: String) -> Shown<ImageMetadata> {
-    let instance = call.local_instance(&name).await?;
-    let metadata = call.ports.parts.metadata(instance.id).await?;
+pub async fn get(mut call: Call, name: String) -> ObjectResult<ImageMetadata> {
+    let instance = call.find_instance_or_forward(&name).await?;
+    let metadata = call.ports.image_parts.metadata(instance.id).await?;
     call.publish_instance_event("instance-metadata-retrieved", &instance);
     let etag = etag::of(&metadata);
-    outcome::tagged(metadata, &etag)
+    outcome::with_etag(metadata, &etag)
 }
 
 pub async fn put(mut call: Call, name: String, given: ImageMetadata) -> Outcome {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let _lock = lock_metadata(&call, &instance).await?;
     update(&call, &instance, given).await
 }
 
 pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let _lock = lock_metadata(&call, &instance).await?;
-    let mut metadata = call.ports.parts.metadata(instance.id).await?;
+    let mut metadata = call.ports.image_parts.metadata(instance.id).await?;
     metadata.architecture = given.architecture.unwrap_or(metadata.architecture);
     metadata.creation_date = given.creation_date.unwrap_or(metadata.creation_date);
     metadata.expiry_date = given.expiry_date.unwrap_or(metadata.expiry_date);
-    metadata.properties = crate::spec::merged(&metadata.properties, given.properties);
+    metadata.properties = crate::spec::config_after_patch(&metadata.properties, given.properties);
     metadata.templates.extend(given.templates);
     update(&call, &instance, metadata).await
 }
@@ -39,21 +39,21 @@ pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
 /// Acquires the lock: changes to an instance's metadata are serialized, whichever member and URL path they came
 /// through.
 async fn lock_metadata(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
-    call.locks.take(format!("metadata of {}", instance.id)).await
+    call.locks.acquire(format!("metadata of {}", instance.id)).await
 }
 
-async fn update(call: &Call, instance: &Instance, wanted: ImageMetadata) -> Outcome {
-    if call.parameters.tag.is_some() {
-        let present = call.ports.parts.metadata(instance.id).await?;
-        call.check_tag(|| etag::of(&present))?;
+async fn update(call: &Call, instance: &Instance, new_metadata: ImageMetadata) -> Outcome {
+    if call.parameters.if_match.is_some() {
+        let current = call.ports.image_parts.metadata(instance.id).await?;
+        call.check_etag(|| etag::of(&current))?;
     }
-    check(&wanted)?;
-    call.ports.parts.set_metadata(instance.id, wanted).await?;
+    validate_metadata(&new_metadata)?;
+    call.ports.image_parts.set_metadata(instance.id, new_metadata).await?;
     call.publish_instance_event("instance-metadata-updated", instance);
     outcome::done()
 }
 
-fn check(metadata: &ImageMetadata) -> Result<(), Error> {
+fn validate_metadata(metadata: &ImageMetadata) -> Result<(), Error> {
     let texts = metadata.properties.values().chain(metadata.templates.values().flat_map(|t| t.properties.values()));
     if texts.chain([&metadata.architecture]).any(|text| text.contains('\0')) {
         return Err(Error::invalid("metadata", "strings must not contain a NUL byte"));
@@ -67,8 +67,8 @@ fn check(metadata: &ImageMetadata) -> Result<(), Error> {
             return Err(Error::invalid(field(), format!("{:?} is not the name of a template", template.template)));
         }
         // Some images have an empty string in `when`, which is ignored.
-        let known = ["", "create", "copy", "rename", "start"];
-        if let Some(other) = template.when.iter().find(|when| !known.contains(&when.as_str())) {
+        let valid_triggers = ["", "create", "copy", "rename", "start"];
+        if let Some(other) = template.when.iter().find(|when| !valid_triggers.contains(&when.as_str())) {
             return Err(Error::invalid(field(), format!("when: {other:?} is not create, copy, rename or start")));
         }
     }

@@ -18,9 +18,9 @@ use serde_json::{Map, Value, json};
 
 use super::{adapt, new_instance, stopped};
 use crate::call::Call;
-use crate::error::{Error, refuse};
+use crate::error::{Error, fail_if_some};
 use crate::instance_resource::instance_resources;
-use crate::operation::{Handle, New};
+use crate::operation::{OperationHandle, OperationSpec};
 use crate::outcome::{self, Outcome};
 use crate::{spec, wait};
 
@@ -30,34 +30,39 @@ pub(crate) fn is_move(call: &Call, body: &Rename) -> bool {
 }
 
 /// A move as this member would propose it.
-struct Proposal {
+struct MoveProposal {
     command: Command,
     /// The target, project, name and spec of the instance after the move.
     plan: MovePlan,
-    guest: Guest,
+    guest: GuestEffect,
 }
 
 /// What happens to the guest of an instance that is moved.
-enum Guest {
+enum GuestEffect {
     /// The guest keeps running until the cutover, or it is a VM that stays paused.
-    RunsOn,
+    KeepsRunning,
     /// The user has to stop the guest first, for this reason.
-    Stops(String),
+    MustStop(String),
     /// The guest is not running.
-    Down,
+    NotRunning,
 }
 
-impl Proposal {
-    /// Converts a request into its command. `known` is how long the guest takes to shut down and start.
+impl MoveProposal {
+    /// Converts a request into its command. `measured_downtime` is how long the guest takes to shut down and start.
     ///
     /// # Errors
     /// The instance cannot be changed as requested, or its owner is offline.
-    fn of(call: &Call, instance: &Instance, body: &Rename, known: Downtime) -> Result<Self, Error> {
-        refuse(wait::lost_owner(&call.view, instance.id))?;
-        let plan = plan(call, instance, body)?;
+    fn from_request(
+        call: &Call,
+        instance: &Instance,
+        body: &Rename,
+        measured_downtime: Downtime,
+    ) -> Result<Self, Error> {
+        fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
+        let plan = build_move_plan(call, instance, body)?;
         let to = match call.target() {
-            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owner(instance)),
-            None => owner(instance),
+            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owning_member(instance)),
+            None => owning_member(instance),
         };
         if plan.project != instance.project && to.is_some_and(|owner| !call.view.may_be_on(&plan.project, owner)) {
             let why = format!(
@@ -67,38 +72,41 @@ impl Proposal {
             );
             return Err(Error::invalid("target", why));
         }
-        let same = (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
+        let is_unchanged =
+            (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
         let is_settled = instance.runs() && instance.placement.moving().is_none();
-        if same && is_settled && to.is_some() && call.target().is_some() {
+        if is_unchanged && is_settled && to.is_some() && call.target().is_some() {
             return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
         }
-        let guest = guest(&call.view, instance, &plan, to);
+        let guest = guest_effect(&call.view, instance, &plan, to);
         let id = instance.id;
         let expect = Some(instance.generation);
         let planned = Box::new(plan.clone());
         let command = Command::Instance(match guest {
-            Guest::RunsOn => {
-                let budget_ms = downtime::final_transfer_budget(body.max_downtime_ms, known)?;
+            GuestEffect::KeepsRunning => {
+                let budget_ms = downtime::final_transfer_budget(body.max_downtime_ms, measured_downtime)?;
                 InstanceCommand::MoveRunning { id, to, plan: planned, expect, budget_ms, may_restart: false }
             }
-            Guest::Stops(_) | Guest::Down => InstanceCommand::Move { id, to, plan: planned, expect },
+            GuestEffect::MustStop(_) | GuestEffect::NotRunning => {
+                InstanceCommand::Move { id, to, plan: planned, expect }
+            }
         });
-        Ok(Proposal { command, plan, guest })
+        Ok(MoveProposal { command, plan, guest })
     }
 }
 
 /// Returns what happens to the guest. This depends on whether the instance runs, not on `live`, which some clients send
 /// for stopped instances and others never send. `to` is set only if the instance stays on its member.
-fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<NodeId>) -> Guest {
-    let stops = |why: &str| Guest::Stops(why.to_owned());
+fn guest_effect(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<NodeId>) -> GuestEffect {
+    let stops = |why: &str| GuestEffect::MustStop(why.to_owned());
     match view.bound_device(&plan.project, &plan.spec) {
-        _ if !instance.runs() => Guest::Down,
+        _ if !instance.runs() => GuestEffect::NotRunning,
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
-        Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
-        None if let Some(why) = view.paused_migration_blocker(instance) => Guest::Stops(why),
-        None if view.can_move_unstopped(instance) => {
-            view.volume_live_migration_blocker(instance, &plan.project, &plan.spec).map_or(Guest::RunsOn, Guest::Stops)
-        }
+        Some(device) => GuestEffect::MustStop(format!("device {device} is tied to this member")),
+        None if let Some(why) = view.paused_migration_blocker(instance) => GuestEffect::MustStop(why),
+        None if view.can_move_unstopped(instance) => view
+            .volume_live_migration_blocker(instance, &plan.project, &plan.spec)
+            .map_or(GuestEffect::KeepsRunning, GuestEffect::MustStop),
         None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
         None => stops("it is about to start or stop"),
     }
@@ -106,61 +114,67 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
 
 /// Starts a move, and waits for its end in an operation.
 pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Outcome {
-    let known = match body.max_downtime_ms {
-        Some(_) => call.ports.telemetry.live().await.remove(&instance.id).unwrap_or_default().downtime,
+    let measured_downtime = match body.max_downtime_ms {
+        Some(_) => call.ports.telemetry.live_states().await.remove(&instance.id).unwrap_or_default().downtime,
         None => Downtime::default(),
     };
-    let Proposal { mut command, plan, guest } = Proposal::of(&call, &instance, &body, known)?;
-    let live = matches!(guest, Guest::RunsOn);
-    if let Guest::Stops(why) = guest {
-        stopped::check(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
+    let MoveProposal { mut command, plan, guest } =
+        MoveProposal::from_request(&call, &instance, &body, measured_downtime)?;
+    let is_live = matches!(guest, GuestEffect::KeepsRunning);
+    if let GuestEffect::MustStop(why) = guest {
+        stopped::require_stopped(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
     }
     let planned = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
     let warning =
         spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
     let MovePlan { name, project, .. } = plan;
-    let alone = body.instance_only || body.container_only;
-    let new_epoch = begin(&call, &instance, command).await?;
+    let without_snapshots = body.instance_only || body.container_only;
+    let new_epoch = propose_move(&call, &instance, command).await?;
     if let (Some(Choice { node, why }), Some(epoch)) = (planned, new_epoch) {
         // This only records why the instance is there, and is refused if the move has already ended.
         let _ = call.propose(Command::Instance(InstanceCommand::Choose { id: instance.id, epoch, node, why })).await;
     }
     // The operation stays in the project of the request, where the client looks for it.
-    let new = New {
+    let new = OperationSpec {
         resources: instance_resources(&name),
-        may_cancel: live,
+        may_cancel: is_live,
         ..call.instance_operation("Migrating instance", &instance)
     };
-    let operation = call.start(new, |call, handle| async move {
+    let operation = call.continue_in_operation(new, |call, handle| async move {
         let mut result = Map::new();
         if let Some(new_epoch) = new_epoch
-            && let Some(down) = end(&call, instance.id, new_epoch, live, &handle).await?
+            && let Some(downtime_metadata) = wait_for_move(&call, instance.id, new_epoch, is_live, &handle).await?
         {
-            result.extend(down);
-            if let Some(rounds) = wait::rounds(&call.tasks, instance.id).await {
+            result.extend(downtime_metadata);
+            if let Some(rounds) = wait::count_copy_rounds(&call.tasks, instance.id).await {
                 result.insert("rounds".to_owned(), json!(rounds));
             }
         }
         let url = format!("/1.0/instances/{name}");
         call.publish_event("instance-migrated", url.clone(), Some(&project));
-        if alone {
+        if without_snapshots {
             delete_snapshots(&call, instance.id, &url, &project).await?;
         }
         Ok(result)
     });
-    outcome::warned(operation, warning)
+    outcome::with_warnings(operation, warning)
 }
 
 /// Moves a running instance to another member within an existing operation. Its configured target does not change.
-pub(crate) async fn move_running(call: &Call, instance: &Instance, to: NodeId, handle: &Handle) -> Result<(), Error> {
+pub(crate) async fn move_running(
+    call: &Call,
+    instance: &Instance,
+    to: NodeId,
+    handle: &OperationHandle,
+) -> Result<(), Error> {
     let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
     let url = format!("/1.0/instances/{name}");
     let plan = Box::new(MovePlan { target, project, name, spec });
     let to = Some(to);
     let expect = Some(generation);
-    let shift = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
-    if let Some(new_epoch) = begin(call, instance, Command::Instance(shift)).await? {
-        end(call, id, new_epoch, true, handle).await?;
+    let move_command = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
+    if let Some(new_epoch) = propose_move(call, instance, Command::Instance(move_command)).await? {
+        wait_for_move(call, id, new_epoch, true, handle).await?;
     }
     call.publish_event("instance-migrated", url, Some(&instance.project));
     Ok(())
@@ -168,25 +182,25 @@ pub(crate) async fn move_running(call: &Call, instance: &Instance, to: NodeId, h
 
 /// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
 /// the move is done.
-async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
+async fn propose_move(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
     wait::pool::await_recovery(&call.tasks, instance.id.into()).await;
     call.propose(command).await?;
     // A quick move may have ended by now.
-    let given = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
-    Ok(given.filter(|new_epoch| *new_epoch > instance.pending.highest_epoch))
+    let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
+    Ok(highest_epoch.filter(|new_epoch| *new_epoch > instance.pending.highest_epoch))
 }
 
-/// Waits for the end of a move. Returns metadata on the downtime, if the move was `live`.
-async fn end(
+/// Waits for the end of a move. Returns metadata on the downtime, if the move was `is_live`.
+async fn wait_for_move(
     call: &Call,
     id: InstanceId,
     new_epoch: Epoch,
-    live: bool,
-    handle: &Handle,
+    is_live: bool,
+    handle: &OperationHandle,
 ) -> Result<Option<Map<String, Value>>, Error> {
-    let cancelled = live.then(|| AbortGuard::new(call, id, new_epoch));
-    let moved = wait::moved(&call.tasks, id, new_epoch, live, handle).await;
-    cancelled.into_iter().for_each(AbortGuard::disarm);
+    let abort_guard = is_live.then(|| AbortGuard::new(call, id, new_epoch));
+    let moved = wait::moved(&call.tasks, id, new_epoch, is_live, handle).await;
+    abort_guard.into_iter().for_each(AbortGuard::disarm);
     moved
 }
 
@@ -198,7 +212,7 @@ struct AbortGuard {
 
 impl AbortGuard {
     fn new(call: &Call, id: InstanceId, target_epoch: Epoch) -> Self {
-        AbortGuard { call: call.clone(), abort: Some(abort(id, target_epoch)) }
+        AbortGuard { call: call.clone(), abort: Some(abort_command(id, target_epoch)) }
     }
 
     fn disarm(mut self) {
@@ -224,7 +238,7 @@ impl Drop for AbortGuard {
 }
 
 /// Returns the command with which a user ends a move.
-pub(crate) fn abort(id: InstanceId, target_epoch: Epoch) -> InstanceCommand {
+pub(crate) fn abort_command(id: InstanceId, target_epoch: Epoch) -> InstanceCommand {
     InstanceCommand::AbortMove { id, target_epoch, reason: "it was cancelled".into() }
 }
 
@@ -242,7 +256,7 @@ async fn delete_snapshots(call: &Call, id: InstanceId, url: &str, project: &Proj
     Ok(())
 }
 
-fn owner(instance: &Instance) -> Option<NodeId> {
+fn owning_member(instance: &Instance) -> Option<NodeId> {
     instance.placement.owner().map(|(node, _)| node)
 }
 
@@ -254,7 +268,7 @@ fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
 }
 
 /// Returns the target, project, name and spec that the instance gets.
-fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
+fn build_move_plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
     let project = match body.project.as_str() {
         "" => instance.project.clone(),
         text => call.project_named(text)?,
@@ -264,7 +278,7 @@ fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Err
         text => InstanceName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
     let target = match call.target() {
-        Some(_) => new_instance::target(call, &project)?,
+        Some(_) => new_instance::allowed_target(call, &project)?,
         None => instance.target.clone(),
     };
     let spec = planned_spec(call, instance, &project, body)?;
@@ -290,7 +304,7 @@ fn check_foreign_volumes(
             continue;
         }
         let mut namesakes = view.volumes_named(&disk.pool, project, &disk.volume);
-        if namesakes.any(|volume| view.instances_with(volume).next().is_some()) {
+        if namesakes.any(|volume| view.instances_using(volume).next().is_some()) {
             let volume = &disk.volume;
             let why = format!(
                 "project {project} has another storage volume {volume}, which an instance there uses: detach the \
@@ -303,42 +317,42 @@ fn check_foreign_volumes(
 }
 
 fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &Rename) -> Result<Spec, Error> {
-    let present = &instance.spec;
-    let mut given = present.config.clone();
+    let current = &instance.spec;
+    let mut given = current.config.clone();
     given.extend(body.config.clone().unwrap_or_default());
-    let mut devices = present.devices.clone();
+    let mut devices = current.devices.clone();
     devices.extend(body.devices.clone().unwrap_or_default());
-    let named: Vec<String> = match &body.profiles {
+    let profile_names: Vec<String> = match &body.profiles {
         Some(names) => names.clone(),
-        None => present.profiles.iter().map(ToString::to_string).collect(),
+        None => current.profiles.iter().map(ToString::to_string).collect(),
     };
     let mut spec = Spec {
-        config: spec::config(&call.view, spec::replaced_config(&present.config, given))?,
-        devices: spec::devices(&call.view, devices, &present.devices)?,
-        profiles: spec::profiles(&call.view, project, &named)?,
-        ..present.clone()
+        config: spec::validate_config(&call.view, spec::config_after_put(&current.config, given))?,
+        devices: spec::validate_devices(&call.view, devices, &current.devices)?,
+        profiles: spec::resolve_profiles(&call.view, project, &profile_names)?,
+        ..current.clone()
     };
     if call.view.root_disk(project, &spec).is_none() {
-        adapt::keep_root(&call.view, &instance.project, present, &mut spec);
+        adapt::keep_root_disk(&call.view, &instance.project, current, &mut spec);
     }
     if !body.pool.is_empty() {
         let pool = PoolName::new(body.pool.as_str()).map_err(|e| Error::invalid("pool", e))?;
         if !call.view.pools.contains_key(&pool) {
             return Err(Error::NotFound(format!("Storage pool {:?}", pool.as_str())));
         }
-        into_pool(&call.view, project, &mut spec, &pool)?;
+        set_root_pool(&call.view, project, &mut spec, &pool)?;
     } else if !body.devices.iter().flatten().any(|(_, properties)| device::is_root(properties)) {
         // Clients send the current profiles in every move. Only different profiles count as a request for their pool.
-        let chosen = spec.profiles != present.profiles;
-        stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
+        let has_new_profiles = spec.profiles != current.profiles;
+        stay_in_pool(&call.view, instance, project, &mut spec, has_new_profiles)?;
     }
-    spec::check_effect(&call.view, project, &spec, Some(instance))?;
+    spec::check_ineffective_settings(&call.view, project, &spec, Some(instance))?;
     spec::unfulfilled::check_failover(&call.view, project, &spec, Some(instance))?;
-    spec::complete(&call.view, project, spec, Some(present))
+    spec::complete(&call.view, project, spec, Some(current))
 }
 
 /// Keeps the pool of an instance whose root disk comes from a profile, whichever pool the profiles of `project` name,
-/// unless they were `chosen`.
+/// unless they were `has_new_profiles`.
 ///
 /// # Errors
 /// The instance cannot stay there.
@@ -347,12 +361,12 @@ fn stay_in_pool(
     instance: &Instance,
     project: &ProjectName,
     spec: &mut Spec,
-    chosen: bool,
+    has_new_profiles: bool,
 ) -> Result<(), Error> {
-    let Some(present) = view.root_pool(&instance.project, &instance.spec) else { return Ok(()) };
+    let Some(current_pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(()) };
     let devices = view.parsed_devices(project, spec);
-    let mut named = devices.iter().filter_map(|(_, device)| Some(&device.root()?.pool));
-    match (named.next(), named.next()) {
+    let mut profile_pool = devices.iter().filter_map(|(_, device)| Some(&device.root()?.pool));
+    match (profile_pool.next(), profile_pool.next()) {
         (Some(one), Some(other)) => {
             let why = format!(
                 "the instance would have two root disks, in the pools {one} and {other}: choose other profiles with \
@@ -360,22 +374,22 @@ fn stay_in_pool(
             );
             Err(Error::invalid("profiles", why))
         }
-        (Some(named), None) if *named != present && !chosen => {
-            if view.projects.get(project).is_some_and(|project| quota::hides_pool(project, &present)) {
+        (Some(profile_pool), None) if *profile_pool != current_pool && !has_new_profiles => {
+            if view.projects.get(project).is_some_and(|project| quota::hides_pool(project, &current_pool)) {
                 let why = format!(
-                    "the instance is in pool {present}, which project {project} may not use: move it to the pool of \
-                     its profiles with --storage {named}"
+                    "the instance is in pool {current_pool}, which project {project} may not use: move it to the pool of \
+                     its profiles with --storage {profile_pool}"
                 );
                 return Err(Error::invalid("pool", why));
             }
-            into_pool(view, project, spec, &present)
+            set_root_pool(view, project, spec, &current_pool)
         }
         (Some(_) | None, _) => Ok(()),
     }
 }
 
 /// Gives `spec` its own root disk in `pool`, otherwise identical to the current one.
-fn into_pool(view: &StateView, project: &ProjectName, spec: &mut Spec, pool: &PoolName) -> Result<(), Error> {
+fn set_root_pool(view: &StateView, project: &ProjectName, spec: &mut Spec, pool: &PoolName) -> Result<(), Error> {
     let root = view.root_device(project, spec);
     let (name, mut properties) = root.ok_or_else(|| Error::invalid("pool", "the instance has no root disk"))?;
     properties.insert("pool".into(), pool.to_string());

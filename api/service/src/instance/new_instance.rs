@@ -10,32 +10,32 @@ use crate::call::Call;
 use crate::error::Error;
 
 /// Returns the name in the request, or a free one.
-pub(crate) fn name(call: &Call, project: &ProjectName, given: &str) -> Result<InstanceName, Error> {
-    let taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
+pub(crate) fn choose_name(call: &Call, project: &ProjectName, given: &str) -> Result<InstanceName, Error> {
+    let is_taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
     match given.is_empty() {
-        true => InstanceName::new(petname::generate(taken)),
+        true => InstanceName::new(petname::generate(is_taken)),
         false => InstanceName::new(given),
     }
     .map_err(|e| Error::invalid("name", e))
 }
 
 /// Returns the target in `?target=member` or `?target=@group`, if the project allows it.
-pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
-    let wanted = named_target(call)?;
+pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
+    let requested = parse_target(call)?;
     // Callers with full access may place instances anywhere.
-    if call.who.has_full_access() {
-        return Ok(wanted);
+    if call.caller.has_full_access() {
+        return Ok(requested);
     }
-    let Some(project) = call.view.projects.get(project) else { return Ok(wanted) };
-    let open = match &wanted {
+    let Some(project) = call.view.projects.get(project) else { return Ok(requested) };
+    let is_allowed = match &requested {
         Target::Any => true,
         Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
-        Target::Group(group) => restriction::groups(project).is_none_or(|groups| groups.contains(group)),
+        Target::Group(group) => restriction::allowed_groups(project).is_none_or(|groups| groups.contains(group)),
     };
-    if open {
-        Ok(wanted)
+    if is_allowed {
+        Ok(requested)
     } else {
-        let key = match wanted {
+        let key = match requested {
             Target::Group(_) => keys::project::RESTRICTED_CLUSTER_GROUPS.name(),
             Target::Any | Target::Member(_) => keys::project::RESTRICTED_CLUSTER_TARGET.name(),
         };
@@ -44,7 +44,7 @@ pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
     }
 }
 
-fn named_target(call: &Call) -> Result<Target, Error> {
+fn parse_target(call: &Call) -> Result<Target, Error> {
     match call.target().map(|t| (t, t.strip_prefix('@'))) {
         None => Ok(Target::Any),
         Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),

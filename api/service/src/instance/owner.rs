@@ -12,37 +12,37 @@ impl Call {
     /// # Errors
     /// The instance does not exist, has no owner, or is [`Error::Elsewhere`]; or a change would be lost because the root file
     /// system is being replaced.
-    pub async fn local_instance(&mut self, name: &str) -> Result<Instance, Error> {
-        if !self.instance(name).is_ok_and(|instance| instance.placement.owner().is_some()) {
-            self.confirm().await?;
+    pub async fn find_instance_or_forward(&mut self, name: &str) -> Result<Instance, Error> {
+        if !self.find_instance(name).is_ok_and(|instance| instance.placement.owner().is_some()) {
+            self.refresh_with_quorum().await?;
         }
-        let instance = self.instance(name)?;
-        let replaces = match instance.pending.refresh {
+        let instance = self.find_instance(name)?;
+        let replacement = match instance.pending.refresh {
             Some(_) => Some("refreshed"),
             None => instance.is_being_rebuilt().then_some("rebuilt"),
         };
-        if self.parameters.writes
-            && let Some(replaces) = replaces
+        if self.parameters.can_write
+            && let Some(replacement) = replacement
         {
-            return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait for that to finish")));
+            return Err(Error::Conflict(format!("Instance {name:?} is being {replacement}: wait for that to finish")));
         }
         let (owner, _) =
             instance.placement.owner().ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
-        self.on(owner).map(|()| instance)
+        self.forward_unless_local(owner).map(|()| instance)
     }
 }
 
 /// Refuses a request that needs a running guest if the guest is not running. Asks the quorum before refusing: another
 /// member may have reported the start a moment before this member learns of it.
-pub async fn must_run(call: &mut Call, name: &str, instance: &Instance) -> Result<(), Error> {
-    if runs(instance).is_ok() {
+pub async fn require_running(call: &mut Call, name: &str, instance: &Instance) -> Result<(), Error> {
+    if check_running(instance).is_ok() {
         return Ok(());
     }
-    call.confirm().await?;
-    runs(&call.instance(name)?)
+    call.refresh_with_quorum().await?;
+    check_running(&call.find_instance(name)?)
 }
 
-fn runs(instance: &Instance) -> Result<(), Error> {
+fn check_running(instance: &Instance) -> Result<(), Error> {
     match instance.phase() {
         Some(Phase::Running) => Ok(()),
         Some(Phase::Frozen) => Err(Error::Refused("Instance is frozen".into())),

@@ -21,12 +21,12 @@ const ANIMALS: &[&str] = &[
     "wolf", "wren", "yak", "zebra",
 ];
 
-/// Returns a name that `taken` does not report as in use.
-pub(crate) fn generate(taken: impl Fn(&str) -> bool) -> String {
+/// Returns a name that `is_taken` does not report as in use.
+pub(crate) fn generate(is_taken: impl Fn(&str) -> bool) -> String {
     let mut random = rand::rng();
     let mut pick = |words: &[&'static str]| words.choose(&mut random).copied().unwrap_or("guest");
     let mut name = format!("{}-{}", pick(ADJECTIVES), pick(ANIMALS));
-    while taken(&name) {
+    while is_taken(&name) {
         // Longer each time, so that the loop ends even if every short name is in use.
         name = format!("{}-{name}", pick(ADJECTIVES));
         if name.len() > 60 {

@@ -4,19 +4,19 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Cause, Instance, Origin, Placed};
 use basalt_model::{ClusterState, Command, Epoch};
-use basalt_scheduler::{Choice, first_choice};
+use basalt_scheduler::{Choice, initial_choice};
 use basalt_types::instance::{Post, Source};
 use basalt_types::placement::{Placement, Plan};
 
 use super::create;
-use super::image_source::remote_copy;
+use super::image_source::resolve_remote_image;
 use crate::call::Call;
 use crate::error::Error;
 use crate::load;
-use crate::outcome::{self, Shown};
+use crate::outcome::{self, ObjectResult};
 
 /// Returns `None` for an instance without an owner, and for one that was placed below feature level 10.
-pub fn explained(call: &Call, instance: &Instance) -> Option<Placement> {
+pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     let Some(Placed { cause, from, why }) = instance.pending.placed.as_deref() else {
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
         let cause = "import".into();
@@ -38,29 +38,31 @@ pub fn explained(call: &Call, instance: &Instance) -> Option<Placement> {
             ("failover", format!("Taken over when {from} was lost"), Some(rule))
         }
     };
-    let rule = if load::is_shown_to(&call.who) { rule } else { None };
+    let rule = if load::is_visible_to(&call.caller) { rule } else { None };
     let reason = rule.map(|rule| if why.is_empty() { rule } else { why.as_str() });
     Some(Placement { cause: cause.into(), message, reason: reason.unwrap_or_default().into() })
 }
 
 /// Previews a creation on a copy of the state.
-pub fn plan(call: &Call, mut body: Post) -> Shown<Plan> {
-    call.on_leader()?;
+pub fn plan(call: &Call, mut body: Post) -> ObjectResult<Plan> {
+    call.forward_to_leader()?;
     if body.source.kind == "migration" || body.source.refresh {
         return Err(Error::invalid("source", "only a new instance from an image, a copy or none can be planned"));
     }
-    if remote_copy(call, &mut body.source, &body.kind)?.is_some() {
+    if resolve_remote_image(call, &mut body.source, &body.kind)?.is_some() {
         body.source = Source { kind: "none".into(), ..Source::default() };
     }
-    let instance = create::instance(call, body)?;
+    let instance = create::new_instance_record(call, body)?;
     create::check_project_requirements(call, &instance)?;
     let mut state = ClusterState::clone(&call.view);
     state.apply(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
-    outcome::shown(match load::shown_choice(&call.who, first_choice(&state, &call.loads(), &instance)) {
-        Ok(Choice { node, why }) => {
-            let member = state.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default();
-            Plan { member, reason: why, obstacles: Vec::new() }
-        }
-        Err(refusal) => Plan { obstacles: vec![refusal], ..Plan::default() },
-    })
+    outcome::without_etag(
+        match load::redact_choice(&call.caller, initial_choice(&state, &call.member_loads(), &instance)) {
+            Ok(Choice { node, why }) => {
+                let member = state.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default();
+                Plan { member, reason: why, obstacles: Vec::new() }
+            }
+            Err(refusal) => Plan { obstacles: vec![refusal], ..Plan::default() },
+        },
+    )
 }

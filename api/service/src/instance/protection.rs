@@ -9,7 +9,7 @@ use basalt_types::{Devices, Map};
 use super::set_aside;
 
 /// Keys of interfaces that filter when they are true.
-const FILTERS: [&str; 4] = [
+const FILTER_KEYS: [&str; 4] = [
     nic::SECURITY_IPV4_FILTERING.name(),
     nic::SECURITY_IPV6_FILTERING.name(),
     nic::SECURITY_MAC_FILTERING.name(),
@@ -31,8 +31,8 @@ pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut S
                     spec.devices.insert(name, filtered);
                 }
             }
-            Some(_) => set_aside::detach(view, project, spec, &name),
-            None if was_filtered && !is_filtered(&properties) => set_aside::detach(view, project, spec, &name),
+            Some(_) => set_aside::detach_or_mask(view, project, spec, &name),
+            None if was_filtered && !is_filtered(&properties) => set_aside::detach_or_mask(view, project, spec, &name),
             None => {}
         }
     }
@@ -49,18 +49,18 @@ fn is_true(properties: &Map, key: &str) -> bool {
 
 fn is_filtered(properties: &Map) -> bool {
     let has_acls = nic::SECURITY_ACLS.text(properties).is_some();
-    is_interface(properties) && (has_acls || FILTERS.iter().any(|key| is_true(properties, key)))
+    is_interface(properties) && (has_acls || FILTER_KEYS.iter().any(|key| is_true(properties, key)))
 }
 
 fn with_filters_of(saved: &Map, mut properties: Map) -> Map {
     // Another ACL may allow more, so only the same ACLs and default actions are known to be as strict.
-    let is_of_acls = |key: &str| key.starts_with(nic::SECURITY_ACLS.name());
-    if saved.keys().any(|key| is_of_acls(key)) {
-        properties.retain(|key, _| !is_of_acls(key));
-        let of_acls = saved.iter().filter(|(key, _)| is_of_acls(key));
-        properties.extend(of_acls.map(|(key, value)| (key.clone(), value.clone())));
+    let is_acl_key = |key: &str| key.starts_with(nic::SECURITY_ACLS.name());
+    if saved.keys().any(|key| is_acl_key(key)) {
+        properties.retain(|key, _| !is_acl_key(key));
+        let acl_settings = saved.iter().filter(|(key, _)| is_acl_key(key));
+        properties.extend(acl_settings.map(|(key, value)| (key.clone(), value.clone())));
     }
-    for key in FILTERS {
+    for key in FILTER_KEYS {
         if is_true(saved, key) && !is_true(&properties, key) {
             properties.insert(key.to_owned(), true.to_string());
         }
@@ -90,22 +90,22 @@ pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut 
         (&instance::SECURITY_SYSCALLS_DENY_COMPAT, true),
         (&instance::SECURITY_SYSCALLS_DENY_DEFAULT, true),
     ];
-    let now = view.expanded_config(project, spec);
-    let mut lost = Map::new();
+    let current = view.expanded_config(project, spec);
+    let mut weakened = Map::new();
     for (key, strict) in strict_values {
-        if key.of(saved) == strict && key.of(&now) != strict {
-            lost.insert(key.name().to_owned(), strict.to_string());
+        if key.of(saved) == strict && key.of(&current) != strict {
+            weakened.insert(key.name().to_owned(), strict.to_string());
         }
     }
     for key in [instance::SECURITY_SYSCALLS_ALLOW.name(), instance::SECURITY_SYSCALLS_DENY.name()] {
-        if let Some(value) = saved.get(key).filter(|value| now.get(key) != Some(*value)) {
-            lost.insert(key.to_owned(), value.clone());
+        if let Some(value) = saved.get(key).filter(|value| current.get(key) != Some(*value)) {
+            weakened.insert(key.to_owned(), value.clone());
         }
     }
-    for (key, value) in lost {
+    for (key, value) in weakened {
         let one = Map::from([(key.clone(), value.clone())]);
         // Profiles have keys for both types of instance.
-        if keys::check_kind(&one, spec.kind).is_ok() && crate::spec::config(view, one).is_ok() {
+        if keys::check_kind(&one, spec.kind).is_ok() && crate::spec::validate_config(view, one).is_ok() {
             spec.config.entry(key).or_insert(value);
         }
     }

@@ -11,55 +11,55 @@ use serde_json::Map;
 
 use super::{delete, image_source, stopped, volatile};
 use crate::call::Call;
-use crate::error::{Error, refuse};
+use crate::error::{Error, fail_if_some};
 use crate::image::source::cache_options;
-use crate::operation::{Handle, New};
-use crate::outcome::{Metadata, Outcome};
+use crate::operation::{OperationHandle, OperationSpec};
+use crate::outcome::{OperationResult, Outcome};
 use crate::{pull, wait};
 
 /// Replaces the root file system with an empty one or with that of an image.
 pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     delete::check_replaceable(&call, &instance)?;
     check_owner_online(&call, &instance)?;
     let mut source = body.source;
     if !matches!(source.kind.as_str(), "image" | "none") {
         return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
     }
-    let remote_copy = image_source::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
-    let Some(wanted) = remote_copy else {
+    let remote_copy = image_source::resolve_remote_image(&call, &mut source, instance.spec.kind.as_str())?;
+    let Some(remote_image) = remote_copy else {
         let spec = rebuilt_spec(&call, &instance, &source)?;
-        let epoch = begin(&call, &instance, spec).await?;
-        return finish(&call, instance, epoch);
+        let epoch = propose_rebuild(&call, &instance, spec).await?;
+        return start_wait_operation(&call, instance, epoch);
     };
     // Everything except the image is checked before the response.
     if call.view.snapshots_of(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
-    let options = cache_options(&call, &wanted)?;
+    let options = cache_options(&call, &remote_image)?;
     let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
-    stopped::check(&call, &instance, &request(&instance, empty), running::REBUILD)?;
-    let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
-    call.start(new, |call, handle| async move {
+    stopped::require_stopped(&call, &instance, &rebuild_command(&instance, empty), running::REBUILD)?;
+    let new = OperationSpec { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
+    call.continue_in_operation(new, |call, handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.tasks, &wanted, &options, &handle).await?;
-        handle.commit();
-        call.view = call.latest();
-        let instance = call.instance(&name)?;
+        let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
+        handle.forbid_cancel();
+        call.view = call.latest_view();
+        let instance = call.find_instance(&name)?;
         delete::check_replaceable(&call, &instance)?;
-        let spec = rebuilt_spec(&call, &instance, &image_source::local(&fingerprint))?;
-        let epoch = begin(&call, &instance, spec).await?;
+        let spec = rebuilt_spec(&call, &instance, &image_source::local_image_source(&fingerprint))?;
+        let epoch = propose_rebuild(&call, &instance, spec).await?;
         wait_for_rebuild(&call, &instance, epoch, &handle).await
     })
 }
 
 /// Checks that the instance's owner is online.
 pub(crate) fn check_owner_online(call: &Call, instance: &Instance) -> Result<(), Error> {
-    refuse(wait::lost_owner(&call.view, instance.id))
+    fail_if_some(wait::owner_offline_error(&call.view, instance.id))
 }
 
 fn rebuilt_spec(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {
-    let image = image_source::source(call, source)?;
+    let image = image_source::resolve_source_image(call, source)?;
     let mut spec = instance.spec.clone();
     if let Some(image) = image.as_ref().filter(|image| image.kind != spec.kind) {
         return Err(Error::invalid("source", format!("the image is for a {}", image.kind.as_str())));
@@ -75,13 +75,13 @@ fn rebuilt_spec(call: &Call, instance: &Instance, source: &Source) -> Result<Spe
 
 /// Returns the config keys that describe an image.
 fn image_keys(image: &Image) -> impl Iterator<Item = (String, String)> {
-    let own = image.properties.iter().map(|(key, value)| (instance::IMAGE.with(key), value.clone()));
+    let own = image.properties.iter().map(|(key, value)| (instance::IMAGE.key_for(key), value.clone()));
     own.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
 }
 
 /// Returns the command that rebuilds the instance as `spec` says.
-fn request(instance: &Instance, mut spec: Spec) -> Command {
-    volatile::new_generation_uuid(&mut spec.config);
+fn rebuild_command(instance: &Instance, mut spec: Spec) -> Command {
+    volatile::renew_generation_uuid(&mut spec.config);
     let id = instance.id;
     let expect = Some(instance.generation);
     let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too: false, at: clock::now(), expect };
@@ -89,22 +89,25 @@ fn request(instance: &Instance, mut spec: Spec) -> Command {
 }
 
 /// Requests a rebuild and returns its epoch.
-async fn begin(call: &Call, instance: &Instance, spec: Spec) -> Result<Epoch, Error> {
-    let command = request(instance, spec);
-    stopped::check(call, instance, &command, running::REBUILD)?;
+async fn propose_rebuild(call: &Call, instance: &Instance, spec: Spec) -> Result<Epoch, Error> {
+    let command = rebuild_command(instance, spec);
+    stopped::require_stopped(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
     // The rebuild may have failed by now, but no epoch is given out twice.
-    let found = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
+    let found = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
     found.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }
 
-fn finish(call: &Call, instance: Instance, epoch: Epoch) -> Outcome {
+fn start_wait_operation(call: &Call, instance: Instance, epoch: Epoch) -> Outcome {
     let new = call.instance_operation("Rebuilding instance", &instance);
 
-    call.start(new, |call, handle| async move { wait_for_rebuild(&call, &instance, epoch, &handle).await })
+    call.continue_in_operation(
+        new,
+        |call, handle| async move { wait_for_rebuild(&call, &instance, epoch, &handle).await },
+    )
 }
 
-async fn wait_for_rebuild(call: &Call, instance: &Instance, epoch: Epoch, handle: &Handle) -> Metadata {
+async fn wait_for_rebuild(call: &Call, instance: &Instance, epoch: Epoch, handle: &OperationHandle) -> OperationResult {
     wait::rebuilt(&call.tasks, instance.id, epoch, handle).await?;
     call.publish_instance_event("instance-updated", instance);
     Ok(Map::new())

@@ -3,11 +3,11 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::disk;
-use basalt_model::keys::instance::former_ipv4;
+use basalt_model::keys::instance::last_ipv4_key;
 use basalt_model::{Command, InstanceId};
 use basalt_types::{Devices, Map};
 
-use super::set_aside::{MARKER, with_type};
+use super::set_aside::{SET_ASIDE_KEY, with_type};
 use super::volatile;
 use crate::backup::addresses;
 use crate::call::Call;
@@ -15,15 +15,15 @@ use crate::error::Error;
 use crate::spec;
 
 /// Reconnects the interfaces that are valid again. Returns a warning for each of the others.
-pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> {
+pub(super) async fn reconnect_interfaces(call: &Call, instance: &Instance) -> Vec<String> {
     let mut warnings = Vec::new();
     // Saved memory depends on the devices that the guest had.
     if instance.spec.saved_memory().is_some() {
         return warnings;
     }
     for name in instance.spec.devices.keys() {
-        if settings(&instance.spec, name).is_some()
-            && let Err(why) = connect(call, instance.id, name).await
+        if set_aside_settings(&instance.spec, name).is_some()
+            && let Err(why) = connect_interface(call, instance.id, name).await
         {
             warnings.push(format!("interface {name} stays disconnected: {why}"));
         }
@@ -34,17 +34,17 @@ pub(super) async fn interfaces(call: &Call, instance: &Instance) -> Vec<String> 
 
 /// Gives the interfaces that are connected again their former addresses. Returns a warning for each that is not free.
 async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
-    let view = call.latest();
+    let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut former = addresses::former_addresses(&instance.spec);
-    former.retain(|name, _| settings(&instance.spec, name).is_none());
+    former.retain(|name, _| set_aside_settings(&instance.spec, name).is_none());
     if former.is_empty() {
         return Vec::new();
     }
     let warnings = addresses::reassign(call, id, &former).await;
     // The former addresses are removed last, so that the next start repeats the work after a crash.
     if let Some((_, epoch)) = instance.placement.owner() {
-        let set = former.keys().map(|name| (former_ipv4(name), None)).collect();
+        let set = former.keys().map(|name| (last_ipv4_key(name), None)).collect();
         if let Err(error) = call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await {
             tracing::warn!(instance = %id, %error, "cannot forget the former addresses; trying again at the next start");
         }
@@ -53,27 +53,27 @@ async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
 }
 
 /// Returns the original interface settings of a device, if it is an interface that was set aside.
-fn settings(spec: &Spec, name: &str) -> Option<Map> {
+fn set_aside_settings(spec: &Spec, name: &str) -> Option<Map> {
     let mut properties = spec.devices.get(name).filter(|device| disk::TYPE.text(device) == Some("none"))?.clone();
-    properties.remove(MARKER)?;
+    properties.remove(SET_ASIDE_KEY)?;
     Some(with_type(properties, "nic"))
 }
 
-async fn connect(call: &Call, id: InstanceId, name: &str) -> Result<(), Error> {
-    let view = call.latest();
-    let Some(present) = view.instances.get(&id) else { return Ok(()) };
-    let Some(properties) = settings(&present.spec, name) else { return Ok(()) };
-    let interface = spec::devices(&view, [(name.to_owned(), properties)].into(), &Devices::new())?;
+async fn connect_interface(call: &Call, id: InstanceId, name: &str) -> Result<(), Error> {
+    let view = call.latest_view();
+    let Some(instance) = view.instances.get(&id) else { return Ok(()) };
+    let Some(properties) = set_aside_settings(&instance.spec, name) else { return Ok(()) };
+    let interface = spec::validate_devices(&view, [(name.to_owned(), properties)].into(), &Devices::new())?;
     // Anybody who may edit the instance can write the marker, and an administrator may be the one who starts it.
-    if let Some(setting) = view.host_access(&present.project, &Map::new(), &interface) {
+    if let Some(setting) = view.find_host_access(&instance.project, &Map::new(), &interface) {
         return Err(Error::Refused(format!("{setting} gives access to the host: set its type to nic by hand")));
     }
-    let mut changed = present.spec.clone();
+    let mut changed = instance.spec.clone();
     changed.devices.extend(interface);
-    let changed = spec::complete(&view, &present.project, changed, Some(&present.spec))?;
-    let spec = Box::new(volatile::without_present(&present.spec, changed));
-    let update = InstanceCommand::UpdateSpec { id, expect: Some(present.generation), spec };
+    let changed = spec::complete(&view, &instance.project, changed, Some(&instance.spec))?;
+    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, changed));
+    let update = InstanceCommand::UpdateSpec { id, expect: Some(instance.generation), spec };
     call.propose(Command::Instance(update)).await?;
-    call.publish_instance_event("instance-updated", present);
+    call.publish_instance_event("instance-updated", instance);
     Ok(())
 }

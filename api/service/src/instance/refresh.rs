@@ -22,7 +22,7 @@ use crate::wait;
 pub(crate) const RUNNING_ERROR: &str = "Cannot refresh a running instance";
 
 /// Returns the instance to refresh; `None` if it does not exist and has to be copied instead.
-pub(crate) fn target(call: &Call, body: &Post) -> Result<Option<Instance>, Error> {
+pub(crate) fn find_target(call: &Call, body: &Post) -> Result<Option<Instance>, Error> {
     let project = call.project()?;
     let name = InstanceName::new(body.name.as_str()).ok();
     Ok(name.and_then(|name| call.view.instance(&project, &name).cloned()))
@@ -33,7 +33,7 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     delete::check_replaceable(&call, &target)?;
     check_owner_online(&call, &target)?;
     let project: ProjectName = call.project()?;
-    let (source, point, _) = copy::source(&call, &project, &body)?;
+    let (source, point, _) = copy::find_source(&call, &project, &body)?;
     if source.id == target.id {
         return Err(Error::invalid("source.source", "an instance cannot be refreshed from itself"));
     }
@@ -41,72 +41,84 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     if point.is_none() {
         copy_volumes::check_refresh(&call.view, &source, &target, &body)?;
     }
-    let alone = point.is_some() || body.source.instance_only || body.source.container_only;
-    let (snapshots, obsolete) = if alone {
+    let without_snapshots = point.is_some() || body.source.instance_only || body.source.container_only;
+    let (snapshots, obsolete) = if without_snapshots {
         Default::default()
     } else {
-        differences(&call, &source, &target, body.source.refresh_exclude_older)
+        snapshot_differences(&call, &source, &target, body.source.refresh_exclude_older)
     };
-    let (wanted, warnings) = configuration(&call, &source, &target, &body)?;
+    let (refreshed_spec, warnings) = plan_configuration(&call, &source, &target, &body)?;
     call.trace_instance("read-for-copy", &source);
     let content = CopyOf { source: source.id, point, snapshots };
-    outcome::warned(refresh_in_place(call, target, content, obsolete, wanted, body.source).await, warnings)
+    outcome::with_warnings(
+        refresh_in_place(call, target, content, obsolete, refreshed_spec, body.source).await,
+        warnings,
+    )
 }
 
 /// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
 /// With `exclude_older`, snapshots older than the newest common one do not count as missing.
-fn differences(
+fn snapshot_differences(
     call: &Call,
     source: &Instance,
     target: &Instance,
     exclude_older: bool,
 ) -> (Vec<(SnapshotId, SnapshotId)>, Vec<SnapshotId>) {
-    let theirs = call.view.snapshots_of_any(source.id.into());
-    let own = call.view.snapshots_of_any(target.id.into());
-    let found = crate::snapshot_identity::differences(theirs, own, exclude_older);
-    let mut missing = copy::snapshots(call, source);
+    let source_snapshots = call.view.snapshots_of_any(source.id.into());
+    let target_snapshots = call.view.snapshots_of_any(target.id.into());
+    let found = crate::snapshot_identity::compare_with_source(source_snapshots, target_snapshots, exclude_older);
+    let mut missing = copy::assign_snapshot_ids(call, source);
     missing.retain(|(id, _)| found.missing.contains(id));
     (missing, found.obsolete)
 }
 
 /// Returns the spec that `target` gets, and warnings. If the spec is `None`, only the content is refreshed.
-fn configuration(
+fn plan_configuration(
     call: &Call,
     source: &Instance,
     target: &Instance,
     body: &Post,
 ) -> Result<(Option<Spec>, Vec<String>), Error> {
     let has_changes = !body.config.is_empty() || !body.devices.is_empty() || body.profiles.is_some();
-    let new = match copy::spec(call, &target.project, body, &target.spec.devices) {
+    let new = match copy::build_spec(call, &target.project, body, &target.spec.devices) {
         Ok(new) => new,
         Err(why) if has_changes => return Err(why),
         Err(why) => return Ok((None, vec![refresh_config::unchanged_warning(target, &why)])),
     };
-    check_member(call, target)?;
-    let kept = ignored_settings_warning(call, source, target, &new);
+    check_target_member(call, target)?;
+    let ignored_warning = ignored_settings_warning(call, source, target, &new);
     // A key in the request also replaces one that the copy would keep.
     let mut given = new.config.clone();
-    given.retain(|key, _| body.config.contains_key(key) && VOLATILE.rest(key).is_none());
-    let mut wanted = refresh_config::wanted(&call.view, target, new);
-    wanted.config.extend(given);
-    let theirs = call.view.expanded_devices(&source.project, &source.spec);
-    let is_asked = |device: &str| {
-        let of_source = theirs.get(device).and_then(|properties| SOURCE.text(properties));
+    given.retain(|key, _| body.config.contains_key(key) && VOLATILE.wildcard_part(key).is_none());
+    let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, target, new);
+    refreshed_spec.config.extend(given);
+    let source_devices = call.view.expanded_devices(&source.project, &source.spec);
+    let is_requested = |device: &str| {
+        let of_source = source_devices.get(device).and_then(|properties| SOURCE.text(properties));
         body.source.share_disks || body.devices.get(device).is_some_and(|asked| SOURCE.text(asked) != of_source)
     };
-    let shared = shared_volumes::keep_own(&call.view, target, &mut wanted, SourceLocation::ThisCluster, is_asked);
-    let mut warnings: Vec<String> =
-        kept.into_iter().chain(shared).chain(refresh_config::lost_settings_warning(target, &wanted)).collect();
+    let disk_warnings = shared_volumes::keep_own_disks(
+        &call.view,
+        target,
+        &mut refreshed_spec,
+        SourceLocation::ThisCluster,
+        is_requested,
+    );
+    let mut warnings: Vec<String> = ignored_warning
+        .into_iter()
+        .chain(disk_warnings)
+        .chain(refresh_config::lost_settings_warning(target, &refreshed_spec))
+        .collect();
     warnings.extend(omission_warnings(Vec::from_iter(drop_unusable_failover(
         &call.view,
         &target.project,
-        &mut wanted,
+        &mut refreshed_spec,
     ))));
-    Ok((Some(wanted), warnings))
+    Ok((Some(refreshed_spec), warnings))
 }
 
 /// Refuses a request that targets a different member than the copy's owner, because a refresh does not move the copy.
-fn check_member(call: &Call, copy: &Instance) -> Result<(), Error> {
+fn check_target_member(call: &Call, copy: &Instance) -> Result<(), Error> {
     let Some(owner) = copy.placement.owner().and_then(|(node, _)| call.view.members.get(&node)) else { return Ok(()) };
     if call.target().is_some_and(|name| !name.starts_with('@') && name != owner.name.as_str()) {
         let why = format!("{} exists already on another member: move it first, or leave out the target", copy.name);
@@ -132,7 +144,7 @@ async fn refresh_in_place(
     target: Instance,
     source: CopyOf,
     obsolete: Vec<SnapshotId>,
-    wanted: Option<Spec>,
+    refreshed_spec: Option<Spec>,
     options: Source,
 ) -> Outcome {
     let id = target.id;
@@ -142,35 +154,39 @@ async fn refresh_in_place(
         let obsolete = obsolete.clone();
         Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
     };
-    stopped::check(&call, &target, &command(None), RUNNING_ERROR)?;
+    stopped::require_stopped(&call, &target, &command(None), RUNNING_ERROR)?;
     // A refresh that is refused must not change the size.
     ClusterState::clone(&call.view).apply(&command(None))?;
-    let generation = match &wanted {
-        Some(wanted) => refresh_config::grow(&call, &target, wanted).await,
+    let generation = match &refreshed_spec {
+        Some(refreshed_spec) => refresh_config::grow_root_disk(&call, &target, refreshed_spec).await,
         None => target.generation,
     };
     call.propose(command(Some(generation))).await?;
     // There is no job if the refresh has already ended.
-    let job = call.latest().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
+    let job = call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
     let new = call.instance_operation("Refreshing instance", &target);
-    call.start(new, |call, handle| async move {
-        handle.progress("fs_progress", "Refreshing the root file system");
+    call.continue_in_operation(new, |call, handle| async move {
+        handle.set_progress("fs_progress", "Refreshing the root file system");
         let ended = wait::job::ended(&call.tasks, id.into(), job);
-        wait::following(&call.tasks, &handle, "fs_progress", id.into(), ended).await?;
-        if let Some(wanted) = wanted
-            && let Some(warning) = refresh_config::finish(&call, id, wanted).await
+        wait::with_transfer_progress(&call.tasks, &handle, "fs_progress", id.into(), ended).await?;
+        if let Some(refreshed_spec) = refreshed_spec
+            && let Some(warning) = refresh_config::store_refreshed_spec(&call, id, refreshed_spec).await
         {
-            handle.metadata("warning", warning.into());
+            handle.set_metadata("warning", warning.into());
         }
         call.publish_instance_event("instance-updated", &target);
-        copy_volumes::refresh(&call, source_id, id, &options).await?;
+        copy_volumes::refresh_copied_volumes(&call, source_id, id, &options).await?;
         Ok(Map::new())
     })
 }
 
-/// Checks that the source can be copied. `present` means that its current state is copied, not a snapshot.
-fn check_source(call: &Call, source: &Instance, present: bool) -> Result<(), Error> {
-    if present && source.runs() && source.spec.kind == Kind::VirtualMachine && !has_atomic_copy(call, source) {
+/// Checks that the source can be copied. `copies_current_state` means that its current state is copied, not a snapshot.
+fn check_source(call: &Call, source: &Instance, copies_current_state: bool) -> Result<(), Error> {
+    if copies_current_state
+        && source.runs()
+        && source.spec.kind == Kind::VirtualMachine
+        && !has_atomic_copy(call, source)
+    {
         let why = format!("Virtual machine {} is running: stop it first, or copy one of its snapshots", source.name);
         return Err(Error::Refused(why));
     }
@@ -180,5 +196,5 @@ fn check_source(call: &Call, source: &Instance, present: bool) -> Result<(), Err
 /// Whether the disk copy is a point-in-time copy, unaffected by a running VM.
 fn has_atomic_copy(call: &Call, source: &Instance) -> bool {
     let pool = call.view.root_pool(&source.project, &source.spec).and_then(|name| call.view.pools.get(&name));
-    source.placement.owner().is_some() && pool.is_some_and(|pool| pool.kind.copies_at_once())
+    source.placement.owner().is_some() && pool.is_some_and(|pool| pool.kind.has_instant_clones())
 }

@@ -9,11 +9,11 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{disk, instance};
-use basalt_model::volume::DISK_SIZE;
+use basalt_model::volume::DEFAULT_DISK_SIZE;
 use basalt_model::{Command, Generation, InstanceId, StateView};
 use basalt_types::Map;
 
-use super::restore::keep_protection;
+use super::restore::keep_data_protection;
 use super::volatile;
 use crate::call::Call;
 use crate::error::Error;
@@ -22,35 +22,38 @@ use crate::spec;
 /// Returns the spec of `copy` after a refresh, given the spec that a `new` copy would have. The copy keeps its
 /// identity, its pool, its data protection settings, and `boot.autostart`. Disks that cannot shrink, such as those of
 /// VMs, keep their size.
-pub(crate) fn wanted(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
+pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
     let project = &copy.project;
-    let present = &copy.spec;
-    new.config.retain(|key, _| instance::VOLATILE.rest(key).is_none());
+    let current = &copy.spec;
+    new.config.retain(|key, _| instance::VOLATILE.wildcard_part(key).is_none());
     for key in [instance::SECURITY_PROTECTION_DELETE.name(), instance::BOOT_AUTOSTART.name()] {
-        copy_key(&mut new.config, &present.config, key);
+        copy_key(&mut new.config, &current.config, key);
     }
-    keep_protection(view, copy, &mut new);
-    if let Some(((name, given), (_, own))) = view.root_device(project, &new).zip(view.root_device(project, present)) {
+    keep_data_protection(view, copy, &mut new);
+    if let Some(((name, given), (_, own))) = view.root_device(project, &new).zip(view.root_device(project, current)) {
         let mut root = given.clone();
         copy_key(&mut root, &own, disk::POOL.name());
-        if present.kind == Kind::VirtualMachine && size(present.kind, &own) > size(present.kind, &root) {
+        if current.kind == Kind::VirtualMachine
+            && effective_root_size(current.kind, &own) > effective_root_size(current.kind, &root)
+        {
             copy_key(&mut root, &own, disk::SIZE.name());
         }
         if root != given {
             new.devices.insert(name, root);
         }
     }
-    let new = view.with_kept_root(copy, new);
-    Spec { kind: present.kind, origin: present.origin.clone(), ephemeral: present.ephemeral, ..new }
+    let new = view.with_root_size_kept(copy, new);
+    Spec { kind: current.kind, origin: current.origin.clone(), ephemeral: current.ephemeral, ..new }
 }
 
-/// Returns a warning that lists the keys, devices and profiles that `copy` has and `wanted` lacks.
-pub(crate) fn lost_settings_warning(copy: &Instance, wanted: &Spec) -> Option<String> {
+/// Returns a warning that lists the keys, devices and profiles that `copy` has and `new_spec` lacks.
+pub(crate) fn lost_settings_warning(copy: &Instance, new_spec: &Spec) -> Option<String> {
     let own = &copy.spec;
-    let is_users = |key: &&String| instance::VOLATILE.rest(key).is_none() && !instance::describes_image(key);
-    let keys = own.config.keys().filter(is_users).filter(|key| !wanted.config.contains_key(*key)).cloned();
-    let devices = own.devices.keys().filter(|name| !wanted.devices.contains_key(*name));
-    let profiles = own.profiles.iter().filter(|name| !wanted.profiles.contains(name));
+    let is_user_setting =
+        |key: &&String| instance::VOLATILE.wildcard_part(key).is_none() && !instance::describes_image(key);
+    let keys = own.config.keys().filter(is_user_setting).filter(|key| !new_spec.config.contains_key(*key)).cloned();
+    let devices = own.devices.keys().filter(|name| !new_spec.devices.contains_key(*name));
+    let profiles = own.profiles.iter().filter(|name| !new_spec.profiles.contains(name));
     let lost: Vec<String> = keys
         .chain(devices.map(|name| format!("device {name}")))
         .chain(profiles.map(|name| format!("profile {name}")))
@@ -58,30 +61,30 @@ pub(crate) fn lost_settings_warning(copy: &Instance, wanted: &Spec) -> Option<St
     (!lost.is_empty()).then(|| format!("{} loses what its source does not have: {}", copy.name, lost.join(", ")))
 }
 
-/// Enlarges the root disk of `copy` to its size in `wanted`, and returns the resulting generation. A refusal is
-/// ignored, because the content may still fit, and [`finish`] reports the reason.
-pub(crate) async fn grow(call: &Call, copy: &Instance, wanted: &Spec) -> Generation {
+/// Enlarges the root disk of `copy` to its size in `new_spec`, and returns the resulting generation. A refusal is
+/// ignored, because the content may still fit, and [`store_refreshed_spec`] reports the reason.
+pub(crate) async fn grow_root_disk(call: &Call, copy: &Instance, new_spec: &Spec) -> Generation {
     let root = |spec: &Spec| call.view.root_device(&copy.project, spec);
-    let Some(((name, mut own), (_, new))) = root(&copy.spec).zip(root(wanted)) else { return copy.generation };
-    if size(wanted.kind, &new) <= size(wanted.kind, &own) {
+    let Some(((name, mut own), (_, new))) = root(&copy.spec).zip(root(new_spec)) else { return copy.generation };
+    if effective_root_size(new_spec.kind, &new) <= effective_root_size(new_spec.kind, &own) {
         return copy.generation;
     }
     copy_key(&mut own, &new, disk::SIZE.name());
     let mut spec = copy.spec.clone();
     spec.devices.insert(name, own);
-    update(call, copy, spec).await.map_or(copy.generation, |()| copy.generation.next())
+    propose_spec(call, copy, spec).await.map_or(copy.generation, |()| copy.generation.next())
 }
 
-/// Stores the `wanted` spec of a copy that has its new content. Returns a warning if that is refused.
-pub(crate) async fn finish(call: &Call, id: InstanceId, mut wanted: Spec) -> Option<String> {
-    let view = call.latest();
+/// Stores the `new_spec` spec of a copy that has its new content. Returns a warning if that is refused.
+pub(crate) async fn store_refreshed_spec(call: &Call, id: InstanceId, mut new_spec: Spec) -> Option<String> {
+    let view = call.latest_view();
     let copy = view.instances.get(&id)?;
-    for (key, value) in copy.spec.config.iter().filter(|(key, _)| instance::VOLATILE.rest(key).is_some()) {
-        wanted.config.entry(key.clone()).or_insert_with(|| value.clone());
+    for (key, value) in copy.spec.config.iter().filter(|(key, _)| instance::VOLATILE.wildcard_part(key).is_some()) {
+        new_spec.config.entry(key.clone()).or_insert_with(|| value.clone());
     }
-    let why = match spec::complete(&view, &copy.project, wanted, Some(&copy.spec)) {
+    let why = match spec::complete(&view, &copy.project, new_spec, Some(&copy.spec)) {
         Ok(spec) if spec == copy.spec => return None,
-        Ok(spec) => update(call, copy, spec).await.err()?,
+        Ok(spec) => propose_spec(call, copy, spec).await.err()?,
         Err(why) => why,
     };
     Some(unchanged_warning(copy, &why))
@@ -92,14 +95,18 @@ pub(crate) fn unchanged_warning(copy: &Instance, why: &Error) -> String {
     format!("{} keeps its old configuration: {why}", copy.name)
 }
 
-async fn update(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Error> {
+async fn propose_spec(call: &Call, copy: &Instance, spec: Spec) -> Result<(), Error> {
     let expect = Some(copy.generation);
-    let spec = Box::new(volatile::without_present(&copy.spec, spec));
+    let spec = Box::new(volatile::without_unchanged_volatile(&copy.spec, spec));
     call.propose(Command::Instance(InstanceCommand::UpdateSpec { id: copy.id, expect, spec })).await.map(drop)
 }
 
-fn size(kind: Kind, root: &Map) -> u64 {
-    disk::SIZE.of(root).filter(|size| *size > 0).unwrap_or(if kind == Kind::Container { u64::MAX } else { DISK_SIZE })
+fn effective_root_size(kind: Kind, root: &Map) -> u64 {
+    disk::SIZE.of(root).filter(|size| *size > 0).unwrap_or(if kind == Kind::Container {
+        u64::MAX
+    } else {
+        DEFAULT_DISK_SIZE
+    })
 }
 
 /// Copies the value of `key` from `from`, or removes the key if it is unset there.

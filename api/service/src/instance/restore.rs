@@ -14,38 +14,39 @@ use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_port::clock;
 use serde_json::{Map, json};
 
-use super::adapt::{describe_omissions, keep_root, lost_devices, lost_profiles};
+use super::adapt::{deleted_profiles, describe_omissions, devices_with_deleted_targets, keep_root_disk};
 use super::shared_volumes::{self, SourceLocation};
 use super::{address, delete, protection, set_aside, volatile};
 use crate::call::Call;
-use crate::error::{Error, refuse};
-use crate::operation::New;
+use crate::error::{Error, fail_if_some};
+use crate::operation::OperationSpec;
 use crate::outcome::Outcome;
 use crate::{snapshot, wait};
 
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
-const KILL: StopMode = StopMode { force: true, timeout_secs: None };
+const FORCE_STOP: StopMode = StopMode { force: true, timeout_secs: None };
 
-/// Restores a snapshot. `given` is its name, with or without the instance name in front.
-pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Outcome {
-    let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
-    let wanted = snapshot::find_of_instance(&call.view, instance, short)?;
+/// Restores a snapshot. `snapshot_name` is its name, with or without the instance name in front.
+pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &str, stateful: bool) -> Outcome {
+    let short_name = snapshot_name.strip_prefix(&format!("{}/", instance.name)).unwrap_or(snapshot_name);
+    let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
     delete::check_replaceable(call, instance)?;
-    refuse(wait::lost_owner(&call.view, instance.id))?;
-    let memory = if stateful { wanted.spec.saved_memory() } else { None };
+    fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
+    let memory = if stateful { restored_snapshot.spec.saved_memory() } else { None };
     if stateful && memory.is_none() {
-        return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));
+        return Err(Error::invalid("stateful", format!("snapshot {} has no memory", restored_snapshot.name)));
     }
     if stateful
-        && let Some((device, missing)) = lost_devices(&call.view, &instance.project, &wanted.spec).first_key_value()
+        && let Some((device, missing)) =
+            devices_with_deleted_targets(&call.view, &instance.project, &restored_snapshot.spec).first_key_value()
     {
         let why =
             format!("its memory depends on device {device}, which needs {missing}: restore it without --stateful");
         return Err(Error::invalid("stateful", why));
     }
-    let may_edit = call.clone().require(Need::Edit, &instance.project).is_ok();
-    let (mut spec, left_out) = spec(&call.view, instance, &wanted);
-    let only_content = content_only(instance, &wanted);
+    let may_edit = call.clone().require_right(Need::Edit, &instance.project).is_ok();
+    let (mut spec, left_out) = restored_spec(&call.view, instance, &restored_snapshot);
+    let only_content = content_only_spec(instance, &restored_snapshot);
     let keeps_configuration = !may_edit && !has_same_settings(&spec, &only_content);
     if keeps_configuration && stateful {
         let why =
@@ -63,42 +64,43 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
         }
     }
     if stateful {
-        spec.config.extend(wanted.spec.saved_memory_keys());
+        spec.config.extend(restored_snapshot.spec.saved_memory_keys());
     }
     let mut warnings = Vec::new();
     if may_edit {
-        warnings = adapt_disks_and_addresses(&call.view, instance, &wanted, stateful, &mut spec);
+        warnings = adapt_disks_and_addresses(&call.view, instance, &restored_snapshot, stateful, &mut spec);
     } else if keeps_configuration {
         warnings.push("only the disk was restored, as you may not edit the configuration".to_owned());
     }
-    set_aside::remember_addresses(&mut spec, &crate::backup::addresses::assigned(&call.view, instance));
-    let command = command(instance, &wanted, &spec);
-    stay_stopped(call, instance).await?;
+    set_aside::remember_addresses(&mut spec, &crate::backup::addresses::dynamic_addresses(&call.view, instance));
+    let command = restore_command(instance, &restored_snapshot, &spec);
+    withdraw_stale_start(call, instance).await?;
     call.propose(command).await?;
-    let new = New { ..call.instance_operation("Restoring snapshot", instance) };
+    let new = OperationSpec { ..call.instance_operation("Restoring snapshot", instance) };
     let id = instance.id;
     let name = instance.name.clone();
     let project = instance.project.clone();
-    let asked = call.latest().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
+    let request_and_intent =
+        call.latest_view().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
 
-    call.start(new, |call, handle| async move {
-        handle.progress("restore_progress", format!("Restoring {}", wanted.name));
+    call.continue_in_operation(new, |call, handle| async move {
+        handle.set_progress("restore_progress", format!("Restoring {}", restored_snapshot.name));
         if !left_out.is_empty() {
-            tracing::warn!(instance = %name, snapshot = %wanted.name, ?left_out, "restoring without what was deleted");
-            handle.metadata("left_out", json!(left_out));
+            tracing::warn!(instance = %name, snapshot = %restored_snapshot.name, ?left_out, "restoring without what was deleted");
+            handle.set_metadata("left_out", json!(left_out));
         }
         // An instance that was running is started again by the request that follows the restore.
-        let (request, phase) = match asked {
+        let (request, phase) = match request_and_intent {
             Some((restored, Intent::Running)) => (restored + 1, Phase::Running),
             Some((restored, Intent::Stopped | Intent::Frozen | Intent::Deleted)) => (restored, Phase::Stopped),
             None => return Err(Error::Refused("the instance was deleted meanwhile".into())),
         };
         wait::restored(&call.tasks, id, request, phase).await?;
         if !warnings.is_empty() {
-            handle.metadata("warnings", json!(warnings));
+            handle.set_metadata("warnings", json!(warnings));
         }
         if memory.is_some() && phase == Phase::Stopped {
-            start(&call, id).await?;
+            start_and_wait(&call, id).await?;
         }
         call.publish_event("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
         Ok(Map::new())
@@ -107,18 +109,23 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, state
 
 /// Withdraws the last start request of a guest that has powered off or failed to start, because the restore would
 /// repeat it. The state machine cannot do this, as its result must be the same on members of earlier releases.
-async fn stay_stopped(call: &Call, instance: &Instance) -> Result<(), Error> {
+async fn withdraw_stale_start(call: &Call, instance: &Instance) -> Result<(), Error> {
     let is_down = !instance.may_run() && !instance.current_report().is_some_and(Report::starts_by_itself);
     // A stop can delete an ephemeral instance.
     if is_down && matches!(instance.run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
-        call.force_run(instance.id, Intent::Stopped).await?;
+        call.force_run_intent(instance.id, Intent::Stopped).await?;
     }
     Ok(())
 }
 
-fn command(instance: &Instance, wanted: &Snapshot, spec: &Spec) -> Command {
+fn restore_command(instance: &Instance, restored_snapshot: &Snapshot, spec: &Spec) -> Command {
     let spec = Box::new(spec.clone());
-    Command::Instance(InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec, stop: KILL })
+    Command::Instance(InstanceCommand::Restore {
+        id: instance.id,
+        snapshot: restored_snapshot.id,
+        spec,
+        stop: FORCE_STOP,
+    })
 }
 
 /// Adjusts `spec` so that the cluster accepts it, and returns warnings. A copied snapshot has the disks and the fixed
@@ -126,25 +133,25 @@ fn command(instance: &Instance, wanted: &Snapshot, spec: &Spec) -> Command {
 fn adapt_disks_and_addresses(
     view: &StateView,
     instance: &Instance,
-    wanted: &Snapshot,
+    restored_snapshot: &Snapshot,
     stateful: bool,
     spec: &mut Spec,
 ) -> Vec<String> {
-    let with = |spec: &Spec| command(instance, wanted, spec);
+    let command_for = |spec: &Spec| restore_command(instance, restored_snapshot, spec);
     let mut warnings = Vec::new();
-    if keys::VOLATILE_UUID.text(&wanted.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config) {
-        warnings = shared_volumes::keep_own(view, instance, spec, SourceLocation::ThisCluster, |_| false);
+    if keys::VOLATILE_UUID.text(&restored_snapshot.spec.config) != keys::VOLATILE_UUID.text(&instance.spec.config) {
+        warnings = shared_volumes::keep_own_disks(view, instance, spec, SourceLocation::ThisCluster, |_| false);
     }
     // Addresses are dropped only if the command is refused, because those that the instance itself holds also count as
     // taken. They are never dropped with saved memory, which depends on them.
-    if !stateful && ClusterState::clone(view).apply(&with(spec)).is_err() {
-        let taken = address::taken(view, &instance.project, &spec.devices);
-        warnings.extend(address::leave_out(&mut spec.devices, &taken, &instance.spec.devices));
+    if !stateful && ClusterState::clone(view).apply(&command_for(spec)).is_err() {
+        let taken = address::unavailable_addresses(view, &instance.project, &spec.devices);
+        warnings.extend(address::remove_source_addresses(&mut spec.devices, &taken, &instance.spec.devices));
         warnings.extend(crate::backup::omission_warnings(set_aside::refused_settings(
             view,
             &instance.project,
             spec,
-            with,
+            command_for,
         )));
     }
     warnings.extend(detached_volume_warnings(view, instance, spec));
@@ -152,68 +159,70 @@ fn adapt_disks_and_addresses(
 }
 
 /// Returns the current spec, with only those keys of the snapshot that describe its content.
-fn content_only(instance: &Instance, wanted: &Snapshot) -> Spec {
+fn content_only_spec(instance: &Instance, restored_snapshot: &Snapshot) -> Spec {
     let mut spec = instance.spec.clone();
-    spec.set_image_config(wanted.spec.image_config());
-    volatile::new_generation_uuid(&mut spec.config);
+    spec.set_image_config(restored_snapshot.spec.image_config());
+    volatile::renew_generation_uuid(&mut spec.config);
     spec
 }
 
 fn has_same_settings(one: &Spec, other: &Spec) -> bool {
     let settings = |spec: &Spec| {
         let mut config = spec.config.clone();
-        config.retain(|key, _| keys::VOLATILE.rest(key).is_none());
+        config.retain(|key, _| keys::VOLATILE.wildcard_part(key).is_none());
         config
     };
     one.devices == other.devices && one.profiles == other.profiles && settings(one) == settings(other)
 }
 
 /// Starts an instance, and waits until it runs.
-pub(super) async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
+pub(super) async fn start_and_wait(call: &Call, id: InstanceId) -> Result<(), Error> {
     let intent = Intent::Running;
     let stop = StopMode::default();
     let at = clock::now();
     call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
-    let request = call.latest().instances.get(&id).map_or(0, |instance| instance.run.request);
-    wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::not_started)
+    let request = call.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request);
+    wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::restored_not_started_error)
 }
 
 /// Returns the spec of the snapshot, except for what must not change: the kind, the origin, the current pool and the
 /// protection of the data. Also returns what was left out of it because it no longer exists.
-fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<String>) {
+fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snapshot) -> (Spec, Vec<String>) {
     let project = &instance.project;
-    let present = &instance.spec;
-    let mut spec = Spec { kind: present.kind, origin: present.origin.clone(), ..wanted.spec.clone() };
+    let current = &instance.spec;
+    let mut spec = Spec { kind: current.kind, origin: current.origin.clone(), ..restored_snapshot.spec.clone() };
     // Keep the instance's own volatile keys: a copied snapshot has the UUIDs and MAC addresses of its source.
-    let own = |key: &str| keys::VOLATILE.rest(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();
-    spec.config.retain(|key, _| !own(key));
-    spec.config.extend(present.config.iter().filter(|(key, _)| own(key)).map(|(k, v)| (k.clone(), v.clone())));
-    volatile::new_generation_uuid(&mut spec.config);
-    let profiles = lost_profiles(view, project, &spec);
+    let is_own_volatile_key =
+        |key: &str| keys::VOLATILE.wildcard_part(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();
+    spec.config.retain(|key, _| !is_own_volatile_key(key));
+    spec.config
+        .extend(current.config.iter().filter(|(key, _)| is_own_volatile_key(key)).map(|(k, v)| (k.clone(), v.clone())));
+    volatile::renew_generation_uuid(&mut spec.config);
+    let profiles = deleted_profiles(view, project, &spec);
     spec.profiles.retain(|profile| !profiles.contains(profile));
-    if view.root_pool(project, &spec) != view.root_pool(project, present) {
-        keep_root(view, project, present, &mut spec);
+    if view.root_pool(project, &spec) != view.root_pool(project, current) {
+        keep_root_disk(view, project, current, &mut spec);
     }
-    let devices = lost_devices(view, project, &spec);
+    let devices = devices_with_deleted_targets(view, project, &spec);
     set_aside::devices(view, project, &mut spec, devices.keys());
     // The settings of a deleted profile are unknown, so preserve the instance's current security settings instead.
     if !profiles.is_empty() {
-        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, present));
-        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, present));
+        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, current));
+        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, current));
     }
-    keep_protection(view, instance, &mut spec);
+    keep_data_protection(view, instance, &mut spec);
     (spec, describe_omissions(&profiles, &devices))
 }
 
 /// Keeps the current settings for backups and standby copies, so that a restore or a refresh cannot silently disable
 /// them.
-pub(super) fn keep_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
-    let protects = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
-    spec.config.retain(|key, _| !protects(key));
+pub(super) fn keep_data_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
+    let is_protection_key = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
+    spec.config.retain(|key, _| !is_protection_key(key));
     let inherited = view.expanded_config(&instance.project, spec);
     for (key, value) in view.expanded_config(&instance.project, &instance.spec) {
         // A value may come from a profile that the snapshot does not have.
-        if protects(&key) && (instance.spec.config.contains_key(&key) || inherited.get(&key) != Some(&value)) {
+        if is_protection_key(&key) && (instance.spec.config.contains_key(&key) || inherited.get(&key) != Some(&value)) {
             spec.config.insert(key, value);
         }
     }

@@ -14,13 +14,13 @@ use crate::spec;
 
 /// Marks a device of type `none` as an interface that was set aside. Interfaces accept `user.*` keys, so changing the
 /// type is enough to connect it by hand.
-pub(super) const MARKER: &str = "user.set_aside";
+pub(super) const SET_ASIDE_KEY: &str = "user.set_aside";
 
 /// Maximum number of settings that are tested one by one. A backup file may have any number.
-const MAX_SETTINGS: usize = 256;
+const MAX_TESTED_SETTINGS: usize = 256;
 
 /// Removes a device. If a profile has a device of the same name, masks it with a device of type `none`.
-pub(crate) fn detach(view: &StateView, project: &ProjectName, spec: &mut Spec, name: &str) {
+pub(crate) fn detach_or_mask(view: &StateView, project: &ProjectName, spec: &mut Spec, name: &str) {
     spec.devices.remove(name);
     if view.expanded_devices(project, spec).contains_key(name) {
         spec.devices.insert(name.to_owned(), with_type(Map::new(), "none"));
@@ -29,14 +29,14 @@ pub(crate) fn detach(view: &StateView, project: &ProjectName, spec: &mut Spec, n
 
 /// Disconnects an interface, or detaches any other device.
 pub(crate) fn device(view: &StateView, project: &ProjectName, spec: &mut Spec, name: &str, properties: &Map) {
-    detach(view, project, spec, name);
+    detach_or_mask(view, project, spec, name);
     if nic::TYPE.of(properties).is_none() {
         return;
     }
     let mut disconnected = with_type(properties.clone(), "none");
-    disconnected.insert(MARKER.to_owned(), true.to_string());
+    disconnected.insert(SET_ASIDE_KEY.to_owned(), true.to_string());
     // The name and the values may come from a backup file.
-    if let Ok(checked) = spec::devices(view, [(name.to_owned(), disconnected)].into(), &Devices::new()) {
+    if let Ok(checked) = spec::validate_devices(view, [(name.to_owned(), disconnected)].into(), &Devices::new()) {
         spec.devices.extend(checked);
     }
 }
@@ -59,8 +59,8 @@ pub(crate) fn devices<'a>(
 /// cannot write these keys, and a copy does not inherit them.
 pub(crate) fn remember_addresses(spec: &mut Spec, saved: &Addresses) {
     for (name, address) in saved {
-        if spec.devices.get(name).is_some_and(|properties| properties.contains_key(MARKER)) {
-            spec.config.insert(instance::former_ipv4(name), address.to_string());
+        if spec.devices.get(name).is_some_and(|properties| properties.contains_key(SET_ASIDE_KEY)) {
+            spec.config.insert(instance::last_ipv4_key(name), address.to_string());
         }
     }
 }
@@ -86,13 +86,13 @@ pub(crate) fn refused_settings(
     keys.retain(|key, _| !is_always_kept(key));
     let mut devices = view.expanded_devices(project, spec);
     devices.retain(|_, properties| !holds_data(properties));
-    if keys.len() + devices.len() > MAX_SETTINGS {
+    if keys.len() + devices.len() > MAX_TESTED_SETTINGS {
         return Vec::new();
     }
     let mut accepted = spec.clone();
     accepted.config.retain(|key, _| !keys.contains_key(key));
     for name in devices.keys() {
-        detach(view, project, &mut accepted, name);
+        detach_or_mask(view, project, &mut accepted, name);
     }
     if refusal(&accepted).is_some() {
         return Vec::new();
@@ -126,7 +126,7 @@ pub(crate) fn refused_settings(
 /// Whether a key is never set aside. Without its limits, an instance would escape the quota that refuses it.
 fn is_always_kept(key: &str) -> bool {
     let families = [&instance::ENVIRONMENT, &instance::IMAGE, &instance::USER, &instance::VOLATILE];
-    key.starts_with("limits.") || families.iter().any(|family| family.rest(key).is_some())
+    key.starts_with("limits.") || families.iter().any(|family| family.wildcard_part(key).is_some())
 }
 
 fn holds_data(properties: &Map) -> bool {

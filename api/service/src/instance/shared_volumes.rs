@@ -12,7 +12,7 @@ use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_model::{StateView, VolumeId};
 use basalt_types::Map;
 
-use super::set_aside::detach;
+use super::set_aside::detach_or_mask;
 use crate::saved_disks::host_path;
 
 /// Maximum number of instances that a warning names, and of warnings, which are sent as response headers.
@@ -20,35 +20,37 @@ const MAX_NAMED_INSTANCES: usize = 5;
 
 const MAX_WARNINGS: usize = 20;
 
-const HOW_TO_SHARE: &str = "To share it, use --share-disks or add the device afterwards";
+const SHARE_ADVICE: &str = "To share it, use --share-disks or add the device afterwards";
 
 /// Detaches all volumes from an instance that is restored in addition to its original, and from its snapshots, which
-/// would attach them again when they are restored. The volumes in `own` stay, and so do unused volumes that are not the
-/// original's (`is_other`). Returns descriptions of the detached devices.
-pub(crate) fn detach_all(
+/// would attach them again when they are restored. The volumes in `restored_volumes` stay, and so do unused volumes that are not the
+/// original's (`is_unrelated`). Returns descriptions of the detached devices.
+pub(crate) fn detach_original_volumes(
     view: &StateView,
     instance: &mut Instance,
     snapshots: &mut [Snapshot],
-    own: &[VolumeId],
-    is_other: impl Fn(&CustomVolume) -> bool,
+    restored_volumes: &[VolumeId],
+    is_unrelated: impl Fn(&CustomVolume) -> bool,
 ) -> Vec<String> {
     let mut left_out = Vec::new();
     let new = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
         for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
             // Volumes of this name on any member count: the instance may move.
-            let named: Vec<&CustomVolume> = view.volumes_named(&pool, &new.project, &volume).collect();
-            if named.iter().any(|found| own.contains(&found.id)) {
+            let candidates: Vec<&CustomVolume> = view.volumes_named(&pool, &new.project, &volume).collect();
+            if candidates.iter().any(|found| restored_volumes.contains(&found.id)) {
                 continue;
             }
-            let why = if named.is_empty() || !named.iter().all(|found| is_other(found)) {
+            let why = if candidates.is_empty() || !candidates.iter().all(|found| is_unrelated(found)) {
                 "belongs to the original instance".to_owned()
-            } else if let Some(users) = names(&new, named.iter().flat_map(|found| view.instances_with(found))) {
+            } else if let Some(users) =
+                name_other_instances(&new, candidates.iter().flat_map(|found| view.instances_using(found)))
+            {
                 format!("is in use by {users}")
             } else {
                 continue;
             };
-            detach(view, &instance.project, spec, &device);
+            detach_or_mask(view, &instance.project, spec, &device);
             left_out.push(format!(
                 "device {device}: storage volume {pool}/{volume} {why}. Restore or copy the volume under a new name, and \
                  attach that"
@@ -64,8 +66,8 @@ pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance, snaps
     let mut left_out = Vec::new();
     let new = instance.clone();
     for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
-        for (device, path) in host_paths(view, &Instance { spec: spec.clone(), ..new.clone() }) {
-            detach(view, &new.project, spec, &device);
+        for (device, path) in writable_host_paths(view, &Instance { spec: spec.clone(), ..new.clone() }) {
+            detach_or_mask(view, &new.project, spec, &device);
             left_out.push(host_path_warning(&device, &path));
         }
     }
@@ -74,23 +76,23 @@ pub(crate) fn detach_host_paths(view: &StateView, instance: &mut Instance, snaps
 
 /// Says why a copy does not have a host path.
 pub(crate) fn host_path_warning(device: &str, path: &str) -> String {
-    format!("device {device}: the original instance writes to host path {path}. {HOW_TO_SHARE}")
+    format!("device {device}: the original instance writes to host path {path}. {SHARE_ADVICE}")
 }
 
 /// Returns the devices of an instance that are writable host paths, each with its path.
-pub(crate) fn host_paths(view: &StateView, instance: &Instance) -> Vec<(String, String)> {
+pub(crate) fn writable_host_paths(view: &StateView, instance: &Instance) -> Vec<(String, String)> {
     let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
     let writable = devices.filter(|(_, properties)| !disk::READONLY.of(properties));
     writable.filter_map(|(device, properties)| Some((device, host_path(&properties)?.to_owned()))).collect()
 }
 
 /// Detaches the writable disks that another instance also uses. Returns descriptions of the detached devices.
-pub(crate) fn detach_shared(view: &StateView, instance: &mut Instance) -> Vec<String> {
+pub(crate) fn detach_shared_disks(view: &StateView, instance: &mut Instance) -> Vec<String> {
     let mut left_out = Vec::new();
-    for WritableDisk { device, what, users, .. } in writable_disks(view, instance) {
+    for WritableDisk { device, label, other_users: users, .. } in writable_disks(view, instance) {
         let Some(users) = users else { continue };
-        detach(view, &instance.project, &mut instance.spec, &device);
-        left_out.push(format!("device {device}: {what} is in use by {users}. {HOW_TO_SHARE}"));
+        detach_or_mask(view, &instance.project, &mut instance.spec, &device);
+        left_out.push(format!("device {device}: {label} is in use by {users}. {SHARE_ADVICE}"));
     }
     left_out
 }
@@ -100,9 +102,9 @@ struct WritableDisk {
     device: String,
     kind: DiskKind,
     /// Names the volume or the path.
-    what: String,
+    label: String,
     /// The other instances that have it, if any.
-    users: Option<String>,
+    other_users: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,16 +116,26 @@ enum DiskKind {
 fn writable_disks(view: &StateView, instance: &Instance) -> Vec<WritableDisk> {
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let mut disks = Vec::new();
-    for (device, found) in volumes(view, instance) {
+    for (device, found) in referenced_volumes(view, instance) {
         let is_read_only = devices.get(&device).is_some_and(|properties| disk::READONLY.of(properties));
         if found.content != Content::Iso && !is_read_only {
-            let what = format!("storage volume {}/{}", found.pool, found.name);
-            disks.push(WritableDisk { device, kind: DiskKind::Volume, what, users: users(view, instance, found) });
+            let label = format!("storage volume {}/{}", found.pool, found.name);
+            disks.push(WritableDisk {
+                device,
+                kind: DiskKind::Volume,
+                label,
+                other_users: name_other_users(view, instance, found),
+            });
         }
     }
-    for (device, path) in host_paths(view, instance) {
-        let users = writers(view, instance, &path);
-        disks.push(WritableDisk { device, kind: DiskKind::HostPath, what: format!("host path {path}"), users });
+    for (device, path) in writable_host_paths(view, instance) {
+        let users = name_other_writers(view, instance, &path);
+        disks.push(WritableDisk {
+            device,
+            kind: DiskKind::HostPath,
+            label: format!("host path {path}"),
+            other_users: users,
+        });
     }
     disks
 }
@@ -137,45 +149,45 @@ pub(crate) enum SourceLocation {
 }
 
 /// Prevents a copy that gets the `spec` of its source again from attaching the source's writable disks. The copy keeps
-/// its own replacements, matched by path or device name. Devices that the user has `asked` for are exempt. Returns
+/// its own replacements, matched by path or device name. Devices that the user has `is_requested` for are exempt. Returns
 /// warnings.
-pub(crate) fn keep_own(
+pub(crate) fn keep_own_disks(
     view: &StateView,
     copy: &Instance,
     spec: &mut Spec,
     location: SourceLocation,
-    asked: impl Fn(&str) -> bool,
+    is_requested: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let mut present = view.expanded_devices(&copy.project, &copy.spec);
-    present.extend(copy.spec.devices.clone());
-    let theirs = view.expanded_devices(&copy.project, spec);
-    let held = writable_disks(view, copy);
-    let mut kept = Vec::new();
+    let mut own_devices = view.expanded_devices(&copy.project, &copy.spec);
+    own_devices.extend(copy.spec.devices.clone());
+    let source_devices = view.expanded_devices(&copy.project, spec);
+    let own_disks = writable_disks(view, copy);
+    let mut kept_devices = Vec::new();
     let mut warnings = Vec::new();
-    for WritableDisk { device, kind, what, users } in
+    for WritableDisk { device, kind, label, other_users: users } in
         writable_disks(view, &Instance { spec: spec.clone(), ..copy.clone() })
     {
-        if asked(&device) || held.iter().any(|disk| disk.what == what) {
+        if is_requested(&device) || own_disks.iter().any(|disk| disk.label == label) {
             continue;
         }
-        let path = theirs.get(&device).and_then(|properties| disk::PATH.text(properties));
+        let path = source_devices.get(&device).and_then(|properties| disk::PATH.text(properties));
         let at_path = |own: &Map| path.is_some_and(|path| disk::PATH.text(own).map(Path::new) == Some(Path::new(path)));
-        let own = present.iter().find(|(_, own)| at_path(own)).or_else(|| present.get_key_value(&device));
+        let own = own_devices.iter().find(|(_, own)| at_path(own)).or_else(|| own_devices.get_key_value(&device));
         let may_attach = match location {
             SourceLocation::ThisCluster => own.is_none(),
             SourceLocation::OtherServer => kind == DiskKind::Volume,
         };
         let why = match users {
-            Some(users) => format!("{what} is in use by {users}"),
+            Some(users) => format!("{label} is in use by {users}"),
             None if may_attach => continue,
-            None => format!("{what} belongs to the original instance"),
+            None => format!("{label} belongs to the original instance"),
         };
-        detach(view, &copy.project, spec, &device);
+        detach_or_mask(view, &copy.project, spec, &device);
         let Some((name, own)) = own else {
             warnings.push(format!("left out: device {device}: {why}"));
             continue;
         };
-        kept.push((name.clone(), own.clone()));
+        kept_devices.push((name.clone(), own.clone()));
         let is_refreshed = view.volumes_of(copy).into_iter().any(|volume| {
             device::is_volume(own, &volume.pool, &volume.name) && refreshed_from(view, copy, volume).is_some()
         });
@@ -183,7 +195,7 @@ pub(crate) fn keep_own(
             warnings.push(format!("{} keeps its own device {name}, without the data of the source: {why}", copy.name));
         }
     }
-    spec.devices.extend(kept);
+    spec.devices.extend(kept_devices);
     warnings.truncate(MAX_WARNINGS);
     warnings
 }
@@ -198,38 +210,38 @@ pub(super) fn copied_from(copy: &Instance, own: &CustomVolume) -> Option<VolumeI
 
 /// Returns the volume from which a refresh of `copy` updates `own`.
 pub(super) fn refreshed_from(view: &StateView, copy: &Instance, own: &CustomVolume) -> Option<VolumeId> {
-    if view.instances_with(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
+    if view.instances_using(own).any(|user| user.id != copy.id) { None } else { copied_from(copy, own) }
 }
 
 /// Names the other instances that write to a host path, or to its ancestors or descendants. Instances on all members
 /// count, because the path may be a network mount.
-fn writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> {
+fn name_other_writers(view: &StateView, instance: &Instance, path: &str) -> Option<String> {
     let overlaps = |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
-    let writes = |other: &&Instance| host_paths(view, other).iter().any(|(_, found)| overlaps(found));
-    names(instance, view.instances.values().filter(writes))
+    let writes = |other: &&Instance| writable_host_paths(view, other).iter().any(|(_, found)| overlaps(found));
+    name_other_instances(instance, view.instances.values().filter(writes))
 }
 
 /// Returns the volumes that the devices of an instance refer to: those on its own member, or else those on any member.
 /// Devices taken from a copy's source may refer to volumes of another member.
-fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
+fn referenced_volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a CustomVolume)> {
     let owner = instance.placement.owner().map(|(node, _)| node);
     let mut all = Vec::new();
     for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
         let named = || view.volumes_named(&disk.pool, &instance.project, &disk.volume);
         let owner = owner.filter(|owner| named().any(|found| found.owner == *owner));
-        let meant = named().filter(|found| owner.is_none_or(|owner| found.owner == owner));
-        all.extend(meant.map(|found| (device.clone(), found)));
+        let matching = named().filter(|found| owner.is_none_or(|owner| found.owner == owner));
+        all.extend(matching.map(|found| (device.clone(), found)));
     }
     all
 }
 
 /// Names the other instances that have a volume, if there are any.
-fn users(view: &StateView, instance: &Instance, volume: &CustomVolume) -> Option<String> {
-    names(instance, view.instances_with(volume))
+fn name_other_users(view: &StateView, instance: &Instance, volume: &CustomVolume) -> Option<String> {
+    name_other_instances(instance, view.instances_using(volume))
 }
 
 /// Names all users except `instance`. The caller may not be allowed to see other projects.
-fn names<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> Option<String> {
+fn name_other_instances<'a>(instance: &Instance, users: impl Iterator<Item = &'a Instance>) -> Option<String> {
     let others = users.filter(|user| user.id != instance.id);
     let name = |user: &Instance| {
         if user.project == instance.project {

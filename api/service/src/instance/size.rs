@@ -9,12 +9,12 @@ use crate::error::Error;
 ///
 /// # Errors
 /// `instance_type` is not of this form. The type names of public clouds are not supported.
-pub(crate) fn add(config: &mut Map, instance_type: &str) -> Result<(), Error> {
+pub(crate) fn add_type_limits(config: &mut Map, instance_type: &str) -> Result<(), Error> {
     if instance_type.is_empty() {
         return Ok(());
     }
     let why = || format!("{instance_type:?} is not a size such as c2-m4 (2 CPUs, 4 GiB of memory)");
-    for (key, value) in limits(instance_type).ok_or_else(|| Error::invalid("instance_type", why()))? {
+    for (key, value) in parse_limits(instance_type).ok_or_else(|| Error::invalid("instance_type", why()))? {
         if config.get(key).is_none_or(String::is_empty) {
             config.insert(key.to_owned(), value);
         }
@@ -22,18 +22,18 @@ pub(crate) fn add(config: &mut Map, instance_type: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
+fn parse_limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
     let mut cpus = None;
     let mut memory = None;
     for part in instance_type.split('-') {
         let (unit, number) = part.split_at_checked(1)?;
         let number = number.parse::<f64>().ok().filter(|number| (0.01..=100_000.0).contains(number))?;
-        let taken = match unit {
+        let previous = match unit {
             "c" => cpus.replace(number),
             "m" => memory.replace(number),
             _ => return None,
         };
-        if taken.is_some() {
+        if previous.is_some() {
             return None;
         }
     }
@@ -63,18 +63,18 @@ mod tests {
             ("c1.5", map(&[("limits.cpu", "2"), ("limits.cpu.allowance", "75%")])),
         ] {
             let mut config = Map::new();
-            add(&mut config, given).unwrap();
+            add_type_limits(&mut config, given).unwrap();
             assert_eq!(config, limits, "{given}");
         }
         for bad in ["t2.micro", "c2-", "c2m4", "c0", "m-1", "c1-c2", "cinf", "é"] {
-            assert!(add(&mut Map::new(), bad).unwrap_err().to_string().contains("c2-m4"), "{bad}");
+            assert!(add_type_limits(&mut Map::new(), bad).unwrap_err().to_string().contains("c2-m4"), "{bad}");
         }
     }
 
     #[test]
     fn limits_in_the_request_take_precedence() {
         let mut config = map(&[("limits.cpu", "1"), ("limits.memory", "")]);
-        add(&mut config, "c2-m4").unwrap();
+        add_type_limits(&mut config, "c2-m4").unwrap();
         assert_eq!(config, map(&[("limits.cpu", "1"), ("limits.memory", "4096MiB")]));
     }
 }

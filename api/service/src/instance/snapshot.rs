@@ -11,23 +11,26 @@ use super::memory;
 use super::migrate::send;
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::{self, Outcome, Shown};
+use crate::outcome::{self, ObjectResult, Outcome};
 use crate::snapshot::{self, NewSnapshot};
 use crate::{backup, etag, render, saved_disks};
 
-pub async fn get(call: Call, name: String, snapshot: String) -> Shown<basalt_types::instance::Snapshot> {
-    let instance = call.instance(&name)?;
+pub async fn get(call: Call, name: String, snapshot: String) -> ObjectResult<basalt_types::instance::Snapshot> {
+    let instance = call.find_instance(&name)?;
     let found = snapshot::find_of_instance(&call.view, &instance, &snapshot)?;
-    outcome::tagged(call.redacted(&instance.project, render::snapshot(&call.view, &instance, &found)), &tag(&found))
+    outcome::with_etag(
+        call.redact_guest_secrets(&instance.project, render::snapshot(&call.view, &instance, &found)),
+        &compute_etag(&found),
+    )
 }
 
 /// Returns the ETag, which covers the fields that `PUT` may change.
-fn tag(snapshot: &Snapshot) -> String {
+fn compute_etag(snapshot: &Snapshot) -> String {
     etag::of(&(snapshot.name.clone(), snapshot.expires_at))
 }
 
 pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     if body.with_volumes {
         if body.stateful {
             return Err(Error::invalid("with_volumes", "cannot be combined with stateful"));
@@ -35,9 +38,9 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
         saved_disks::check_allowed(&call.view, &instance, &basalt_model::keys::project::RESTRICTED_SNAPSHOTS)?;
     }
     if body.stateful {
-        memory::check(&call.view, &instance)?;
+        memory::check_can_save(&call.view, &instance)?;
     }
-    let command = |NewSnapshot { id, name, at, expires_at }| {
+    let command = |NewSnapshot { id, name, created_at: at, expires_at }| {
         let instance = instance.id;
         Command::Snapshot(if body.with_volumes {
             SnapshotCommand::CreateWithVolumes { instance, id, name, at, expires_at }
@@ -49,7 +52,10 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
     };
     let root = Volume::root(&call.view, &instance);
     let started = snapshot::create(&call, root, &body.name, body.expires_at.as_deref(), command).await;
-    outcome::warned(started, backup::omission_warnings(saved_disks::left_out(&call.view, &instance, body.with_volumes)))
+    outcome::with_warnings(
+        started,
+        backup::omission_warnings(saved_disks::describe_omitted_disks(&call.view, &instance, body.with_volumes)),
+    )
 }
 
 pub async fn put(call: Call, name: String, snapshot: String, body: SnapshotPut) -> Outcome {
@@ -62,17 +68,17 @@ pub async fn patch(call: Call, name: String, snapshot: String, body: SnapshotPut
 }
 
 async fn update(call: Call, name: &str, snapshot: &str, expires_at: Option<String>) -> Outcome {
-    let instance = call.instance(name)?;
+    let instance = call.find_instance(name)?;
     let root = Volume::root(&call.view, &instance);
     let found = snapshot::find_of_instance(&call.view, &instance, snapshot)?;
-    call.check_tag(|| tag(&found))?;
+    call.check_etag(|| compute_etag(&found))?;
     if let Some(text) = expires_at {
         let expires_at = clock::parse(&text).map_err(|e| Error::invalid("expires_at", e))?;
         let update = SnapshotCommand::Update { instance: instance.id, id: found.id, expires_at };
         call.propose(Command::Snapshot(update)).await?;
-        call.tasks.events.lifecycle(snapshot::event(&call, root, "snapshot-updated", &found.name));
+        call.tasks.events.publish_lifecycle(snapshot::prepare_event(&call, root, "snapshot-updated", &found.name));
     }
-    call.finished(snapshot::operation(&call, "Updating snapshot", root, &found.name))
+    call.completed_operation(snapshot::operation_spec(&call, "Updating snapshot", root, &found.name))
 }
 
 /// Renames a snapshot, or sends it to another server.
@@ -80,11 +86,11 @@ pub async fn rename(call: Call, name: String, snapshot: String, body: Rename) ->
     if body.migration || body.target.is_some() {
         return send::snapshot(call, &name, &snapshot, body).await;
     }
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     snapshot::rename(&call, Volume::root(&call.view, &instance), &snapshot, body.name).await
 }
 
 pub async fn delete(call: Call, name: String, snapshot: String) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     snapshot::delete(&call, Volume::root(&call.view, &instance), &snapshot).await
 }

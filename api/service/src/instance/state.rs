@@ -10,8 +10,8 @@ use serde_json::Map;
 
 use super::{memory, reconnect};
 use crate::call::Call;
-use crate::error::{Error, refuse};
-use crate::operation::New;
+use crate::error::{Error, fail_if_some};
+use crate::operation::OperationSpec;
 use crate::outcome::{self, Outcome};
 use crate::{instance_resource, wait};
 
@@ -23,17 +23,17 @@ struct StateChange {
     stop: StopMode,
     memory: Memory,
     /// Phase of the guest once the request has been executed.
-    phase: Phase,
+    final_phase: Phase,
     description: &'static str,
     event: &'static str,
 }
 
-fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<StateChange, Error> {
+fn parse_state_change(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<StateChange, Error> {
     let action =
         body.action.ok_or_else(|| Error::invalid("action", "is missing: start, stop, restart, freeze or unfreeze"))?;
-    let memory = memory::wanted(state, instance, body)?;
-    let runs = instance.runs();
-    let frozen = instance.phase() == Some(Phase::Frozen);
+    let memory = memory::requested_memory_handling(state, instance, body)?;
+    let is_running = instance.runs();
+    let is_frozen = instance.phase() == Some(Phase::Frozen);
     let starts = instance.current_report().is_some_and(Report::starts_by_itself);
     // An instance that failed to start must accept a stop, because it cannot be renamed until then.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.run.intent != Intent::Stopped;
@@ -41,28 +41,28 @@ fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Resu
     let stop = stop_mode(body)?;
     let requested = |intent, phase, description, event| {
         let restart = false;
-        StateChange { intent, restart, stop, memory, phase, description, event }
+        StateChange { intent, restart, stop, memory, final_phase: phase, description, event }
     };
     match action {
-        Action::Start if runs => refuse("The instance is already running"),
+        Action::Start if is_running => refuse("The instance is already running"),
         Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
         // An instance that is still starting, or that will restart automatically, may be stopped too.
-        Action::Stop if !runs && instance.settled() && !starts && !has_failed => {
+        Action::Stop if !is_running && instance.is_settled() && !starts && !has_failed => {
             refuse("The instance is already stopped")
         }
         Action::Stop if stop.force => {
             Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
         }
         Action::Stop => Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
-        Action::Restart if !runs => refuse("Instance is not running"),
+        Action::Restart if !is_running => refuse("Instance is not running"),
         Action::Restart => Ok(StateChange {
             restart: true,
             ..requested(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
         }),
-        Action::Freeze if frozen => refuse("The instance is already frozen"),
-        Action::Freeze if !runs => refuse("Instance is not running"),
+        Action::Freeze if is_frozen => refuse("The instance is already frozen"),
+        Action::Freeze if !is_running => refuse("Instance is not running"),
         Action::Freeze => Ok(requested(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
-        Action::Unfreeze if !frozen => refuse("The instance is not frozen"),
+        Action::Unfreeze if !is_frozen => refuse("The instance is not frozen"),
         Action::Unfreeze => Ok(requested(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
     }
 }
@@ -77,39 +77,41 @@ fn stop_mode(body: &StatePut) -> Result<StopMode, Error> {
 }
 
 pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     // A stateful stop is excluded, because a host that is off has no memory to save.
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_owner_fenced(&instance) {
-        return stay_stopped(&call, &instance).await;
+        return stop_on_fenced_member(&call, &instance).await;
     }
-    let requested = match (requested(&call.view, &instance, &body), wait::lost_owner(&call.view, instance.id)) {
-        // The owner is offline, so a refusal based on its last report would be misleading.
-        (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
-        (requested, _) => requested?,
-    };
-    let boots = matches!(body.action, Some(Action::Start | Action::Restart));
-    let warnings = if boots { reconnect::interfaces(&call, &instance).await } else { Vec::new() };
+    let requested =
+        match (parse_state_change(&call.view, &instance, &body), wait::owner_offline_error(&call.view, instance.id)) {
+            // The owner is offline, so a refusal based on its last report would be misleading.
+            (Err(Error::Refused(_)), Some(offline_error)) => return Err(offline_error),
+            (requested, _) => requested?,
+        };
+    let is_boot = matches!(body.action, Some(Action::Start | Action::Restart));
+    let warnings = if is_boot { reconnect::reconnect_interfaces(&call, &instance).await } else { Vec::new() };
     let request = propose_change(&call, &instance, requested).await?;
-    let started = call.start(call.instance_operation(requested.description, &instance), |call, _| async move {
-        wait::settled(&call.tasks, instance.id, request, requested.phase).await?;
-        call.publish_instance_event(requested.event, &instance);
-        Ok(Map::new())
-    });
-    outcome::warned(started, warnings)
+    let started =
+        call.continue_in_operation(call.instance_operation(requested.description, &instance), |call, _| async move {
+            wait::settled(&call.tasks, instance.id, request, requested.final_phase).await?;
+            call.publish_instance_event(requested.event, &instance);
+            Ok(Map::new())
+        });
+    outcome::with_warnings(started, warnings)
 }
 
 /// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
 /// before deleting it.
-async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
-    call.force_run(instance.id, Intent::Stopped).await?;
+async fn stop_on_fenced_member(call: &Call, instance: &Instance) -> Outcome {
+    call.force_run_intent(instance.id, Intent::Stopped).await?;
     call.publish_instance_event("instance-stopped", instance);
     let new = call.instance_operation("Stopping instance", instance);
-    call.finished(new)
+    call.completed_operation(new)
 }
 
 /// Stores the requested change in the replicated state and returns the number of the request.
 async fn propose_change(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
-    refuse(wait::lost_owner(&call.view, instance.id))?;
+    fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let id = instance.id;
     let StateChange { intent, restart, stop, .. } = requested;
     let at = clock::now();
@@ -119,40 +121,45 @@ async fn propose_change(call: &Call, instance: &Instance, requested: StateChange
     };
     call.propose(Command::Instance(set)).await?;
     // The proposal is already applied here; a later request of another user would only have a higher number.
-    Ok(call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request))
+    Ok(call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request))
 }
 
 /// Changes the state of all instances of a project; skips those that are already in the requested state.
-pub async fn bulk(call: Call, body: BulkState) -> Outcome {
+pub async fn put_bulk(call: Call, body: BulkState) -> Outcome {
     let project = call.project()?;
     let all = call.view.instances.values().filter(|i| i.project == project);
-    let mine = all.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
+    let matching = all.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
     if body.state.action.is_none() {
         return Err(Error::invalid("state.action", "is missing: start, stop, restart, freeze or unfreeze"));
     }
     stop_mode(&body.state)?;
     // The instances were not reviewed individually: all resume from any saved memory.
     let stateful = body.state.stateful || body.state.action == Some(Action::Start);
-    let wanted = StatePut { stateful, ..body.state };
-    let chosen = mine.filter_map(|i| match requested(&call.view, i, &wanted) {
+    let state_request = StatePut { stateful, ..body.state };
+    let chosen = matching.filter_map(|i| match parse_state_change(&call.view, i, &state_request) {
         Err(Error::Refused(_)) => None,
         requested => Some(requested.map(|requested| (i.clone(), requested))),
     });
     let chosen: Vec<(Instance, StateChange)> = chosen.collect::<Result<_, _>>()?;
     let resources = chosen.iter().flat_map(|(i, _)| instance_resource::instance_resources(&i.name)).collect();
-    let new = New { description: "Updating instances", project: Some(project), resources, ..New::default() };
-    call.start(new, |call, _| async move {
-        let each = chosen.into_iter().map(|(instance, requested)| change(&call, instance, requested));
-        let failed: Vec<String> = futures_util::future::join_all(each).await.into_iter().flatten().collect();
+    let new = OperationSpec {
+        description: "Updating instances",
+        project: Some(project),
+        resources,
+        ..OperationSpec::default()
+    };
+    call.continue_in_operation(new, |call, _| async move {
+        let changes = chosen.into_iter().map(|(instance, requested)| change_one_of_bulk(&call, instance, requested));
+        let failed: Vec<String> = futures_util::future::join_all(changes).await.into_iter().flatten().collect();
         if failed.is_empty() { Ok(Map::new()) } else { Err(Error::Refused(failed.join("; "))) }
     })
 }
 
 /// Changes one instance of a bulk request; returns the error text if that fails.
-async fn change(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
+async fn change_one_of_bulk(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
     let done = async {
         let request = propose_change(call, &instance, requested).await?;
-        wait::settled(&call.tasks, instance.id, request, requested.phase).await
+        wait::settled(&call.tasks, instance.id, request, requested.final_phase).await
     };
     match done.await {
         Ok(()) => {

@@ -11,18 +11,18 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The guest runs. The error is `why`, or what the cluster would refuse the command for if the guest were stopped.
-pub(crate) fn check(call: &Call, instance: &Instance, command: &Command, why: &str) -> Result<(), Error> {
+pub(crate) fn require_stopped(call: &Call, instance: &Instance, command: &Command, why: &str) -> Result<(), Error> {
     if !instance.runs() {
         return Ok(());
     }
     let mut state = ClusterState::clone(&call.view);
-    stop(&mut state, instance.id);
+    simulate_stop(&mut state, instance.id);
     state.apply(command)?;
     Err(Error::Refused(why.into()))
 }
 
 /// Marks an instance as stopped in a copy of the state.
-pub(crate) fn stop(state: &mut ClusterState, id: InstanceId) {
+pub(crate) fn simulate_stop(state: &mut ClusterState, id: InstanceId) {
     if let Some(mut stopped) = state.instances.get_mut(&id) {
         let request = stopped.run.request;
         stopped.run.intent = Intent::Stopped;

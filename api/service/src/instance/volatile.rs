@@ -21,12 +21,12 @@ use basalt_model::{ClusterState, Command, StateView};
 use basalt_types::{Devices, Map};
 
 use super::address;
-use super::shared_volumes::{SourceLocation, keep_own};
+use super::shared_volumes::{SourceLocation, keep_own_disks};
 use crate::call::Call;
 use crate::error::Error;
 use crate::{etag, render, spec};
 
-const TEMPLATES: &str = keys::VOLATILE_APPLY_TEMPLATE.name();
+const APPLY_TEMPLATE_KEY: &str = keys::VOLATILE_APPLY_TEMPLATE.name();
 
 /// Generates the UUIDs and the cloud-init id of a new instance.
 pub(crate) fn generate_identity(config: &mut Map) {
@@ -37,7 +37,7 @@ pub(crate) fn generate_identity(config: &mut Map) {
 }
 
 /// Generates a new generation UUID, which tells the guest that its disk was reverted or replaced.
-pub(crate) fn new_generation_uuid(config: &mut Map) {
+pub(crate) fn renew_generation_uuid(config: &mut Map) {
     config.insert(keys::VOLATILE_UUID_GENERATION.to_string(), uuid::Uuid::new_v4().to_string());
 }
 
@@ -47,11 +47,11 @@ fn accepts_any_value(key: &str) -> bool {
 }
 
 /// Returns the ETag of an instance. A change of volatile keys alone does not make an edit fail.
-pub fn tag(instance: &Instance) -> String {
-    let edited = etag::of(&render::editable(instance));
+pub fn compute_etag(instance: &Instance) -> String {
+    let edited = etag::of(&render::editable_fields(instance));
     let config = &instance.spec.config;
-    let own: Vec<_> = config.iter().filter(|(key, _)| keys::VOLATILE.rest(key).is_some()).collect();
-    format!("{edited}-{}", &etag::of(&own)[..8])
+    let volatile_keys: Vec<_> = config.iter().filter(|(key, _)| keys::VOLATILE.wildcard_part(key).is_some()).collect();
+    format!("{edited}-{}", &etag::of(&volatile_keys)[..8])
 }
 
 /// Removes the volatile keys that stay as they are from the configuration in a `PUT`, and fixed addresses and disks of
@@ -59,95 +59,103 @@ pub fn tag(instance: &Instance) -> String {
 ///
 /// # Errors
 /// Names a key that the client has changed.
-pub(crate) fn leave_out(
+pub(crate) fn strip_volatile_keys(
     call: &Call,
     instance: &Instance,
     given: &mut Map,
     devices: &mut Devices,
 ) -> Result<Option<String>, Error> {
-    let present = &instance.spec.config;
-    let source = source(&call.view, instance, given);
-    let read = has_read(call, instance);
-    let is_foreign = source.is_none() && read.is_some() && is_foreign(present, given, devices);
-    let of_source =
+    let current = &instance.spec.config;
+    let source = find_source_instance(&call.view, instance, given);
+    let has_current_etag = has_read_current_keys(call, instance);
+    let is_foreign = source.is_none() && has_current_etag.is_some() && is_from_other_server(current, given, devices);
+    let is_from_source =
         |key: &str| is_foreign || source.is_some_and(|source| source.spec.config.get(key) == given.get(key));
-    let is_older = read == Some(false);
-    let may_set = |key: &str| accepts_any_value(key) && !of_source(key) && !(is_older && key == TEMPLATES);
-    let is_own = source.is_none() && !is_foreign && read == Some(true);
+    let is_older = has_current_etag == Some(false);
+    let may_set =
+        |key: &str| accepts_any_value(key) && !is_from_source(key) && !(is_older && key == APPLY_TEMPLATE_KEY);
+    let is_own = source.is_none() && !is_foreign && has_current_etag == Some(true);
     if is_own {
-        spec::keep_volatile(present, given, may_set)?;
+        spec::check_volatile_unchanged(current, given, may_set)?;
     }
-    let ignored = spec::changed_volatile(present, given, may_set);
+    let ignored = spec::changed_volatile_keys(current, given, may_set);
     given.retain(|key, _| keys::is_editable(key) && !ignored.contains(key));
     if is_own {
-        given.entry(TEMPLATES.to_owned()).or_default();
+        given.entry(APPLY_TEMPLATE_KEY.to_owned()).or_default();
     }
-    let theirs = (is_foreign || source.is_some()).then(|| keep_devices(&call.view, source, instance, devices));
+    let device_warnings =
+        (is_foreign || source.is_some()).then(|| keep_own_devices(&call.view, source, instance, devices));
     let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
-    let ours = (!ignored.is_empty()).then(warning);
-    let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
+    let ignored_warning = (!ignored.is_empty()).then(warning);
+    let warnings: Vec<String> = device_warnings.into_iter().flatten().chain(ignored_warning).collect();
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
 /// Keeps the addresses and the disks of a copy in the `devices` that were read from its source, which is `None` on
 /// another server. Returns warnings.
-fn keep_devices(view: &StateView, source: Option<&Instance>, copy: &Instance, devices: &mut Devices) -> Vec<String> {
+fn keep_own_devices(
+    view: &StateView,
+    source: Option<&Instance>,
+    copy: &Instance,
+    devices: &mut Devices,
+) -> Vec<String> {
     let mut spec = Spec { devices: std::mem::take(devices), ..copy.spec.clone() };
-    let addresses =
-        source.map(|source| address::leave_out(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
+    let addresses = source
+        .map(|source| address::remove_source_addresses(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
     let mut warnings = addresses.unwrap_or_default();
     let location = if source.is_some() { SourceLocation::ThisCluster } else { SourceLocation::OtherServer };
-    warnings.extend(keep_own(view, copy, &mut spec, location, |_| false));
+    warnings.extend(keep_own_disks(view, copy, &mut spec, location, |_| false));
     *devices = spec.devices;
     warnings
 }
 
 /// Omits unchanged volatile keys from an update: the cluster keeps the instance's values, which its owner may have
 /// changed since this member read them.
-pub(crate) fn without_present(present: &Spec, mut changed: Spec) -> Spec {
-    let stays = |key: &str, value: &str| {
-        keys::VOLATILE.rest(key).is_some() && present.config.get(key).is_some_and(|held| held == value)
+pub(crate) fn without_unchanged_volatile(current: &Spec, mut changed: Spec) -> Spec {
+    let is_unchanged = |key: &str, value: &str| {
+        keys::VOLATILE.wildcard_part(key).is_some() && current.config.get(key).is_some_and(|held| held == value)
     };
-    changed.config.retain(|key, value| !stays(key, value));
+    changed.config.retain(|key, value| !is_unchanged(key, value));
     changed
 }
 
 /// Returns the command that removes a request for templates which `changed` no longer has: the cluster keeps volatile
 /// keys that an update leaves out.
-pub(crate) fn withdraw_template_request(present: &Instance, changed: &Spec) -> Option<Command> {
-    let had = present.spec.config.contains_key(TEMPLATES) && !changed.config.contains_key(TEMPLATES);
-    if !had {
+pub(crate) fn template_withdrawal_command(current: &Instance, changed: &Spec) -> Option<Command> {
+    let is_withdrawn =
+        current.spec.config.contains_key(APPLY_TEMPLATE_KEY) && !changed.config.contains_key(APPLY_TEMPLATE_KEY);
+    if !is_withdrawn {
         return None;
     }
-    let (_, epoch) = present.placement.owner()?;
-    let set = [(TEMPLATES.to_owned(), None)].into();
-    Some(Command::Instance(InstanceCommand::SetVolatile { id: present.id, epoch, set }))
+    let (_, epoch) = current.placement.owner()?;
+    let set = [(APPLY_TEMPLATE_KEY.to_owned(), None)].into();
+    Some(Command::Instance(InstanceCommand::SetVolatile { id: current.id, epoch, set }))
 }
 
 /// Checks the configuration in a `PATCH`, or that of a new instance.
 ///
 /// # Errors
 /// Names a key that the client wants to change.
-pub(crate) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
+pub(crate) fn check_patch(current: &Map, given: &Map) -> Result<(), Error> {
     // `volatile.last_state.power` is only displayed, so its presence means that the client sent back a whole
     // configuration, which may be outdated.
     if given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
         Ok(())
     } else {
-        Ok(spec::keep_volatile(present, given, accepts_any_value)?)
+        Ok(spec::check_volatile_unchanged(current, given, accepts_any_value)?)
     }
 }
 
 /// Whether the client has read the current volatile keys; `None` if there is no ETag with a part for them.
-fn has_read(call: &Call, instance: &Instance) -> Option<bool> {
-    let given = call.parameters.tag.as_deref().filter(|tag| tag.contains('-'))?;
-    Some(given == tag(instance))
+fn has_read_current_keys(call: &Call, instance: &Instance) -> Option<bool> {
+    let given = call.parameters.if_match.as_deref().filter(|tag| tag.contains('-'))?;
+    Some(given == compute_etag(instance))
 }
 
 /// Returns the other instance that a configuration was read from: after `copy --refresh`, the LXD and Incus clients
 /// send that of the source. Both instances can have the same UUID, because earlier releases gave a copy the UUID of its
 /// source when a copied snapshot was restored.
-fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Option<&'a Instance> {
+fn find_source_instance<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Option<&'a Instance> {
     const UUID: &str = keys::VOLATILE_UUID.name();
     let uuid = given.get(UUID)?;
     state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
@@ -155,7 +163,7 @@ fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Opti
 
 /// Returns the checksum of what a client has read from the source of a refresh, without the parts that the stock clients
 /// replace before they send it again.
-pub(crate) fn checksum(config: &Map, devices: &Devices) -> String {
+pub(crate) fn refresh_checksum(config: &Map, devices: &Devices) -> String {
     let config: Vec<_> = config.iter().filter(|(key, _)| *key != volume::VOLATILE_IDMAP_NEXT.name()).collect();
     let devices: Vec<_> = devices.iter().filter(|(_, properties)| disk::PATH.text(properties) != Some("/")).collect();
     etag::of(&(config, devices))
@@ -163,8 +171,8 @@ pub(crate) fn checksum(config: &Map, devices: &Devices) -> String {
 
 /// Whether a configuration was read from an instance on another server: all instance identifiers differ, or the last
 /// refresh has sent it. A copy with the name of its source has the same identifiers.
-fn is_foreign(present: &Map, given: &Map, devices: &Devices) -> bool {
-    let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && present.get(key) != Some(id));
+fn is_from_other_server(current: &Map, given: &Map, devices: &Devices) -> bool {
+    let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && current.get(key) != Some(id));
     [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(is_other)
-        || keys::VOLATILE_REFRESH_SOURCE.text(present).is_some_and(|sent| sent == checksum(given, devices))
+        || keys::VOLATILE_REFRESH_SOURCE.text(current).is_some_and(|sent| sent == refresh_checksum(given, devices))
 }

@@ -6,13 +6,18 @@ use basalt_model::volume::{Content, Record, Volume};
 use basalt_model::{SnapshotId, StateView};
 use basalt_port::migration::{Payload, PayloadKind};
 
-use crate::backup::index::describe;
+use crate::backup::index::describe_for_export;
 use crate::error::Error;
 use crate::snapshot;
 
-/// Describes the snapshot with this name if there is one, or else the current state, with its snapshots unless `alone`
+/// Describes the snapshot with this name if there is one, or else the current state, with its snapshots unless `without_snapshots`
 /// is set.
-pub(super) fn of(view: &StateView, volume: Volume<'_>, snapshot: Option<&str>, alone: bool) -> Result<Payload, Error> {
+pub(super) fn build_payload(
+    view: &StateView,
+    volume: Volume<'_>,
+    snapshot: Option<&str>,
+    without_snapshots: bool,
+) -> Result<Payload, Error> {
     let point = snapshot.map(|name| snapshot::find(volume, name)).transpose()?.map(|found| found.id);
     let pool = volume.pool_name().ok_or_else(|| Error::Refused("the instance has no root disk".into()))?;
     let payload_kind = match volume.record {
@@ -21,12 +26,14 @@ pub(super) fn of(view: &StateView, volume: Volume<'_>, snapshot: Option<&str>, a
     };
     let runs =
         payload_kind == PayloadKind::Container && point.is_none() && volume.instance().is_some_and(Instance::runs);
-    let (config, snapshots) = describe(view, volume, &subject(volume, point), |_| point.is_none() && !alone);
-    Ok(Payload { payload_kind, volume: volume.id, pool, point, snapshots, config, runs })
+    let (config, snapshots) = describe_for_export(view, volume, &saved_configuration(volume, point), |_| {
+        point.is_none() && !without_snapshots
+    });
+    Ok(Payload { payload_kind, volume: volume.id, pool, source_snapshot: point, snapshots, config, is_running: runs })
 }
 
 /// Returns the configuration that the snapshot `point` has saved, or else the current one.
-fn subject(volume: Volume<'_>, point: Option<SnapshotId>) -> Subject {
+fn saved_configuration(volume: Volume<'_>, point: Option<SnapshotId>) -> Subject {
     match volume.record {
         Record::Root(instance) => {
             let snapshot = point.and_then(|id| volume.state.snapshots.get(&(instance.id, id)));

@@ -9,15 +9,15 @@ use basalt_model::{AclKey, Command, SetKey, SetName, Version};
 use basalt_types::address_set as wire;
 use basalt_types::network::Rename;
 
-use super::acl::networks_with;
-use super::listen::config;
+use super::acl::networks_using_acls;
+use super::listen::clean_config;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-fn show(call: &Call, set: &AddressSet) -> wire::AddressSet {
+fn to_wire(call: &Call, set: &AddressSet) -> wire::AddressSet {
     wire::AddressSet {
         name: set.name.to_string(),
         description: set.description.clone(),
@@ -38,10 +38,10 @@ fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
 /// Whether the caller may see a set. Tenants do not see shared sets, which only the rules of the owning project can
 /// use.
 fn is_visible(call: &Call, set: &AddressSet) -> bool {
-    !super::shared::is_foreign(call, &set.project)
+    !super::shared::lacks_role_in(call, &set.project)
 }
 
-fn tag(set: &AddressSet) -> String {
+fn compute_etag(set: &AddressSet) -> String {
     etag::of(&(&set.description, &set.config, &set.addresses))
 }
 
@@ -50,68 +50,68 @@ fn path(id: &SetKey) -> String {
 }
 
 fn url(id: &SetKey) -> String {
-    path(id) + &id.project.suffix()
+    path(id) + &id.project.query_suffix()
 }
 
-fn trimmed(addresses: Vec<String>) -> Vec<String> {
+fn trim_addresses(addresses: Vec<String>) -> Vec<String> {
     addresses.into_iter().map(|address| address.trim().to_owned()).collect()
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::AddressSet> {
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::AddressSet> {
     let projects = call.network_projects()?;
     let sets = call.view.address_sets.values().filter(|set| projects.contains(&set.project) && is_visible(&call, set));
-    filter.select(sets.map(|set| (url(&set.id()), show(&call, set))))
+    filter.select(sets.map(|set| (url(&set.id()), to_wire(&call, set))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::AddressSet> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::AddressSet> {
     let set = find(&call, &name)?;
-    outcome::tagged(show(&call, &set), &tag(&set))
+    outcome::with_etag(to_wire(&call, &set), &compute_etag(&set))
 }
 
 pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
     let name = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let description = body.description;
-    let addresses = trimmed(body.addresses);
-    let config = config(body.config)?;
+    let addresses = trim_addresses(body.addresses);
+    let config = clean_config(body.config)?;
     let project = call.network_project()?;
     let set = AddressSet { description, project, config, addresses, ..AddressSet::new(name) };
     let id = set.id();
-    propose(&call, set, Expect::Absent).await?;
+    propose_put(&call, set, Expect::Absent).await?;
     call.publish_project_event("network-address-set-created", path(&id), &id.project);
     outcome::created(&url(&id))
 }
 
 pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
-    let present = find(&call, &name)?;
+    let current = find(&call, &name)?;
     let set = AddressSet {
         description: body.description.unwrap_or_default(),
-        config: config(body.config.unwrap_or_default())?,
-        addresses: trimmed(body.addresses.unwrap_or_default()),
-        ..present.clone()
+        config: clean_config(body.config.unwrap_or_default())?,
+        addresses: trim_addresses(body.addresses.unwrap_or_default()),
+        ..current.clone()
     };
-    update(&call, &present, set).await
+    update(&call, &current, set).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
-    let present = find(&call, &name)?;
-    let mut set = present.clone();
+    let current = find(&call, &name)?;
+    let mut set = current.clone();
     set.description = body.description.unwrap_or(set.description);
-    set.config = config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
-    set.addresses = body.addresses.map_or(set.addresses, trimmed);
-    update(&call, &present, set).await
+    set.config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
+    set.addresses = body.addresses.map_or(set.addresses, trim_addresses);
+    update(&call, &current, set).await
 }
 
-async fn update(call: &Call, present: &AddressSet, set: AddressSet) -> Outcome {
-    call.check_tag(|| tag(present))?;
-    call.check_members_can_apply(|_| present.project.is_default()).await?;
-    let expect = Expect::Present(call.expected_generation(present.generation));
-    let updated = propose(call, set, expect).await?;
-    call.publish_project_event("network-address-set-updated", path(&present.id()), &present.project);
-    let acls: BTreeSet<AclKey> = call.view.acls_naming(&present.id()).map(Acl::id).collect();
-    call.networks_changed(networks_with(&call.view, &acls), updated).await?.add_warning(outcome::done())
+async fn update(call: &Call, current: &AddressSet, set: AddressSet) -> Outcome {
+    call.check_etag(|| compute_etag(current))?;
+    call.check_members_can_apply(|_| current.project.is_default()).await?;
+    let expect = Expect::Present(call.expected_generation(current.generation));
+    let updated = propose_put(call, set, expect).await?;
+    call.publish_project_event("network-address-set-updated", path(&current.id()), &current.project);
+    let acls: BTreeSet<AclKey> = call.view.acls_using_set(&current.id()).map(Acl::id).collect();
+    call.await_network_changes(networks_using_acls(&call.view, &acls), updated).await?.add_warning(outcome::done())
 }
 
-async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {
+async fn propose_put(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {
     let put = AddressSetCommand::Put { set: Box::new(set), expect };
     call.propose(Command::AddressSet(put)).await.map(|applied| applied.version)
 }
@@ -119,10 +119,10 @@ async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
     let set = find(&call, &name)?;
     let to = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let fresh = set.id().in_same_project(to.clone());
+    let new_key = set.id().in_same_project(to.clone());
     call.propose(Command::AddressSet(AddressSetCommand::Rename { name: set.id(), to })).await?;
-    call.publish_project_event("network-address-set-renamed", path(&fresh), &fresh.project);
-    outcome::created(&url(&fresh))
+    call.publish_project_event("network-address-set-renamed", path(&new_key), &new_key.project);
+    outcome::created(&url(&new_key))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {

@@ -10,38 +10,39 @@ use ipnet::IpNet;
 use super::lease;
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::{self, Shown};
+use crate::outcome::{self, ObjectResult};
 use crate::render;
 
-pub async fn list(call: Call) -> Shown<Vec<Allocation>> {
+pub async fn list(call: Call) -> ObjectResult<Vec<Allocation>> {
     let projects = call.projects()?;
-    let owners = owners(&call, &projects);
+    let owners = instance_urls_by_mac(&call, &projects);
     let mut all = Vec::new();
     for network in call.view.networks.values() {
         if !projects.iter().any(|p| call.view.may_use_network(p, network)) {
             continue;
         }
-        all.extend(of_network(network));
-        let leases = lease::all(&call, network).await;
-        all.extend(leases.iter().filter_map(|lease| of_lease(network, lease, owners.get(&lease.hwaddr)?).ok()));
+        all.extend(network_allocations(network));
+        let leases = lease::visible_leases(&call, network).await;
+        all.extend(leases.iter().filter_map(|lease| lease_allocation(network, lease, owners.get(&lease.hwaddr)?).ok()));
     }
-    outcome::shown(all)
+    outcome::without_etag(all)
 }
 
 /// Returns the URLs of instances by the MAC addresses of their interfaces.
-fn owners(call: &Call, projects: &[basalt_model::ProjectName]) -> BTreeMap<String, String> {
+fn instance_urls_by_mac(call: &Call, projects: &[basalt_model::ProjectName]) -> BTreeMap<String, String> {
     let mut owners = BTreeMap::new();
     for instance in call.view.instances.values().filter(|i| projects.contains(&i.project)) {
-        let drawn = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr")).map(|(_, mac)| mac.clone());
+        let generated =
+            instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr")).map(|(_, mac)| mac.clone());
         let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
-        let given = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
-        owners.extend(drawn.chain(given).map(|mac| (mac, render::instance_url(instance))));
+        let fixed = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
+        owners.extend(generated.chain(fixed).map(|mac| (mac, render::instance_url(instance))));
     }
     owners
 }
 
 /// Returns the network's own addresses.
-fn of_network(network: &Network) -> Vec<Allocation> {
+fn network_allocations(network: &Network) -> Vec<Allocation> {
     let own = if network.kind == NetworkKind::Physical {
         [None, None]
     } else {
@@ -54,23 +55,23 @@ fn of_network(network: &Network) -> Vec<Allocation> {
     own.chain(router)
         .map(|(net, uplink)| Allocation {
             addresses: net.to_string(),
-            used_by: format!("/1.0/networks/{}{}", network.name, network.project.suffix()),
+            used_by: format!("/1.0/networks/{}{}", network.name, network.project.query_suffix()),
             kind: if uplink.is_some() { "uplink" } else { "network" }.into(),
             hwaddr: String::new(),
-            nat: uplink.is_none() && network.nat(net.addr().is_ipv4()),
+            nat: uplink.is_none() && network.has_nat(net.addr().is_ipv4()),
             network: uplink.as_ref().map_or(&network.name, |uplink| &uplink.name).to_string(),
         })
         .collect()
 }
 
-fn of_lease(network: &Network, lease: &Lease, owner: &str) -> Result<Allocation, Error> {
+fn lease_allocation(network: &Network, lease: &Lease, instance_url: &str) -> Result<Allocation, Error> {
     let address: IpAddr = lease.address.parse().map_err(|_| Error::invalid("address", "is not an IP address"))?;
     Ok(Allocation {
         addresses: IpNet::from(address).to_string(),
-        used_by: owner.to_owned(),
+        used_by: instance_url.to_owned(),
         kind: "instance".into(),
         hwaddr: lease.hwaddr.clone(),
-        nat: network.nat(address.is_ipv4()),
+        nat: network.has_nat(address.is_ipv4()),
         network: network.name.to_string(),
     })
 }

@@ -13,11 +13,11 @@ use crate::error::Error;
 /// # Errors
 /// The caller is not an administrator, or dnsmasq rejects a line.
 pub(super) async fn check(call: &Call, network: &Network) -> Result<(), Error> {
-    if network.text(RAW_DNSMASQ.name()).is_none() {
+    if network.config_value(RAW_DNSMASQ.name()).is_none() {
         return Ok(());
     }
     // Even the check runs the programs that such lines name.
-    if !call.who.rights.on_server(Need::Cluster) {
+    if !call.caller.rights.has_on_server(Need::Cluster) {
         return Err(Error::Forbidden(format!(
             "{RAW_DNSMASQ} gives access to the host: ask an administrator to set it"
         )));

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use basalt_runtime::fs;
 use ipnet::IpNet;
 
-pub const SYS: &str = "/sys/class/net";
+pub const SYS_CLASS_NET: &str = "/sys/class/net";
 
 /// Returns the interfaces of this host, except those of guests.
 pub fn host_interfaces() -> Vec<String> {
-    let Ok(entries) = fs::read_dir(SYS) else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(SYS_CLASS_NET) else { return Vec::new() };
     let names = entries.filter_map(|e| e.ok()?.file_name().into_string().ok());
     let mut names: Vec<String> = names.filter(|n| !n.starts_with("veth") && n != "bonding_masters").collect();
     names.sort();
@@ -18,7 +18,7 @@ pub fn host_interfaces() -> Vec<String> {
 
 /// Whether an interface was created by Basalt. The name of a guest's or an uplink's interface is `bs`, a letter, and
 /// ten hexadecimal digits. That of a tunnel between members is `bsx` and a number.
-pub(super) fn is_ours(name: &str) -> bool {
+pub(super) fn is_created_by_basalt(name: &str) -> bool {
     let digest = name.strip_prefix("bs").and_then(|rest| rest.get(1..));
     let is_tunnel = name.strip_prefix("bsx").is_some_and(|number| number.parse::<u64>().is_ok());
     is_tunnel
@@ -26,13 +26,13 @@ pub(super) fn is_ours(name: &str) -> bool {
 }
 
 /// Returns the bridge that an interface is a port of.
-pub(super) fn master(name: &str) -> Option<String> {
-    let link = fs::read_link(std::path::Path::new(SYS).join(name).join("master")).ok()?;
+pub(super) fn parent_bridge(name: &str) -> Option<String> {
+    let link = fs::read_link(std::path::Path::new(SYS_CLASS_NET).join(name).join("master")).ok()?;
     Some(link.file_name()?.to_str()?.to_owned())
 }
 
 /// Returns the addresses of the interfaces whose names `select` accepts.
-pub fn addresses(select: impl Fn(&str) -> bool) -> Vec<IpNet> {
+pub fn interface_addresses(select: impl Fn(&str) -> bool) -> Vec<IpNet> {
     let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
     let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
         let storage = storage?;
@@ -44,10 +44,12 @@ pub fn addresses(select: impl Fn(&str) -> bool) -> Vec<IpNet> {
 }
 
 /// Returns the MTU of the interface that has this address.
-pub(super) fn mtu(address: IpAddr) -> Option<u32> {
-    let has_it = |name: &String| addresses(|other| other == name).iter().any(|net| net.addr() == address);
-    let name = host_interfaces().into_iter().filter(|name| name != "lo" && !name.starts_with("bst")).find(has_it)?;
-    fs::read_to_string(format!("{SYS}/{name}/mtu")).ok()?.trim().parse().ok()
+pub(super) fn mtu_for_address(address: IpAddr) -> Option<u32> {
+    let has_address =
+        |name: &String| interface_addresses(|other| other == name).iter().any(|net| net.addr() == address);
+    let name =
+        host_interfaces().into_iter().filter(|name| name != "lo" && !name.starts_with("bst")).find(has_address)?;
+    fs::read_to_string(format!("{SYS_CLASS_NET}/{name}/mtu")).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -56,7 +58,7 @@ mod tests {
 
     #[test]
     fn ports_of_guests_and_uplinks_are_ours() {
-        assert!(["bst0123456789", "bsuabcdef0123", "bsx7"].into_iter().all(is_ours));
-        assert!(!["eth0", "bst0", "bs", "bstorage-lan0", "enx0123456789"].into_iter().any(is_ours));
+        assert!(["bst0123456789", "bsuabcdef0123", "bsx7"].into_iter().all(is_created_by_basalt));
+        assert!(!["eth0", "bst0", "bs", "bstorage-lan0", "enx0123456789"].into_iter().any(is_created_by_basalt));
     }
 }

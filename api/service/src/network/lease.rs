@@ -13,52 +13,52 @@ use ipnet::IpNet;
 use super::logical;
 use crate::call::Call;
 use crate::members;
-use crate::outcome::{self, Shown};
+use crate::outcome::{self, ObjectResult};
 use crate::render;
 
 /// Returns the leases of all members: the gateway's, static ones, and those that DHCP assigned.
-pub async fn leases(call: Call, name: String) -> Shown<Vec<Lease>> {
-    let network = call.network(&name)?;
-    outcome::shown(all(&call, &network).await)
+pub async fn leases(call: Call, name: String) -> ObjectResult<Vec<Lease>> {
+    let network = call.find_network(&name)?;
+    outcome::without_etag(visible_leases(&call, &network).await)
 }
 
 /// Returns the leases of a network that the caller may see.
-pub(crate) async fn all(call: &Call, network: &Network) -> Vec<Lease> {
+pub(crate) async fn visible_leases(call: &Call, network: &Network) -> Vec<Lease> {
     match network.kind {
         NetworkKind::Ovn => return logical::leases(call, network),
-        NetworkKind::Physical => return logical::routers(call, network),
-        NetworkKind::Bridge if network.spans() => return logical::leases(call, network),
+        NetworkKind::Physical => return logical::router_leases(call, network),
+        NetworkKind::Bridge if network.spans_cluster() => return logical::leases(call, network),
         NetworkKind::Bridge => {}
     }
-    let mut leases = dynamic_of_all(call, network).await;
-    if !call.who.from_member {
-        let fixed = known(call, network);
+    let mut leases = cluster_dhcp_leases(call, network).await;
+    if !call.caller.is_from_member {
+        let fixed = leases_from_state(call, network);
         leases.retain(|l| !fixed.iter().any(|f| f.address == l.address));
         leases.extend(fixed);
-        leases.extend(gateways(call, network));
-        leases.extend(logical::routers(call, network));
+        leases.extend(gateway_leases(call, network));
+        leases.extend(logical::router_leases(call, network));
     }
     leases.sort_by(|a, b| (&a.hostname, &a.address).cmp(&(&b.hostname, &b.address)));
     leases
 }
 
 /// Returns the DHCP leases that the caller may see: those of all members, or only this member's if another member asks.
-pub(super) async fn dynamic_of_all(call: &Call, network: &Network) -> Vec<Lease> {
-    let mut leases = dynamic(call, &network.name).await;
-    if !call.who.has_full_access() {
+pub(super) async fn cluster_dhcp_leases(call: &Call, network: &Network) -> Vec<Lease> {
+    let mut leases = local_dhcp_leases(call, &network.name).await;
+    if !call.caller.has_full_access() {
         // A lease reveals that a guest exists, so the caller does not see those of other projects.
-        let own = addresses_of_guests(call);
+        let own = visible_guest_macs(call);
         leases.retain(|lease| own.contains(&lease.hwaddr));
     }
     if let Ok(project) = call.project() {
         let path = format!("/1.0/networks/{}/leases?project={project}", network.name);
-        let answers = call.ask_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
+        let answers = call.query_other_members(|_| Some(path.clone()), members::metadata::<Vec<Lease>>).await;
         leases.extend(answers.into_iter().flatten());
     }
     leases
 }
 
-async fn dynamic(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
+async fn local_dhcp_leases(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
     let given = call.ports.telemetry.leases(network).await;
     let location = call.tasks.events.location();
     let lease = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
@@ -72,27 +72,29 @@ async fn dynamic(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease>
 }
 
 /// Returns the MAC addresses of the guests that the caller may see.
-fn addresses_of_guests(call: &Call) -> BTreeSet<String> {
-    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
-    let of = |instance: &Instance| {
+fn visible_guest_macs(call: &Call) -> BTreeSet<String> {
+    let visible = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
+    let macs_of = |instance: &Instance| {
         let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
-        let given = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
-        let drawn = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
-        given.chain(drawn.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
+        let fixed = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
+        let generated = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
+        fixed.chain(generated.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
     };
-    visible.flat_map(of).collect()
+    visible.flat_map(macs_of).collect()
 }
 
 /// Returns the addresses that are known from the replicated state: fixed addresses of interfaces, and those that
 /// running guests derive from their MAC addresses.
-fn known(call: &Call, network: &Network) -> Vec<Lease> {
+fn leases_from_state(call: &Call, network: &Network) -> Vec<Lease> {
     let config = &network.config;
     let is_derived = keys::bridge::IPV6_DHCP.of(config) && !keys::bridge::IPV6_DHCP_STATEFUL.of(config);
     let mut leases = Vec::new();
-    for instance in call.view.instances.values().filter(|i| call.who.sees(&i.project)) {
+    for instance in call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project)) {
         for (name, device) in call.view.parsed_devices(&instance.project, &instance.spec) {
-            let is_on = |nic: &&Nic| call.view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
-            let Some(nic) = device.nic().filter(is_on) else { continue };
+            let is_on_network = |nic: &&Nic| {
+                call.view.network_of_nic(&instance.project, nic).is_some_and(|on| on.is_same_network(network))
+            };
+            let Some(nic) = device.nic().filter(is_on_network) else { continue };
             let mac = instance.spec.mac(&name, nic.mac);
             let prefix = if is_derived && instance.runs() && !nic.filter.no_ipv6 { network.subnet6() } else { None };
             let derived = prefix.zip(mac).and_then(|(prefix, mac)| eui64(prefix, mac));
@@ -109,10 +111,10 @@ fn known(call: &Call, network: &Network) -> Vec<Lease> {
     leases
 }
 
-fn gateways(call: &Call, network: &Network) -> Vec<Lease> {
+fn gateway_leases(call: &Call, network: &Network) -> Vec<Lease> {
     let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
     let lease = |net: IpNet| Lease {
-        hostname: format!("{}.gw", call.my_name()),
+        hostname: format!("{}.gw", call.local_member_name()),
         hwaddr: String::new(),
         address: net.addr().to_string(),
         kind: "gateway".into(),

@@ -15,12 +15,12 @@ use tokio::time::timeout;
 use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
-use crate::spec::taken_port::{self, Range};
+use crate::spec::taken_port::{self, ListenRange};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses an IP address in any notation.
-pub(crate) fn address(field: &str, text: &str) -> Result<IpAddr, Error> {
+pub(crate) fn parse_address(field: &str, text: &str) -> Result<IpAddr, Error> {
     text.parse().map_err(|_| Error::invalid(field, format!("{text:?} is not an IP address")))
 }
 
@@ -29,19 +29,20 @@ pub(crate) async fn check_cluster_ports(
     call: &Call,
     network: &NetworkKey,
     listen: IpAddr,
-    ports: &BTreeSet<Range>,
+    ports: &BTreeSet<ListenRange>,
 ) -> Result<(), Error> {
     // The router of a logical network takes the whole address.
-    let takes_all = call.view.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Ovn);
+    let takes_all_ports = call.view.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Ovn);
     let mut used = cluster_ports::all(&call.view);
     used.retain(|used| {
-        takes_all || ports.iter().any(|&(transport, _, first, last)| used.is_within(transport, first, last))
+        takes_all_ports || ports.iter().any(|&(transport, _, first, last)| used.is_within(transport, first, last))
     });
     let hosts: BTreeSet<String> = used.iter().map(|used| used.host.clone()).collect();
     let found = join_all(hosts.clone().into_iter().map(|host| has_address(host, listen))).await;
     let Some((host, _)) = hosts.iter().zip(found).find(|(_, has_address)| *has_address) else { return Ok(()) };
     let conflicts: Vec<String> = used.iter().filter(|used| used.host == *host).map(ToString::to_string).collect();
-    let remedy = if takes_all { "choose another address" } else { "list only other ports, or choose another address" };
+    let remedy =
+        if takes_all_ports { "choose another address" } else { "list only other ports, or choose another address" };
     Err(Error::Conflict(format!("listen_address: {}: {remedy}", conflicts.join("; "))))
 }
 
@@ -53,15 +54,17 @@ async fn has_address(host: String, address: IpAddr) -> bool {
     }
 }
 
-/// Checks that no proxy device listens on the ports that are in `now` but not in `before`.
+/// Checks that no proxy device listens on the ports that are in `new_ports` but not in `old_ports`.
 pub(crate) fn check_proxies(
     call: &Call,
     network: &NetworkKey,
-    now: &BTreeSet<Range>,
-    before: &BTreeSet<Range>,
+    new_ports: &BTreeSet<ListenRange>,
+    old_ports: &BTreeSet<ListenRange>,
 ) -> Result<(), Error> {
-    let taken = now.difference(before).copied().collect();
-    match taken_port::displaced_proxy(&call.view, network, &taken, |project| call.who.sees(project)) {
+    let taken = new_ports.difference(old_ports).copied().collect();
+    match taken_port::describe_displaced_proxy(&call.view, network, &taken, |project| {
+        call.caller.is_allowed_in(project)
+    }) {
         Some(proxy) => Err(Error::Conflict(format!("{proxy}: choose another port or address for one of them"))),
         None => Ok(()),
     }
@@ -71,8 +74,8 @@ pub(crate) fn check_proxies(
 ///
 /// # Errors
 /// A key or value contains characters that are not allowed.
-pub(crate) fn config(mut given: Map) -> Result<Map, Error> {
-    spec::plain_text("config", &given)?;
+pub(crate) fn clean_config(mut given: Map) -> Result<Map, Error> {
+    spec::check_plain_text("config", &given)?;
     given.retain(|_, value| !value.is_empty());
     Ok(given)
 }

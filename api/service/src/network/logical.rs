@@ -12,9 +12,9 @@ use crate::render;
 
 /// Returns the router and the switch by their northbound names, and the router's addresses on its uplink.
 pub fn state(call: &Call, network: &Network) -> State {
-    let prefix = network::prefix(network.number);
+    let prefix = network::northbound_prefix(network.number);
     let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let shown = |ip: Option<IpAddr>| ip.map(|ip| ip.to_string()).unwrap_or_default();
+    let address_text = |ip: Option<IpAddr>| ip.map(|ip| ip.to_string()).unwrap_or_default();
     State {
         addresses: nets.into_iter().flatten().map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         hwaddr: network::router_mac(call.view.cluster_id, network.number).to_string(),
@@ -25,8 +25,8 @@ pub fn state(call: &Call, network: &Network) -> State {
             chassis: String::new(),
             logical_router: format!("{prefix}-lr"),
             logical_switch: format!("{prefix}-ls-int"),
-            uplink_ipv4: shown(network.router.ipv4.map(IpAddr::V4)),
-            uplink_ipv6: shown(network.router.ipv6.map(IpAddr::V6)),
+            uplink_ipv4: address_text(network.router.ipv4.map(IpAddr::V4)),
+            uplink_ipv6: address_text(network.router.ipv6.map(IpAddr::V6)),
         }),
         ..State::default()
     }
@@ -36,7 +36,7 @@ pub fn state(call: &Call, network: &Network) -> State {
 /// instances that the caller may see.
 pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
     let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
-    let mac = (!network.spans()).then(|| network::router_mac(call.view.cluster_id, network.number));
+    let mac = (!network.spans_cluster()).then(|| network::router_mac(call.view.cluster_id, network.number));
     let mut leases: Vec<Lease> = nets
         .into_iter()
         .flatten()
@@ -48,9 +48,11 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
             location: String::new(),
         })
         .collect();
-    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
+    let visible = call.view.instances.values().filter(|i| call.caller.is_allowed_in(&i.project));
     for instance in visible {
-        for port in port::addressed(&call.view, instance).into_iter().filter(|p| p.network.is(network)) {
+        for port in
+            port::addressed_ports_of(&call.view, instance).into_iter().filter(|p| p.network.is_same_network(network))
+        {
             let (ipv4, ipv6) = port.addresses();
             let fixed = [port.fixed.0.map(IpAddr::V4), port.fixed.1.map(IpAddr::V6)];
             leases.extend(ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).map(|ip| Lease {
@@ -67,11 +69,11 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
 }
 
 /// Returns the routers of logical networks on this uplink that the caller may see.
-pub(crate) fn routers(call: &Call, uplink: &Network) -> Vec<Lease> {
-    let behind = call.view.networks.values();
-    let behind = behind.filter(|n| n.kind == NetworkKind::Ovn && n.uplink() == Some(uplink.id()));
-    let behind = behind.filter(|n| call.who.sees(&n.project));
-    behind
+pub(crate) fn router_leases(call: &Call, uplink: &Network) -> Vec<Lease> {
+    let downstream = call.view.networks.values();
+    let downstream = downstream.filter(|n| n.kind == NetworkKind::Ovn && n.uplink() == Some(uplink.id()));
+    let downstream = downstream.filter(|n| call.caller.is_allowed_in(&n.project));
+    downstream
         .flat_map(|n| {
             let addresses = n.router.ipv4.map(IpAddr::V4).into_iter().chain(n.router.ipv6.map(IpAddr::V6));
             addresses.map(|ip| Lease {

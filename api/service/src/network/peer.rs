@@ -10,18 +10,18 @@ use basalt_types::peer as wire;
 use super::listen;
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-fn show(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
-    let joined = peer::joined(&call.view, network, peer).is_some();
+fn to_wire(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
+    let is_joined = peer::established_target(&call.view, network, peer).is_some();
     wire::Peer {
         name: peer.name.to_string(),
         description: peer.description.clone(),
         config: peer.config.clone(),
         target_project: peer.target.project.to_string(),
         target_network: peer.target.name.to_string(),
-        status: if joined { "Created" } else { "Pending" }.into(),
+        status: if is_joined { "Created" } else { "Pending" }.into(),
         used_by: call.visible_urls(call.view.acls_naming_peer(&network.id(), Some(&peer.name))),
         kind: "local".into(),
     }
@@ -30,9 +30,9 @@ fn show(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
 /// Returns a network with only the peerings that the caller may see. Peerings of a shared network may name the networks
 /// of other tenants.
 fn with_visible_peers(call: &Call, name: &str) -> Result<Network, Error> {
-    let mut network = call.network(name)?;
-    if super::shared::is_foreign(call, &network.project) {
-        network.peers.retain(|_, peer| !super::shared::is_foreign(call, &peer.target.project));
+    let mut network = call.find_network(name)?;
+    if super::shared::lacks_role_in(call, &network.project) {
+        network.peers.retain(|_, peer| !super::shared::lacks_role_in(call, &peer.target.project));
     }
     Ok(network)
 }
@@ -50,46 +50,46 @@ fn path(network: &NetworkKey, peer: &PeerName) -> String {
 }
 
 fn url(network: &NetworkKey, peer: &PeerName) -> String {
-    path(network, peer) + &network.project.suffix()
+    path(network, peer) + &network.project.query_suffix()
 }
 
 /// Returns the network that a peering leads to: in the project that the request names, or else in that of `network`.
-fn target(call: &Call, network: &NetworkKey, body: &wire::Peer) -> Result<NetworkKey, Error> {
+fn resolve_target(call: &Call, network: &NetworkKey, body: &wire::Peer) -> Result<NetworkKey, Error> {
     let name = NetworkName::new(body.target_network.as_str()).map_err(|e| Error::invalid("target_network", e))?;
     if body.target_project.is_empty() {
         return Ok(network.in_same_project(name));
     }
     let found = ProjectName::new(body.target_project.as_str()).ok();
-    match found.filter(|project| call.view.projects.contains_key(project) && call.who.sees(project)) {
+    match found.filter(|project| call.view.projects.contains_key(project) && call.caller.is_allowed_in(project)) {
         Some(project) => Ok(call.view.resolve_network_name(&project, &name)),
         None => Err(Error::invalid("target_project", format!("there is no project {:?}", body.target_project))),
     }
 }
 
-fn tag(peer: &Peer) -> String {
+fn compute_etag(peer: &Peer) -> String {
     etag::of(&(&peer.description, &peer.config))
 }
 
-pub async fn list(call: Call, name: String) -> Listed<wire::Peer> {
+pub async fn list(call: Call, name: String) -> ListResult<wire::Peer> {
     let network = with_visible_peers(&call, &name)?;
-    Ok(network.peers.values().map(|peer| (url(&network.id(), &peer.name), show(&call, &network, peer))).collect())
+    Ok(network.peers.values().map(|peer| (url(&network.id(), &peer.name), to_wire(&call, &network, peer))).collect())
 }
 
-pub async fn get(call: Call, name: String, peer: String) -> Shown<wire::Peer> {
+pub async fn get(call: Call, name: String, peer: String) -> ObjectResult<wire::Peer> {
     let (network, peer) = find(&call, &name, &peer)?;
-    outcome::tagged(show(&call, &network, &peer), &tag(&peer))
+    outcome::with_etag(to_wire(&call, &network, &peer), &compute_etag(&peer))
 }
 
 pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
-    let network = call.network(&name)?.id();
+    let network = call.find_network(&name)?.id();
     if !matches!(body.kind.as_str(), "" | "local") {
         return Err(Error::invalid("type", format!("{:?} is not supported: use local", body.kind)));
     }
-    let target = target(&call, &network, &body)?;
+    let target = resolve_target(&call, &network, &body)?;
     let peer = Peer {
         name: PeerName::new(body.name).map_err(|e| Error::invalid("name", e))?,
         description: body.description,
-        config: listen::config(body.config)?,
+        config: listen::clean_config(body.config)?,
         target,
         generation: Generation(1),
     };
@@ -99,30 +99,30 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     let removal = Command::Network(NetworkCommand::RemovePeer { network: network.clone(), name: peer.name.clone() });
     let put = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
     let added = call.propose(Command::Network(put)).await?;
-    let late = call.network_created(network, added.version, removal).await?;
+    let pending_members = call.await_network_or_undo(network, added.version, removal).await?;
     call.publish_project_event("network-peer-created", source, &project);
-    late.add_warning(outcome::created(&location))
+    pending_members.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, peer: String, body: Put) -> Outcome {
-    let (network, present) = find(&call, &name, &peer)?;
-    let config = listen::config(body.config.unwrap_or_default())?;
-    let peer = Peer { description: body.description.unwrap_or_default(), config, ..present.clone() };
-    update(&call, network.id(), &present, peer).await
+    let (network, current) = find(&call, &name, &peer)?;
+    let config = listen::clean_config(body.config.unwrap_or_default())?;
+    let peer = Peer { description: body.description.unwrap_or_default(), config, ..current.clone() };
+    update(&call, network.id(), &current, peer).await
 }
 
 pub async fn patch(call: Call, name: String, peer: String, body: Put) -> Outcome {
-    let (network, present) = find(&call, &name, &peer)?;
-    let config = listen::config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
-    let description = body.description.unwrap_or_else(|| present.description.clone());
-    update(&call, network.id(), &present, Peer { description, config, ..present.clone() }).await
+    let (network, current) = find(&call, &name, &peer)?;
+    let config = listen::clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
+    let description = body.description.unwrap_or_else(|| current.description.clone());
+    update(&call, network.id(), &current, Peer { description, config, ..current.clone() }).await
 }
 
-async fn update(call: &Call, network: NetworkKey, present: &Peer, peer: Peer) -> Outcome {
-    call.check_tag(|| tag(present))?;
-    let source = path(&network, &present.name);
+async fn update(call: &Call, network: NetworkKey, current: &Peer, peer: Peer) -> Outcome {
+    call.check_etag(|| compute_etag(current))?;
+    let source = path(&network, &current.name);
     let project = network.project.clone();
-    let expect = Expect::Present(call.expected_generation(present.generation));
+    let expect = Expect::Present(call.expected_generation(current.generation));
     call.propose(Command::Network(NetworkCommand::PutPeer { network, peer: Box::new(peer), expect })).await?;
     call.publish_project_event("network-peer-updated", source, &project);
     outcome::done()
@@ -136,5 +136,5 @@ pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-peer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.add_warning(outcome::done())
+    call.await_network_changes([network], deleted.version).await?.add_warning(outcome::done())
 }

@@ -13,22 +13,22 @@ use super::lease;
 use crate::call::Call;
 
 /// Returns a warning for each target of `forward` on a member that is not known to have the listen address, except for
-/// targets that the `present` forward already has.
-pub(crate) async fn warnings(
+/// targets that the `old_forward` forward already has.
+pub(crate) async fn unreachable_target_warnings(
     call: &Call,
     network: &NetworkKey,
     forward: &Forward,
-    present: Option<&Forward>,
+    old_forward: Option<&Forward>,
 ) -> Vec<String> {
-    let view = call.latest();
-    let known = present.map(targets).unwrap_or_default();
-    let new: Vec<IpAddr> = targets(forward).difference(&known).copied().collect();
+    let view = call.latest_view();
+    let old_targets = old_forward.map(target_addresses).unwrap_or_default();
+    let new_targets: Vec<IpAddr> = target_addresses(forward).difference(&old_targets).copied().collect();
     let Some(network) = view.networks.get(network) else { return Vec::new() };
-    let is_relayed = network.spans() && view.feature_level >= LEVEL_11;
-    if network.kind != NetworkKind::Bridge || is_relayed || view.members.len() < 2 || new.is_empty() {
+    let is_relayed = network.spans_cluster() && view.feature_level >= LEVEL_11;
+    if network.kind != NetworkKind::Bridge || is_relayed || view.members.len() < 2 || new_targets.is_empty() {
         return Vec::new();
     }
-    let leases = lease::all(call, network).await;
+    let leases = lease::visible_leases(call, network).await;
     let listen = forward.listen;
     let warning = |target: IpAddr| {
         let of_target = leases.iter().filter(|lease| lease.address.parse::<IpAddr>() == Ok(target));
@@ -38,10 +38,10 @@ pub(crate) async fn warnings(
         let owners = owners.into_iter().collect::<Vec<_>>().join(" or ");
         (!is_reached).then(|| format!("traffic to {listen} reaches {target} only if member {owners} has {listen}"))
     };
-    new.into_iter().filter_map(warning).collect()
+    new_targets.into_iter().filter_map(warning).collect()
 }
 
-fn targets(forward: &Forward) -> BTreeSet<IpAddr> {
+fn target_addresses(forward: &Forward) -> BTreeSet<IpAddr> {
     forward.ports.iter().map(|port| port.target_address).chain(forward.default_target()).collect()
 }
 

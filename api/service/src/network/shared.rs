@@ -30,14 +30,14 @@ const PUBLIC_KEYS: [&str; 13] = [
     bridge::IPV6_NAT.name(),
 ];
 
-/// Whether the caller only shares the objects of `owner`, without any role there.
-pub(super) fn is_foreign(call: &Call, owner: &ProjectName) -> bool {
-    !call.who.may(Need::View, owner)
+/// Whether the caller only shares the objects of `project`, without any role there.
+pub(super) fn lacks_role_in(call: &Call, project: &ProjectName) -> bool {
+    !call.caller.has_right(Need::View, project)
 }
 
 /// Returns the part of a network's configuration that the caller may see.
-pub(super) fn config(call: &Call, network: &Network, mut config: Map) -> Map {
-    if is_foreign(call, &network.project) {
+pub(super) fn visible_config(call: &Call, network: &Network, mut config: Map) -> Map {
+    if lacks_role_in(call, &network.project) {
         config.retain(|key, _| PUBLIC_KEYS.contains(&key.as_str()));
     }
     config
@@ -45,16 +45,16 @@ pub(super) fn config(call: &Call, network: &Network, mut config: Map) -> Map {
 
 /// Returns the addresses of the caller's instances on a network.
 async fn own_addresses(call: &Call, network: &Network) -> BTreeSet<IpAddr> {
-    let leases = lease::all(call, network).await;
+    let leases = lease::visible_leases(call, network).await;
     let of_instances = leases.iter().filter(|lease| ["static", "dynamic"].contains(&lease.kind.as_str()));
     of_instances.filter_map(|lease| lease.address.parse().ok()).collect()
 }
 
 /// Returns the forwards of a network that the caller may see. Of a shared network, these are the parts that lead to its
 /// own instances.
-pub(super) async fn forwards(call: &Call, network: &Network) -> Vec<Forward> {
+pub(super) async fn visible_forwards(call: &Call, network: &Network) -> Vec<Forward> {
     let all = network.forwards.values().cloned();
-    if !is_foreign(call, &network.project) {
+    if !lacks_role_in(call, &network.project) {
         return all.collect();
     }
     let own = own_addresses(call, network).await;
@@ -72,9 +72,9 @@ pub(super) async fn forwards(call: &Call, network: &Network) -> Vec<Forward> {
 
 /// Returns the load balancers of a network that the caller may see. On a shared network, these are the ones whose
 /// backends are all the caller's own instances.
-pub(super) async fn balancers(call: &Call, network: &Network) -> Vec<Balancer> {
+pub(super) async fn visible_balancers(call: &Call, network: &Network) -> Vec<Balancer> {
     let all = network.balancers.values().cloned();
-    if !is_foreign(call, &network.project) {
+    if !lacks_role_in(call, &network.project) {
         return all.collect();
     }
     let own = own_addresses(call, network).await;

@@ -13,25 +13,25 @@ use crate::call::Call;
 use crate::error::Error;
 
 /// Makes a bridge span the cluster if its configuration names no scope, unless it has its own connection to other
-/// hosts. An existing bridge (`present`) that does not span the cluster is not converted.
+/// hosts. An existing bridge (`existing`) that does not span the cluster is not converted.
 ///
 /// # Errors
 /// A bridge that spans the cluster would get a second path between members.
-pub(super) fn with_scope(kind: NetworkKind, mut config: Map, present: Option<&Network>) -> Result<Map, Error> {
+pub(super) fn with_default_scope(kind: NetworkKind, mut config: Map, existing: Option<&Network>) -> Result<Map, Error> {
     if kind != NetworkKind::Bridge {
         return Ok(config);
     }
     let is_set = |key: &str| config.get(key).is_some_and(|value| !value.is_empty());
-    let leads_out =
-        is_set(BRIDGE_EXTERNAL_INTERFACES.name()) || is_set(IPV4_OVN_RANGES.name()) || tunnel::is_named(&config);
-    if !is_set(BRIDGE_SCOPE.name()) && present.map_or(!leads_out, Network::spans) {
-        config.insert(BRIDGE_SCOPE.name().into(), span::CLUSTER.into());
+    let has_external_link =
+        is_set(BRIDGE_EXTERNAL_INTERFACES.name()) || is_set(IPV4_OVN_RANGES.name()) || tunnel::has_tunnel_keys(&config);
+    if !is_set(BRIDGE_SCOPE.name()) && existing.map_or(!has_external_link, Network::spans_cluster) {
+        config.insert(BRIDGE_SCOPE.name().into(), span::CLUSTER_SCOPE.into());
     }
-    if leads_out && span::is_set(&config) {
+    if has_external_link && span::has_cluster_scope(&config) {
         let why = format!(
             "{} does not work with {BRIDGE_EXTERNAL_INTERFACES}, {IPV4_OVN_RANGES} or tunnels: also set \
              {BRIDGE_SCOPE}=member, or use another bridge",
-            span::CLUSTER
+            span::CLUSTER_SCOPE
         );
         return Err(Error::invalid(BRIDGE_SCOPE.name(), why));
     }
@@ -39,21 +39,21 @@ pub(super) fn with_scope(kind: NetworkKind, mut config: Map, present: Option<&Ne
 }
 
 /// Returns the IPv4 addresses that interfaces on a bridge have from the DHCP servers of their members.
-pub(super) async fn leased(call: &Call, network: &Network) -> Vec<Allocation> {
-    let leases = lease::dynamic_of_all(call, network).await;
+pub(super) async fn leased_addresses(call: &Call, network: &Network) -> Vec<Allocation> {
+    let leases = lease::cluster_dhcp_leases(call, network).await;
     let by_mac: BTreeMap<&str, Ipv4Addr> =
         leases.iter().filter_map(|lease| Some((lease.hwaddr.as_str(), lease.address.parse().ok()?))).collect();
-    let mut found = Vec::new();
+    let mut allocations = Vec::new();
     for instance in call.view.instances.values() {
         for (device, parsed) in call.view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = parsed.nic() else { continue };
-            let is_on = call.view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
+            let is_on = call.view.network_of_nic(&instance.project, nic).is_some_and(|on| on.is_same_network(network));
             if !is_on {
                 continue;
             }
             let mac = instance.spec.mac(&device, nic.mac);
             if let Some(ip) = mac.and_then(|mac| by_mac.get(mac.to_string().as_str()).copied()) {
-                found.push(Allocation {
+                allocations.push(Allocation {
                     instance: instance.id,
                     device,
                     network: network.id(),
@@ -63,19 +63,19 @@ pub(super) async fn leased(call: &Call, network: &Network) -> Vec<Allocation> {
             }
         }
     }
-    found
+    allocations
 }
 
 /// Returns a warning if running instances could not keep the addresses that they had `leased`.
-pub(super) fn renumbered(call: &Call, leased: &[Allocation]) -> Option<String> {
-    let view = call.latest();
+pub(super) fn renumbering_warning(call: &Call, leased: &[Allocation]) -> Option<String> {
+    let view = call.latest_view();
     let is_lost = |lease: &&Allocation| {
         view.addresses.get(&(lease.instance, lease.device.clone())).is_some_and(|held| held.ipv4 != lease.ipv4)
     };
-    let losers = leased.iter().filter(is_lost).filter_map(|lease| view.instances.get(&lease.instance));
-    let losers = losers.filter(|instance| instance.may_run() && call.who.sees(&instance.project));
+    let affected = leased.iter().filter(is_lost).filter_map(|lease| view.instances.get(&lease.instance));
+    let affected = affected.filter(|instance| instance.may_run() && call.caller.is_allowed_in(&instance.project));
     let names: Vec<String> =
-        losers.map(|instance| format!("{} (project {})", instance.name, instance.project)).collect();
+        affected.map(|instance| format!("{} (project {})", instance.name, instance.project)).collect();
     let names = names.join(", ");
     (!names.is_empty())
         .then(|| format!("these instances have new addresses, as theirs were not unique; restart them: {names}"))

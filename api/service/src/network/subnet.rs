@@ -14,14 +14,14 @@ use rand::seq::IteratorRandom;
 use crate::call::Call;
 use crate::error::Error;
 
-const ADDRESS4: &str = logical::IPV4_ADDRESS.name();
+const IPV4_ADDRESS_KEY: &str = logical::IPV4_ADDRESS.name();
 
-const ADDRESS6: &str = logical::IPV6_ADDRESS.name();
+const IPV6_ADDRESS_KEY: &str = logical::IPV6_ADDRESS.name();
 
-const UPLINK: &str = logical::NETWORK.name();
+const UPLINK_KEY: &str = logical::NETWORK.name();
 
 /// Number of random subnets to try.
-const SUBNET_TRIES: usize = 1000;
+const MAX_SUBNET_ATTEMPTS: usize = 1000;
 
 /// Where subnets of bridges that span the cluster come from, in this order, with the prefix lengths of the block and of a
 /// subnet. Container platforms and clouds do not use the first block by default.
@@ -36,11 +36,11 @@ const CLUSTER_SUBNET_BLOCKS: [(Ipv4Addr, u8, u8); 4] = [
 const ETHERNET_MTU: u32 = 1500;
 
 /// The lowest MTU with which IPv6 works.
-const LOWEST_MTU: u32 = 1280;
+const MIN_IPV6_MTU: u32 = 1280;
 
 /// Returns a warning if the subnet has changed from `before`, and no longer contains some fixed addresses.
 pub(crate) fn stranded_addresses_warning(call: &Call, before: &Network) -> Option<String> {
-    let view = call.latest();
+    let view = call.latest_view();
     let id = before.id();
     view.networks.get(&id).filter(|now| !now.subnets().eq(before.subnets()))?;
     let users = call.visible_urls(view.users_with_unusable_address(&id));
@@ -52,18 +52,21 @@ pub(crate) fn stranded_addresses_warning(call: &Call, before: &Network) -> Optio
 /// Returns a warning if a change of a bridge takes effect in running instances only after a restart.
 pub(crate) fn restart_warning(call: &Call, before: &Network) -> Option<String> {
     const NAMED: usize = 10;
-    let view = call.latest();
-    let now = view.networks.get(&before.id()).filter(|now| now.kind == NetworkKind::Bridge)?;
+    let view = call.latest_view();
+    let current = view.networks.get(&before.id()).filter(|current| current.kind == NetworkKind::Bridge)?;
     let mtu = bridge::BRIDGE_MTU.name();
     let what = match () {
-        () if before.subnet4().is_some() && now.subnet4() != before.subnet4() => "addresses",
-        () if now.text(mtu) != before.text(mtu) => "MTU",
+        () if before.subnet4().is_some() && current.subnet4() != before.subnet4() => "addresses",
+        () if current.config_value(mtu) != before.config_value(mtu) => "MTU",
         () => return None,
     };
-    let running = view.instances.values().filter(|one| one.runs() && call.who.sees(&one.project));
+    let running = view.instances.values().filter(|one| one.runs() && call.caller.is_allowed_in(&one.project));
     let users = running.filter(|one| {
         let devices = view.parsed_devices(&one.project, &one.spec);
-        devices.iter().filter_map(|(_, device)| view.network_on(&one.project, device.nic()?)).any(|on| on.is(now))
+        devices
+            .iter()
+            .filter_map(|(_, device)| view.network_of_nic(&one.project, device.nic()?))
+            .any(|on| on.is_same_network(current))
     });
     let mut names: Vec<String> = users.map(|one| one.name.to_string()).collect();
     names.sort();
@@ -81,47 +84,54 @@ pub(crate) fn resolve_auto(
     project: &ProjectName,
     kind: NetworkKind,
     mut config: Map,
-    present: Option<&Network>,
+    existing: Option<&Network>,
 ) -> Result<Map, Error> {
-    config.retain(|key, value| !value.is_empty() && instance::VOLATILE.rest(key).is_none());
+    config.retain(|key, value| !value.is_empty() && instance::VOLATILE.wildcard_part(key).is_none());
     if kind == NetworkKind::Physical {
         return Ok(config);
     }
-    if kind == NetworkKind::Ovn && !config.contains_key(UPLINK) {
-        config.insert(UPLINK.into(), only_uplink(view, project)?);
+    if kind == NetworkKind::Ovn && !config.contains_key(UPLINK_KEY) {
+        config.insert(UPLINK_KEY.into(), only_uplink(view, project)?);
     }
-    let spans = kind == NetworkKind::Bridge && span::is_set(&config);
+    let spans = kind == NetworkKind::Bridge && span::has_cluster_scope(&config);
     if spans {
         config.entry(bridge::BRIDGE_MTU.name().into()).or_insert_with(|| tunnel_mtu(view).to_string());
     }
-    let translated = config.get(UPLINK).is_none_or(|uplink| uplink != "none");
-    let wanted = |config: &Map, key: &str, default: &str| config.get(key).map_or(default, String::as_str) == "auto";
-    let kept = |key: &str| present.and_then(|n| n.config.get(key)).filter(|v| v.parse::<IpNet>().is_ok()).cloned();
-    let default4 = if present.is_some() { "none" } else { "auto" };
-    if wanted(&config, ADDRESS4, default4) {
-        let address = match kept(ADDRESS4) {
+    let uses_nat = config.get(UPLINK_KEY).is_none_or(|uplink| uplink != "none");
+    let is_auto = |config: &Map, key: &str, default: &str| config.get(key).map_or(default, String::as_str) == "auto";
+    let existing_address =
+        |key: &str| existing.and_then(|n| n.config.get(key)).filter(|v| v.parse::<IpNet>().is_ok()).cloned();
+    let default4 = if existing.is_some() { "none" } else { "auto" };
+    if is_auto(&config, IPV4_ADDRESS_KEY, default4) {
+        let address = match existing_address(IPV4_ADDRESS_KEY) {
             Some(address) => address,
-            None if spans => free_cluster_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
-            None => free_ipv4_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
+            None if spans => free_cluster_subnet(&used_subnets(view))
+                .ok_or_else(|| no_free_subnet_error(IPV4_ADDRESS_KEY))?
+                .to_string(),
+            None => {
+                free_ipv4_subnet(&used_subnets(view)).ok_or_else(|| no_free_subnet_error(IPV4_ADDRESS_KEY))?.to_string()
+            }
         };
-        config.insert(ADDRESS4.into(), address);
-        if translated {
+        config.insert(IPV4_ADDRESS_KEY.into(), address);
+        if uses_nat {
             config.entry(nat_key(true).into()).or_insert_with(|| "true".into());
         }
     }
-    let routed = config.get(ADDRESS4).is_some_and(|address| address != "none");
+    let has_ipv4 = config.get(IPV4_ADDRESS_KEY).is_some_and(|address| address != "none");
     let default6 = match kind {
-        NetworkKind::Ovn if present.is_none() => "auto",
-        NetworkKind::Bridge if present.is_none() && routed && has_ipv6() => "auto",
+        NetworkKind::Ovn if existing.is_none() => "auto",
+        NetworkKind::Bridge if existing.is_none() && has_ipv4 && has_ipv6() => "auto",
         NetworkKind::Ovn | NetworkKind::Bridge | NetworkKind::Physical => "none",
     };
-    if wanted(&config, ADDRESS6, default6) {
-        let address = match kept(ADDRESS6) {
+    if is_auto(&config, IPV6_ADDRESS_KEY, default6) {
+        let address = match existing_address(IPV6_ADDRESS_KEY) {
             Some(address) => address,
-            None => free_ipv6_subnet(&used_subnets(view)).ok_or_else(|| exhausted(ADDRESS6))?.to_string(),
+            None => {
+                free_ipv6_subnet(&used_subnets(view)).ok_or_else(|| no_free_subnet_error(IPV6_ADDRESS_KEY))?.to_string()
+            }
         };
-        config.insert(ADDRESS6.into(), address);
-        if translated {
+        config.insert(IPV6_ADDRESS_KEY.into(), address);
+        if uses_nat {
             config.entry(nat_key(false).into()).or_insert_with(|| "true".into());
         }
     }
@@ -133,10 +143,10 @@ pub(crate) fn resolve_auto(
 fn tunnel_mtu(view: &StateView) -> u32 {
     let cluster = view.members.values().filter_map(|member| member.announced.cluster_address.parse().ok());
     let cluster: Vec<IpAddr> = cluster.map(|address: std::net::SocketAddr| address.ip()).collect();
-    let known = cluster.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu(*ip));
+    let link_mtu = cluster.iter().filter(|ip| !ip.is_loopback()).find_map(|ip| super::host::mtu_for_address(*ip));
     // A host name may stand for an address of either family.
     let overhead = span::overhead(cluster.first().copied().unwrap_or(Ipv6Addr::UNSPECIFIED.into()));
-    known.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(LOWEST_MTU)
+    link_mtu.unwrap_or(ETHERNET_MTU).saturating_sub(overhead).max(MIN_IPV6_MTU)
 }
 
 /// Whether this host has IPv6. The other members are assumed to be the same.
@@ -146,8 +156,8 @@ fn has_ipv6() -> bool {
 
 /// Returns the uplink of a logical network that names none: the only physical network open to the project.
 fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error> {
-    let open = |n: &&Network| n.kind == NetworkKind::Physical && view.may_use_uplink(project, &n.name);
-    let mut physical = view.networks.values().filter(open);
+    let is_usable = |n: &&Network| n.kind == NetworkKind::Physical && view.may_use_uplink(project, &n.name);
+    let mut physical = view.networks.values().filter(is_usable);
     match (physical.next(), physical.next()) {
         (Some(only), None) => Ok(only.name.to_string()),
         (None, _) | (Some(_), Some(_)) => {
@@ -158,16 +168,16 @@ fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error>
     }
 }
 
-fn exhausted(key: &str) -> Error {
+fn no_free_subnet_error(key: &str) -> Error {
     Error::invalid(key, "no free private subnet was found: specify one")
 }
 
 /// Checks that the bridge's own address is a valid host address.
 fn check_bridge_address(config: &Map) -> Result<(), Error> {
-    for key in [ADDRESS4, ADDRESS6] {
+    for key in [IPV4_ADDRESS_KEY, IPV6_ADDRESS_KEY] {
         let Some(net) = config.get(key).and_then(|v| v.parse::<IpNet>().ok()) else { continue };
-        let small = net.max_prefix_len() - net.prefix_len() < 2;
-        if small || net.addr() == net.network() || (net.addr().is_ipv4() && net.addr() == net.broadcast()) {
+        let is_too_small = net.max_prefix_len() - net.prefix_len() < 2;
+        if is_too_small || net.addr() == net.network() || (net.addr().is_ipv4() && net.addr() == net.broadcast()) {
             return Err(Error::invalid(key, format!("{net} is not the address of a host in its subnet")));
         }
     }
@@ -185,7 +195,7 @@ fn used_subnets(view: &StateView) -> Vec<IpNet> {
     let routed = view.networks.values().flat_map(Network::routes);
     let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let of_host = span::host_routes(&table).map(|(_, net)| IpNet::V4(net));
-    networks.chain(routed).chain(members).chain(super::host::addresses(|_| true)).chain(of_host).collect()
+    networks.chain(routed).chain(members).chain(super::host::interface_addresses(|_| true)).chain(of_host).collect()
 }
 
 fn overlaps(candidate: IpNet, used: &[IpNet]) -> bool {
@@ -194,7 +204,7 @@ fn overlaps(candidate: IpNet, used: &[IpNet]) -> bool {
 
 fn free_ipv4_subnet(used: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
-    (0..SUBNET_TRIES).find_map(|_| {
+    (0..MAX_SUBNET_ATTEMPTS).find_map(|_| {
         let address = Ipv4Addr::new(10, random.random_range(1..255), random.random_range(0..255), 1);
         let net = IpNet::V4(Ipv4Net::new(address, 24).ok()?);
         (!overlaps(net, used)).then_some(net)
@@ -212,7 +222,7 @@ fn free_cluster_subnet(used: &[IpNet]) -> Option<IpNet> {
 
 fn free_ipv6_subnet(used: &[IpNet]) -> Option<IpNet> {
     let mut random = rand::rng();
-    (0..SUBNET_TRIES).find_map(|_| {
+    (0..MAX_SUBNET_ATTEMPTS).find_map(|_| {
         // A unique local address with a random global id (RFC 4193).
         let part = |random: &mut rand::rngs::ThreadRng| random.random::<u16>();
         let id = [0xfd42, part(&mut random), part(&mut random), part(&mut random)];

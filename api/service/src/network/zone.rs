@@ -6,33 +6,33 @@ use std::collections::BTreeSet;
 
 use basalt_model::access::Need;
 use basalt_model::command::{Expect, ZoneCommand};
-use basalt_model::network::zone::{PeerField, Zone, peer_key};
+use basalt_model::network::zone::{PeerField, Zone, parse_peer_key};
 use basalt_model::{Command, ProjectName, ZoneName};
 use basalt_types::network::Put;
 use basalt_types::{Map, zone as wire};
 
-use super::listen::config;
+use super::listen::clean_config;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-fn show(call: &Call, zone: &Zone) -> wire::Zone {
+fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
     wire::Zone {
         name: zone.name.to_string(),
         description: zone.description.clone(),
-        config: shown_config(call, zone),
+        config: visible_config(call, zone),
         used_by: call.visible_urls(call.view.zone_users(&zone.name)),
         project: zone.project.to_string(),
     }
 }
 
 /// Returns the configuration; the secrets of peers only for callers that may set them.
-fn shown_config(call: &Call, zone: &Zone) -> Map {
+fn visible_config(call: &Call, zone: &Zone) -> Map {
     let mut config = zone.config.clone();
-    if !call.who.rights.on_server(Need::Cluster) {
-        config.retain(|key, _| !matches!(peer_key(key), Some((_, PeerField::Key))));
+    if !call.caller.rights.has_on_server(Need::Cluster) {
+        config.retain(|key, _| !matches!(parse_peer_key(key), Some((_, PeerField::Key))));
     }
     config
 }
@@ -46,77 +46,77 @@ fn find(call: &Call, name: &str) -> Result<Zone, Error> {
         .zones
         .get(&name)
         .filter(|zone| zone.project == project)
-        .map(|zone| visible(call, zone))
+        .map(|zone| visible_part(call, zone))
         .ok_or_else(missing)
 }
 
 /// Returns what the caller may see of a zone: of a shared one, only the name.
-fn visible(call: &Call, zone: &Zone) -> Zone {
-    if super::shared::is_foreign(call, &zone.project) {
+fn visible_part(call: &Call, zone: &Zone) -> Zone {
+    if super::shared::lacks_role_in(call, &zone.project) {
         Zone::new(zone.name.clone(), zone.project.clone())
     } else {
         zone.clone()
     }
 }
 
-fn tag(call: &Call, zone: &Zone) -> String {
-    etag::of(&(&zone.description, shown_config(call, zone)))
+fn compute_etag(call: &Call, zone: &Zone) -> String {
+    etag::of(&(&zone.description, visible_config(call, zone)))
 }
 
 fn url(zone: &Zone) -> String {
-    format!("/1.0/network-zones/{}{}", zone.name, zone.project.suffix())
+    format!("/1.0/network-zones/{}{}", zone.name, zone.project.query_suffix())
 }
 
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Zone> {
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Zone> {
     let projects: BTreeSet<ProjectName> = call.projects()?.iter().map(|p| call.view.zone_project(p)).collect();
     let zones = call.view.zones.values().filter(|zone| projects.contains(&zone.project));
-    filter.select(zones.map(|zone| (url(zone), show(&call, &visible(&call, zone)))))
+    filter.select(zones.map(|zone| (url(zone), to_wire(&call, &visible_part(&call, zone)))))
 }
 
-pub async fn get(call: Call, name: String) -> Shown<wire::Zone> {
+pub async fn get(call: Call, name: String) -> ObjectResult<wire::Zone> {
     let zone = find(&call, &name)?;
-    outcome::tagged(show(&call, &zone), &tag(&call, &zone))
+    outcome::with_etag(to_wire(&call, &zone), &compute_etag(&call, &zone))
 }
 
 pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let project = call.view.zone_project(&call.project()?);
     let name = ZoneName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let zone = Zone { description: body.description, config: config(body.config)?, ..Zone::new(name, project) };
+    let zone = Zone { description: body.description, config: clean_config(body.config)?, ..Zone::new(name, project) };
     let location = url(&zone);
     let name = zone.name.clone();
     let project = zone.project.clone();
     let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let added = call.propose(Command::Zone(put)).await?;
     call.publish_event("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
-    call.zones_changed(added.version).await.add_warning(outcome::created(&location))
+    call.await_zone_changes(added.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
-    let present = find(&call, &name)?;
-    let config = config(body.config.unwrap_or_default())?;
+    let current = find(&call, &name)?;
+    let config = clean_config(body.config.unwrap_or_default())?;
     let description = body.description.unwrap_or_default();
-    update(&call, &present, Zone { description, config, ..present.clone() }).await
+    update(&call, &current, Zone { description, config, ..current.clone() }).await
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
-    let present = find(&call, &name)?;
-    let config = config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
-    let description = body.description.unwrap_or_else(|| present.description.clone());
-    update(&call, &present, Zone { description, config, ..present.clone() }).await
+    let current = find(&call, &name)?;
+    let config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
+    let description = body.description.unwrap_or_else(|| current.description.clone());
+    update(&call, &current, Zone { description, config, ..current.clone() }).await
 }
 
-async fn update(call: &Call, present: &Zone, zone: Zone) -> Outcome {
-    call.check_tag(|| tag(call, present))?;
-    let expect = Expect::Present(call.expected_generation(present.generation));
+async fn update(call: &Call, current: &Zone, zone: Zone) -> Outcome {
+    call.check_etag(|| compute_etag(call, current))?;
+    let expect = Expect::Present(call.expected_generation(current.generation));
     let updated = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
-    let path = format!("/1.0/network-zones/{}", present.name);
-    call.publish_event("network-zone-updated", path, Some(&present.project));
-    call.zones_changed(updated.version).await.add_warning(outcome::done())
+    let path = format!("/1.0/network-zones/{}", current.name);
+    call.publish_event("network-zone-updated", path, Some(&current.project));
+    call.await_zone_changes(updated.version).await.add_warning(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
     let deleted = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
     call.publish_event("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
-    call.zones_changed(deleted.version).await.add_warning(outcome::done())
+    call.await_zone_changes(deleted.version).await.add_warning(outcome::done())
 }

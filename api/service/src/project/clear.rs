@@ -12,41 +12,42 @@ use crate::instance::delete::check_deletable;
 use crate::wait;
 
 /// Action in the audit log.
-const DELETED: &str = "deleted-with-project";
+const AUDIT_ACTION: &str = "deleted-with-project";
 
 /// Deletes everything in a project. If an object is created meanwhile, the removal of the project fails and the client
 /// has to repeat the request, as it does after an interruption.
-pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error> {
-    let held = call.view.instances.values().filter(|i| i.project == *project);
-    let held: Vec<Instance> = held.cloned().collect();
-    let mut waiting = held.iter().filter(|instance| !call.view.is_owner_fenced(instance));
-    if let Some(lost) = waiting.find_map(|instance| wait::lost_owner(&call.view, instance.id)) {
-        return Err(lost);
+pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Result<(), Error> {
+    let project_instances = call.view.instances.values().filter(|i| i.project == *project);
+    let project_instances: Vec<Instance> = project_instances.cloned().collect();
+    let mut unfenced = project_instances.iter().filter(|instance| !call.view.is_owner_fenced(instance));
+    if let Some(offline_error) = unfenced.find_map(|instance| wait::owner_offline_error(&call.view, instance.id)) {
+        return Err(offline_error);
     }
-    for instance in &held {
+    for instance in &project_instances {
         check_deletable(call, instance)?;
     }
-    for instance in &held {
-        call.force_run(instance.id, Intent::Deleted).await?;
-        call.trace_instance(DELETED, instance);
+    for instance in &project_instances {
+        call.force_run_intent(instance.id, Intent::Deleted).await?;
+        call.trace_instance(AUDIT_ACTION, instance);
     }
-    for instance in held {
-        let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
+    for instance in project_instances {
+        let request = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.run.request);
         if let Err(error) = wait::gone(&call.tasks, instance.id, request).await {
             // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
             // is repeated.
-            let view = call.latest();
-            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_owner(&view, instance.id));
-            return Err(lost.unwrap_or(error));
+            let view = call.latest_view();
+            let offline_error =
+                view.instances.get(&instance.id).and_then(|instance| wait::owner_offline_error(&view, instance.id));
+            return Err(offline_error.unwrap_or(error));
         }
         call.publish_event("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));
     }
     remove_references(call, project).await?;
-    for object in call.latest().objects_in_project(project) {
+    for object in call.latest_view().objects_in_project(project) {
         let path = object.path();
         let Some(removal) = object.removal else { continue };
         call.propose(removal).await?;
-        call.trace(DELETED, path.clone(), project);
+        call.trace(AUDIT_ACTION, path.clone(), project);
         if object.section == Section::Images {
             call.publish_project_event("image-deleted", path, project);
         }
@@ -57,9 +58,9 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
 /// Removes profile devices, ACL rules and peerings first. Otherwise the project's networks and ACLs would refer to each
 /// other in cycles, and its storage volumes would be in use.
 async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Error> {
-    let view = call.latest();
+    let view = call.latest_view();
     for profile in view.profiles.values().filter(|p| p.project == *project && !p.devices.is_empty()) {
-        let bare = ProfileCommand::Update {
+        let emptied = ProfileCommand::Update {
             project: project.clone(),
             name: profile.name.clone(),
             expect: None,
@@ -67,14 +68,14 @@ async fn remove_references(call: &Call, project: &ProjectName) -> Result<(), Err
             config: profile.config.clone(),
             devices: Devices::new(),
         };
-        call.propose(Command::Profile(bare)).await?;
+        call.propose(Command::Profile(emptied)).await?;
     }
     if view.network_project(project) != *project {
         return Ok(());
     }
     for acl in view.acls.values().filter(|acl| acl.project == *project) {
-        let bare = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
-        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(bare), expect: Expect::Present(None) })).await?;
+        let emptied = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
+        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(emptied), expect: Expect::Present(None) })).await?;
     }
     for network in view.networks.values().filter(|network| network.project == *project) {
         for peer in network.peers.keys() {

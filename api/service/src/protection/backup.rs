@@ -2,15 +2,15 @@
 
 use basalt_model::backup_target::{BackupTarget, Series};
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET};
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{ClusterState, Timestamp, VolumeId};
 use basalt_scheduler::backup_due::DueTimes;
 use basalt_types::protection::{Level, Verdict};
 
-use super::{is_cut_off, verdict, without_quorum};
+use super::{downgrade_without_quorum, is_cut_off, verdict};
 
 /// Assesses the backups of a root volume or storage volume in the target that its `backups.target` names.
-pub(super) fn of_volume(view: &ClusterState, id: VolumeId, due_times: &mut DueTimes) -> Verdict {
+pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut DueTimes) -> Verdict {
     let volume = view.volume(id);
     let name = volume.and_then(|volume| BACKUPS_TARGET.read(volume.config_value(BACKUPS_TARGET.name())));
     let (Some(volume), Some(name)) = (volume, name) else { return verdict(Level::Off, "No backup target", "") };
@@ -21,61 +21,61 @@ pub(super) fn of_volume(view: &ClusterState, id: VolumeId, due_times: &mut DueTi
             format!("create the backup target {name}, or choose another one"),
         );
     };
-    let run = format!("an administrator can make a new one with `basalt backup run {name} NAME`");
+    let remedy = format!("an administrator can make a new one with `basalt backup run {name} NAME`");
     let series = view.series.get(&(id, name.clone()));
     if let Some(series) = series {
         let damaged = series.contents().map_or(0, |contents| contents.damaged);
         if series.newest != Timestamp::NEVER && series.last_good().is_none() {
             let summary = if damaged > 0 { "Damaged" } else { "Deleted" };
-            return verdict(Level::Bad, summary, format!("{name} has no backup that can be restored; {run}"));
+            return verdict(Level::Bad, summary, format!("{name} has no backup that can be restored; {remedy}"));
         }
-        if failed_trial(series).is_some_and(|at| at >= series.newest) {
+        if failed_trial_time(series).is_some_and(|at| at >= series.newest) {
             let reason = format!("an administrator finds the cause with `basalt backup verify {name} NAME`");
             return verdict(Level::Bad, "Trial restore failed", reason);
         }
         if series.last.as_ref().is_some_and(|last| last.failed.is_some()) {
-            return verdict(Level::Bad, "Last backup failed", format!("`basalt warning list` has the cause; {run}"));
+            return verdict(Level::Bad, "Last backup failed", format!("`basalt warning list` has the cause; {remedy}"));
         }
     }
     let Some(series) = series.filter(|series| series.newest != Timestamp::NEVER) else {
         return verdict(Level::Warning, "No backup yet", format!("the first backup to {name} is not complete"));
     };
     if due_times.is_overdue(target, volume.config_value(BACKUPS_SCHEDULE.name()), Some(series), volume.created_at()) {
-        return verdict(Level::Bad, "Overdue", format!("the last scheduled backup was not made; {run}"));
+        return verdict(Level::Bad, "Overdue", format!("the last scheduled backup was not made; {remedy}"));
     }
-    if target.owner.is_some_and(|owner| !view.online(owner)) {
+    if target.owner.is_some_and(|owner| !view.is_online(owner)) {
         return verdict(Level::Warning, "Target offline", format!("the member that has {name} is offline"));
     }
     if series.contents().is_some_and(|contents| contents.damaged > 0) {
         return verdict(Level::Warning, "Partly damaged", format!("see `basalt backup list {name}`"));
     }
-    if failed_trial(series).is_some() {
+    if failed_trial_time(series).is_some() {
         let reason = format!("the trial restore of an earlier backup failed: run `basalt backup verify {name} NAME`");
         return verdict(Level::Warning, "Not verified", reason);
     }
     verdict(Level::Good, "Backed up", "")
 }
 
-fn failed_trial(series: &Series) -> Option<Timestamp> {
+fn failed_trial_time(series: &Series) -> Option<Timestamp> {
     series.trial.as_ref().filter(|trial| trial.failed.is_some()).map(|trial| trial.at)
 }
 
 /// Assesses a target with all that is backed up to it.
-pub fn of_target(view: &ClusterState, standing: &Standing, target: &BackupTarget) -> Verdict {
-    let found = recorded(view, target);
-    if is_cut_off(standing) { without_quorum(found) } else { found }
+pub fn assess_target(view: &ClusterState, standing: &RaftStatus, target: &BackupTarget) -> Verdict {
+    let found = assess_recorded_state(view, target);
+    if is_cut_off(standing) { downgrade_without_quorum(found) } else { found }
 }
 
-fn recorded(view: &ClusterState, target: &BackupTarget) -> Verdict {
+fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict {
     let name = &target.name;
     if target.has_lost_owner(view) {
         return verdict(Level::Bad, "Member removed", "create the target again, on a member that has its directory");
     }
-    if target.owner.is_some_and(|owner| !view.online(owner)) {
+    if target.owner.is_some_and(|owner| !view.is_online(owner)) {
         return verdict(Level::Bad, "Offline", "the member that has its directory is offline: bring it back");
     }
     let all: Vec<&Series> = view.series.iter().filter(|((_, of), _)| of == name).map(|(_, series)| series).collect();
-    let damaged = view.damaged_backups(name);
+    let damaged = view.count_damaged_backups(name);
     if damaged > 0 {
         let reason = format!("check its storage, then delete what `basalt backup list {name}` shows as damaged");
         return verdict(Level::Bad, &format!("{damaged} damaged"), reason);

@@ -5,34 +5,35 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::instance::REPLICATION_TARGETS;
 use basalt_types::protection::{Level, Verdict};
 
-use super::{Assessor, is_cut_off, verdict};
+use super::{ProtectionAssessor, is_cut_off, verdict};
 
-const NOT_ASKED: &str = "the members that keep the copies have not been asked yet";
+const COPIES_UNKNOWN_REASON: &str = "the members that keep the copies have not been asked yet";
 
-fn wanted_copies(view: &ClusterState, instance: &Instance) -> usize {
+fn configured_copy_count(view: &ClusterState, instance: &Instance) -> usize {
     REPLICATION_TARGETS.read(view.config_value(&instance.project, &instance.spec, REPLICATION_TARGETS.name()))
 }
 
-fn is_current(view: &ClusterState, instance: &Instance, age: u64) -> bool {
+fn is_copy_current(view: &ClusterState, instance: &Instance, age: u64) -> bool {
     age <= view.max_copy_age(instance).as_secs()
 }
 
 /// Returns the ages of the copies that could be used now; `None` if they are unknown.
-fn ages(assessor: &Assessor<'_>, instance: &Instance) -> Option<Vec<u64>> {
+fn usable_copy_ages(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Option<Vec<u64>> {
     let view = assessor.view;
     let reported = assessor.copies?.get(&instance.id).into_iter().flatten();
-    let usable = reported.filter(|(keeper, _)| view.online(*keeper) && view.is_assigned_standby(*keeper, instance.id));
+    let usable =
+        reported.filter(|(keeper, _)| view.is_online(*keeper) && view.is_assigned_standby(*keeper, instance.id));
     Some(usable.map(|(_, age)| *age).collect())
 }
 
-pub(super) fn of_failover(assessor: &Assessor<'_>, instance: &Instance) -> Verdict {
+pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Verdict {
     let view = assessor.view;
     let is_automatic = view.wants_failover(instance);
-    if !is_automatic && wanted_copies(view, instance) == 0 && !view.is_shared_volume(instance.id) {
+    if !is_automatic && configured_copy_count(view, instance) == 0 && !view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Off", "the instance is down while its member is");
     }
     let is_unassigned = view.standbys_of(instance.id).next().is_none() && !view.is_shared_volume(instance.id);
-    if is_unassigned && wanted_copies(view, instance) > 0 {
+    if is_unassigned && configured_copy_count(view, instance) > 0 {
         let reason = "no member keeps a standby copy so far; if that lasts, `basalt warning list` has the cause";
         return verdict(Level::Bad, "No copy yet", reason);
     }
@@ -43,21 +44,23 @@ pub(super) fn of_failover(assessor: &Assessor<'_>, instance: &Instance) -> Verdi
         let reason = "this member has no contact with a majority, and no member can take over without one";
         return verdict(Level::Unknown, "Unknown", reason);
     }
-    if instance.placement.owner().is_some_and(|(owner, _)| !view.online(owner)) {
+    if instance.placement.owner().is_some_and(|(owner, _)| !view.is_online(owner)) {
         return verdict(Level::Bad, "Not taken over", "its member is offline: see `basalt doctor`");
     }
-    if !view.successors_of(instance).into_iter().any(|node| view.online(node)) {
+    if !view.takeover_candidates(instance).into_iter().any(|node| view.is_online(node)) {
         return verdict(Level::Bad, "Impossible", "no member that has its data is online");
     }
     if is_automatic && let Some(why) = view.automatic_failover_obstacle(instance) {
         return verdict(Level::Bad, "Not automatic", why);
     }
-    if !view.needs_no_copy(instance) {
-        let Some(ages) = ages(assessor, instance) else { return verdict(Level::Unknown, "Unknown", NOT_ASKED) };
+    if !view.has_only_shared_volumes(instance) {
+        let Some(ages) = usable_copy_ages(assessor, instance) else {
+            return verdict(Level::Unknown, "Unknown", COPIES_UNKNOWN_REASON);
+        };
         if ages.is_empty() {
             return verdict(Level::Bad, "No copy yet", "no member has reported a complete standby copy");
         }
-        if is_automatic && !ages.iter().any(|age| is_current(view, instance, *age)) {
+        if is_automatic && !ages.iter().any(|age| is_copy_current(view, instance, *age)) {
             let reason = "its standby copy is too old to be started without an administrator's decision";
             return verdict(Level::Bad, "Not automatic", reason);
         }
@@ -65,40 +68,41 @@ pub(super) fn of_failover(assessor: &Assessor<'_>, instance: &Instance) -> Verdi
     if !is_automatic {
         return verdict(Level::Good, "Manual", "an administrator starts it elsewhere with `basalt cluster fence`");
     }
-    let others =
-        assessor.standing.voters.iter().filter(|voter| {
-            view.online(**voter) && instance.placement.owner().is_none_or(|(owner, _)| owner != **voter)
-        });
+    let others = assessor.standing.voters.iter().filter(|voter| {
+        view.is_online(**voter) && instance.placement.owner().is_none_or(|(owner, _)| owner != **voter)
+    });
     if others.count() * 2 <= assessor.standing.voters.len() {
         let reason = "without its member, the voters that are online would be no majority: add or bring back a member";
         return verdict(Level::Bad, "Impossible", reason);
     }
-    if assessor.without_memory.contains(&instance.id) {
+    if assessor.short_of_memory.contains(&instance.id) {
         return verdict(Level::Bad, "Impossible", "the other members do not have enough memory for it");
     }
     verdict(Level::Good, "Automatic", "")
 }
 
-pub(super) fn of_copies(assessor: &Assessor<'_>, instance: &Instance) -> Verdict {
+pub(super) fn assess_standby_copies(assessor: &ProtectionAssessor<'_>, instance: &Instance) -> Verdict {
     let view = assessor.view;
-    let wanted = wanted_copies(view, instance);
+    let wanted = configured_copy_count(view, instance);
     if view.is_shared_volume(instance.id) {
         return verdict(Level::Off, "Shared storage", "");
     }
     if wanted == 0 {
         return verdict(Level::Off, "No standby copy", "");
     }
-    if !view.standbys_of(instance.id).any(|keeper| view.online(keeper)) {
+    if !view.standbys_of(instance.id).any(|keeper| view.is_online(keeper)) {
         return verdict(Level::Bad, "No copy", "no member that is online keeps one: see `basalt warning list`");
     }
-    let Some(ages) = ages(assessor, instance) else { return verdict(Level::Unknown, "Unknown", NOT_ASKED) };
+    let Some(ages) = usable_copy_ages(assessor, instance) else {
+        return verdict(Level::Unknown, "Unknown", COPIES_UNKNOWN_REASON);
+    };
     if ages.is_empty() {
         return verdict(Level::Bad, "No copy yet", "the first copy is not complete, or its member does not answer");
     }
-    if let Some(why) = view.cannot_copy(&view.group_of(instance)) {
+    if let Some(why) = view.standby_copy_blocker(&view.group_of(instance)) {
         return verdict(Level::Bad, "Incomplete", why);
     }
-    let current = ages.iter().filter(|age| is_current(view, instance, **age)).count();
+    let current = ages.iter().filter(|age| is_copy_current(view, instance, **age)).count();
     if current == 0 {
         return verdict(Level::Warning, "Too old", "`basalt warning list` has the cause");
     }

@@ -14,8 +14,8 @@ const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Three members, and an instance on the first one with a fresh copy on the second and a fresh backup.
 struct Bed {
     state: ClusterState,
-    standing: Standing,
-    copies: Copies,
+    standing: RaftStatus,
+    copies: StandbyCopyAges,
     web: Instance,
 }
 
@@ -37,7 +37,7 @@ impl Bed {
         let last = Some(Run { id: SnapshotId(volume.0), at: NOW, failed: None });
         state.series.insert((volume, target.name.clone()), Series { last, newest: NOW, ..Series::new(volume) });
         state.backup_targets.insert(target.name.clone(), target);
-        let standing = Standing {
+        let standing = RaftStatus {
             me: NodeId(1),
             leader: Some(NodeId(1)),
             term: 1,
@@ -52,14 +52,14 @@ impl Bed {
     }
 
     fn assess_at(&self, now: Timestamp) -> Protection {
-        Assessor::new(&self.state, &self.standing, Some(&self.copies), now).assess(&self.web)
+        ProtectionAssessor::new(&self.state, &self.standing, Some(&self.copies), now).assess(&self.web)
     }
 
     /// Returns the levels of the failover, the standby copy, the backup and the target.
     fn levels(&self) -> [Level; 4] {
         let Protection { failover, standby, backup } = self.assess_at(NOW);
         let target = self.state.backup_targets.values().next().unwrap();
-        [failover.level, standby.level, backup.level, backup::of_target(&self.state, &self.standing, target).level]
+        [failover.level, standby.level, backup.level, backup::assess_target(&self.state, &self.standing, target).level]
     }
 
     fn series(&mut self) -> &mut Series {
@@ -96,7 +96,7 @@ fn a_copy_must_exist_and_be_current() {
     assert_eq!(bed.levels()[..2], [Level::Bad, Level::Warning]);
     bed.copies.clear();
     assert_eq!(bed.levels()[..2], [Level::Bad; 2]);
-    let unasked = Assessor::new(&bed.state, &bed.standing, None, NOW).assess(&bed.web);
+    let unasked = ProtectionAssessor::new(&bed.state, &bed.standing, None, NOW).assess(&bed.web);
     assert_eq!([unasked.failover.level, unasked.standby.level], [Level::Unknown; 2]);
     bed.state.standbys.remove(&bed.web.id);
     assert_eq!(bed.assess_at(NOW).failover.summary, "No copy yet");

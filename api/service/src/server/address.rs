@@ -17,7 +17,7 @@ use crate::cluster_address::cluster_address;
 use crate::error::Error;
 
 /// Key of the address.
-pub(crate) const KEY: &str = "core.https_address";
+pub(crate) const HTTPS_ADDRESS_KEY: &str = "core.https_address";
 
 /// Key that stock clients set to the same address when they create a cluster. It is not shown.
 const CLUSTER_KEY: &str = "cluster.https_address";
@@ -25,35 +25,35 @@ const CLUSTER_KEY: &str = "cluster.https_address";
 const DEFAULT_PORT: u16 = 8443;
 
 /// Returns the API address of this member, or the one that it would have.
-pub fn of(call: &Call) -> String {
-    if !call.view.initialised() {
-        return bootstrap::address(call.ports.listen);
+pub fn api_address_of(call: &Call) -> String {
+    if !call.view.is_initialised() {
+        return bootstrap::reachable_address(call.ports.listen);
     }
-    let me = call.view.members.get(&call.me());
+    let me = call.view.members.get(&call.local_member_id());
     me.map(|m| m.announced.api_address.clone()).unwrap_or_default()
 }
 
-/// Removes the address from `wanted`, and returns it if it names a new one. A wildcard keeps the present address.
+/// Removes the address from `requested`, and returns it if it names a new one. A wildcard keeps the present address.
 ///
 /// # Errors
 /// Others could not reach this member there.
-pub(crate) fn take(call: &Call, wanted: &mut Map) -> Result<Option<SocketAddr>, Error> {
-    let known = of(call);
+pub(crate) fn take_new_address(call: &Call, requested: &mut Map) -> Result<Option<SocketAddr>, Error> {
+    let current = api_address_of(call);
     let mut new = None;
-    for key in [KEY, CLUSTER_KEY] {
-        let Some(value) = wanted.remove(key).filter(|value| *value != known) else { continue };
+    for key in [HTTPS_ADDRESS_KEY, CLUSTER_KEY] {
+        let Some(value) = requested.remove(key).filter(|value| *value != current) else { continue };
         let address = parse(&value).ok_or_else(|| Error::invalid(key, format!("{value:?} is not an IP address")))?;
         if let Some(address) = check_reachable(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
             new.get_or_insert(address);
         }
     }
-    let new = new.filter(|address| address.to_string() != known);
-    let taken = |address: SocketAddr| {
+    let new = new.filter(|address| address.to_string() != current);
+    let member_at = |address: SocketAddr| {
         let address = address.to_string();
         call.view.members.values().find(|m| m.announced.api_address == address)
     };
-    match new.and_then(taken) {
-        Some(member) => Err(Error::invalid(KEY, format!("is the address of member {}", member.name))),
+    match new.and_then(member_at) {
+        Some(member) => Err(Error::invalid(HTTPS_ADDRESS_KEY, format!("is the address of member {}", member.name))),
         None => Ok(new),
     }
 }
@@ -67,10 +67,10 @@ fn parse(text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// Checks that the API can be reached at `wanted` on this host. Returns `None` for a wildcard address.
-fn check_reachable(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
-    let ip = wanted.ip();
-    let port = wanted.port();
+/// Checks that the API can be reached at `requested` on this host. Returns `None` for a wildcard address.
+fn check_reachable(listen: SocketAddr, requested: SocketAddr) -> Result<Option<SocketAddr>, String> {
+    let ip = requested.ip();
+    let port = requested.port();
     if port != listen.port() {
         return Err(format!("basaltd listens on port {}: see its configuration file", listen.port()));
     }
@@ -82,27 +82,27 @@ fn check_reachable(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<Sock
     }
     // Only a host's own addresses can be bound.
     match UdpSocket::bind((ip, 0)) {
-        Ok(_) => Ok(Some(wanted)),
+        Ok(_) => Ok(Some(requested)),
         Err(_) => Err(format!("{ip} is not an address of this host")),
     }
 }
 
-/// Checks that this member can listen on the new addresses in `own`. `shown` has the current addresses.
-pub(crate) fn check_listeners(own: &Map, shown: &Map) -> Result<(), Error> {
+/// Checks that this member can listen on the new addresses in `member_changes`. `current` has the current addresses.
+pub(crate) fn check_listeners(member_changes: &Map, current: &Map) -> Result<(), Error> {
     for (key, port) in [(CORE_METRICS_ADDRESS.name(), METRICS_PORT), (CORE_WEB_ADDRESS.name(), WEB_PORT)] {
         let in_config = |config: &Map| parse_listen(config.get(key)?, port).ok();
-        let Some(wanted) = in_config(own) else { continue };
+        let Some(requested) = in_config(member_changes) else { continue };
         // The current listener will release its port, so only the address is tested.
-        let makes_way = in_config(shown).is_some_and(|present| present.port() == wanted.port());
-        TcpListener::bind((wanted.ip(), if makes_way { 0 } else { wanted.port() }))
-            .map_err(|error| Error::invalid(key, format!("this member cannot listen on {wanted}: {error}")))?;
+        let keeps_port = in_config(current).is_some_and(|present| present.port() == requested.port());
+        TcpListener::bind((requested.ip(), if keeps_port { 0 } else { requested.port() }))
+            .map_err(|error| Error::invalid(key, format!("this member cannot listen on {requested}: {error}")))?;
     }
     Ok(())
 }
 
 /// Reports this member's new address to the cluster.
 pub(crate) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Error> {
-    let me = call.view.members.get(&call.me()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
+    let me = call.view.members.get(&call.local_member_id()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
     let api_address = address.to_string();
     let host = api_address.rsplit_once(':').map_or("", |(host, _port)| host);
     let cluster_address = cluster_address(host, call.ports.listen, call.ports.cluster_listen);

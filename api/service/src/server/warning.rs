@@ -11,12 +11,12 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
 use crate::filter::Filter;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 
-fn show(call: &Call, warning: &Warning) -> wire::Warning {
+fn to_wire(call: &Call, warning: &Warning) -> wire::Warning {
     let cause = &warning.cause;
     let member = cause.node.and_then(|node| call.view.members.get(&node));
-    let suffix = cause.project.as_ref().map(ProjectName::suffix).unwrap_or_default();
+    let suffix = cause.project.as_ref().map(ProjectName::query_suffix).unwrap_or_default();
     wire::Warning {
         uuid: warning.id.to_string(),
         location: member.map(|m| m.name.to_string()).unwrap_or_default(),
@@ -33,7 +33,7 @@ fn show(call: &Call, warning: &Warning) -> wire::Warning {
 }
 
 /// Returns the number of unresolved warnings.
-pub fn open(call: &Call) -> usize {
+pub fn count_unresolved(call: &Call) -> usize {
     call.view.warnings.values().filter(|w| w.status != Status::Resolved).count()
 }
 
@@ -43,26 +43,27 @@ fn find(call: &Call, id: &str) -> Result<Warning, Error> {
     call.view.warnings.get(&id).cloned().ok_or_else(missing)
 }
 
-fn tag(warning: &Warning) -> String {
+fn compute_etag(warning: &Warning) -> String {
     etag::of(&warning.status)
 }
 
 /// Lists the warnings of all projects and those without one; with `project=`, only those of that project.
-pub async fn list(call: Call, filter: Filter) -> Listed<wire::Warning> {
-    let wanted: Option<ProjectName> = call.parameters.project.as_deref().map(|_| call.project()).transpose()?;
-    let warnings = call.view.warnings.values().filter(|w| wanted.is_none() || w.cause.project == wanted);
-    filter.select(warnings.map(|w| (format!("/1.0/warnings/{}", w.id), show(&call, w))))
+pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Warning> {
+    let project_filter: Option<ProjectName> = call.parameters.project.as_deref().map(|_| call.project()).transpose()?;
+    let warnings =
+        call.view.warnings.values().filter(|w| project_filter.is_none() || w.cause.project == project_filter);
+    filter.select(warnings.map(|w| (format!("/1.0/warnings/{}", w.id), to_wire(&call, w))))
 }
 
-pub async fn get(call: Call, id: String) -> Shown<wire::Warning> {
+pub async fn get(call: Call, id: String) -> ObjectResult<wire::Warning> {
     let warning = find(&call, &id)?;
-    outcome::tagged(show(&call, &warning), &tag(&warning))
+    outcome::with_etag(to_wire(&call, &warning), &compute_etag(&warning))
 }
 
 /// Marks a warning as acknowledged or as new. `PUT` and `PATCH` do the same: only the status can change.
 pub async fn put(call: Call, id: String, body: wire::Put) -> Outcome {
     let warning = find(&call, &id)?;
-    call.check_tag(|| tag(&warning))?;
+    call.check_etag(|| compute_etag(&warning))?;
     let (status, action) = match body.status.as_str() {
         "acknowledged" => (Status::Acknowledged, "warning-acknowledged"),
         "new" => (Status::New, "warning-reset"),

@@ -11,7 +11,7 @@ use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Devices;
 
-use super::place;
+use super::exclusive_claim;
 use crate::error::Error;
 
 /// Two devices with the same path or interface name.
@@ -36,9 +36,9 @@ impl fmt::Display for Clash {
 }
 
 /// Returns the devices of an instance without the disks of its profiles whose path one of its `own` disks has.
-pub(super) fn without_hidden(devices: Vec<(String, Device)>, own: &Devices) -> Vec<(String, Device)> {
+pub(super) fn without_hidden_disks(devices: Vec<(String, Device)>, own: &Devices) -> Vec<(String, Device)> {
     let path = |device: &Device| {
-        matches!(device, Device::Mount(_) | Device::Volume(_)).then(|| place(device.clone())).flatten()
+        matches!(device, Device::Mount(_) | Device::Volume(_)).then(|| exclusive_claim(device.clone())).flatten()
     };
     let is_own = |name: &String| own.contains_key(name);
     let taken: Vec<_> = devices.iter().filter(|(name, _)| is_own(name)).filter_map(|(_, disk)| path(disk)).collect();
@@ -46,37 +46,37 @@ pub(super) fn without_hidden(devices: Vec<(String, Device)>, own: &Devices) -> V
     devices.into_iter().filter(stays).collect()
 }
 
-/// Checks a container that gets other profiles or devices than the `present` ones.
+/// Checks a container that gets other profiles or devices than the `current` ones.
 ///
 /// # Errors
 /// Names two interfaces that clash, unless two had that name before.
-pub(super) fn check(
+pub(super) fn check_interface_names(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    present: Option<&Spec>,
+    current: Option<&Spec>,
 ) -> Result<(), Error> {
-    match of_spec(state, project, spec, present).into_iter().find(Clash::is_fatal) {
+    match new_clashes_of_spec(state, project, spec, current).into_iter().find(Clash::is_fatal) {
         Some(clash) => Err(Error::invalid("profiles", clash)),
         None => Ok(()),
     }
 }
 
-/// Checks a container that is new, or that is a change or a copy of `former`.
+/// Checks a container that is new, or that is a change or a copy of `previous`.
 ///
 /// # Errors
-/// Names two disks at one path, unless `former` has two there.
+/// Names two disks at one path, unless `previous` has two there.
 pub(super) fn check_paths(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    former: Option<&Instance>,
+    previous: Option<&Instance>,
 ) -> Result<(), Error> {
     if spec.kind != Kind::Container {
         return Ok(());
     }
-    let before = former.map(|former| state.parsed_devices(&former.project, &former.spec)).unwrap_or_default();
-    match find(before, state.parsed_devices(project, spec)).into_iter().find(|clash| !clash.is_fatal()) {
+    let before = previous.map(|previous| state.parsed_devices(&previous.project, &previous.spec)).unwrap_or_default();
+    match find_new_clashes(before, state.parsed_devices(project, spec)).into_iter().find(|clash| !clash.is_fatal()) {
         Some(clash) => {
             let why = format!("{clash}: change one, or give both the same name, so that one replaces the other");
             Err(Error::invalid("devices", why))
@@ -87,29 +87,29 @@ pub(super) fn check_paths(
 
 /// Returns a warning for a copy or a restored container in which one disk hides another one.
 pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
-    let clash = of_spec(state, project, spec, None).into_iter().find(|clash| !clash.is_fatal())?;
+    let clash = new_clashes_of_spec(state, project, spec, None).into_iter().find(|clash| !clash.is_fatal())?;
     Some(format!("{clash}: one hides the other"))
 }
 
-fn of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Spec>) -> Vec<Clash> {
-    let is_same = |present: &Spec| (&present.profiles, &present.devices) == (&spec.profiles, &spec.devices);
-    if spec.kind != Kind::Container || present.is_some_and(is_same) {
+fn new_clashes_of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, current: Option<&Spec>) -> Vec<Clash> {
+    let is_same = |current: &Spec| (&current.profiles, &current.devices) == (&spec.profiles, &spec.devices);
+    if spec.kind != Kind::Container || current.is_some_and(is_same) {
         return Vec::new();
     }
-    let before = present.map(|present| state.parsed_devices(project, present)).unwrap_or_default();
-    find(before, state.parsed_devices(project, spec))
+    let before = current.map(|current| state.parsed_devices(project, current)).unwrap_or_default();
+    find_new_clashes(before, state.parsed_devices(project, spec))
 }
 
-/// Checks the containers that use `profile`, which gets new `devices`. `sees` indicates whether the caller may see
+/// Checks the containers that use `profile`, which gets new `devices`. `can_see_project` indicates whether the caller may see
 /// those in a project.
 ///
 /// # Errors
 /// Names the profile's device, and the first container in which it clashes with another device.
-pub fn check_users(
+pub fn check_profile_users(
     state: &ClusterState,
     profile: &Profile,
     devices: &Devices,
-    sees: impl Fn(&ProjectName) -> bool,
+    can_see_project: impl Fn(&ProjectName) -> bool,
 ) -> Result<(), Error> {
     if *devices == profile.devices {
         return Ok(());
@@ -120,31 +120,35 @@ pub fn check_users(
     let users = state.profile_users(&profile.project, &profile.name);
     for user in users.filter(|user| user.spec.kind == Kind::Container) {
         let parsed = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
-        if let Some(clash) = find(parsed(state), parsed(&after)).into_iter().next() {
+        if let Some(clash) = find_new_clashes(parsed(state), parsed(&after)).into_iter().next() {
             let Clash { key, value, devices: [one, other] } = clash;
             let is_new = |name: &String| devices.get(name) != profile.devices.get(name);
-            let (wrong, holder) = if is_new(&one) { (one, other) } else { (other, one) };
-            let whose = if sees(&user.project) { format!("instance {}", user.name) } else { "an instance".to_owned() };
-            let why = format!("{value:?} is taken by device {holder} of {whose}");
-            return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
+            let (new_device, holder) = if is_new(&one) { (one, other) } else { (other, one) };
+            let instance_label = if can_see_project(&user.project) {
+                format!("instance {}", user.name)
+            } else {
+                "an instance".to_owned()
+            };
+            let why = format!("{value:?} is taken by device {holder} of {instance_label}");
+            return Err(Error::invalid(format!("devices.{new_device}.{key}"), why));
         }
     }
     Ok(())
 }
 
 /// Returns the clashes that exist `after` a change and did not exist `before`.
-fn find(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clash> {
-    let mut shared: BTreeMap<(&str, String), usize> = BTreeMap::new();
-    for held in before.into_iter().filter_map(|(_, device)| place(device)) {
-        *shared.entry(held).or_default() += 1;
+fn find_new_clashes(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clash> {
+    let mut claim_counts: BTreeMap<(&str, String), usize> = BTreeMap::new();
+    for claim in before.into_iter().filter_map(|(_, device)| exclusive_claim(device)) {
+        *claim_counts.entry(claim).or_default() += 1;
     }
     let mut taken = BTreeMap::new();
     let clash = |(name, device): (String, Device)| {
         // The state machine ensures that there is only one root disk.
-        let wanted = place(device).filter(|(_, value)| value != "/")?;
-        let other = taken.insert(wanted.clone(), name.clone())?;
-        let is_new = shared.get(&wanted).is_none_or(|devices| *devices < 2);
-        is_new.then_some(Clash { key: wanted.0, value: wanted.1, devices: [other, name] })
+        let new_claim = exclusive_claim(device).filter(|(_, value)| value != "/")?;
+        let other = taken.insert(new_claim.clone(), name.clone())?;
+        let is_new = claim_counts.get(&new_claim).is_none_or(|devices| *devices < 2);
+        is_new.then_some(Clash { key: new_claim.0, value: new_claim.1, devices: [other, name] })
     };
     after.into_iter().filter_map(clash).collect()
 }
@@ -177,7 +181,7 @@ mod tests {
         user.spec.devices.insert("data".into(), map(&[("type", "disk"), ("source", "/etc"), ("path", "/data")]));
         state.instances.insert(user.id, user);
         let reported = |devices: &Devices, sees: bool| {
-            check_users(&state, &profile, devices, |_| sees).map_err(|error| error.to_string())
+            check_profile_users(&state, &profile, devices, |_| sees).map_err(|error| error.to_string())
         };
         let refused = "devices.more.name: \"eth5\" is taken by device own of ";
         assert_eq!(reported(&nic("more", "eth5"), true), Err(format!("{refused}instance c1")));
@@ -190,7 +194,7 @@ mod tests {
         state.profiles.insert((held.project.clone(), held.name.clone()), held.clone());
         let mut edited = held.devices.clone();
         edited.get_mut("more").unwrap().insert("mtu".into(), "1400".into());
-        assert!(check_users(&state, &held, &edited, |_| true).is_ok(), "they were there before");
+        assert!(check_profile_users(&state, &held, &edited, |_| true).is_ok(), "they were there before");
     }
 
     #[test]
@@ -204,7 +208,8 @@ mod tests {
             spec.profiles = vec![profile.name.clone()];
             state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
         }
-        let check = |spec: &Spec, present| check(&state, &ProjectName::default_project(), spec, present);
+        let check =
+            |spec: &Spec, present| check_interface_names(&state, &ProjectName::default_project(), spec, present);
         assert!(check(&spec, Some(&present)).is_ok(), "one replaces the other");
         spec.profiles.extend(present.profiles.clone());
         let refused = check(&spec, Some(&present)).unwrap_err().to_string();

@@ -9,47 +9,47 @@ use basalt_model::keys::bridge;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{ClusterState, ProjectName};
 
-/// Returns a warning for each fixed address that is new in `spec`, which replaces that of `present`, if the guest has to
+/// Returns a warning for each fixed address that is new in `spec`, which replaces that of `current`, if the guest has to
 /// set it or to ask for it.
 pub(super) fn warnings(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    present: Option<&Instance>,
+    current: Option<&Instance>,
 ) -> Vec<String> {
-    let before = present.map(|present| state.parsed_devices(project, &present.spec)).unwrap_or_default();
+    let before = current.map(|current| state.parsed_devices(project, &current.spec)).unwrap_or_default();
     let before: BTreeMap<String, Device> = before.into_iter().collect();
-    let runs = present.is_some_and(Instance::runs);
-    let mut reported = Vec::new();
+    let is_running = current.is_some_and(Instance::runs);
+    let mut warnings = Vec::new();
     for (name, device) in state.parsed_devices(project, spec) {
         let Some(nic) = device.nic() else { continue };
-        let Some(network) = nic.network().and_then(|network| state.network_of(project, network)) else { continue };
+        let Some(network) = nic.network().and_then(|network| state.find_network(project, network)) else { continue };
         let old = before.get(&name).and_then(Device::nic);
-        let had = |ip: &IpAddr| old.is_some_and(|old| old.addresses().any(|held| held == *ip));
+        let had_address = |ip: &IpAddr| old.is_some_and(|old| old.addresses().any(|old_ip| old_ip == *ip));
         // A new interface has no address that it could keep.
-        let keeps_old = runs && old.is_some_and(|old| old.parent == nic.parent);
-        for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had(ip)) {
-            let what = match can_assign(network, ip) {
+        let keeps_old_lease = is_running && old.is_some_and(|old| old.parent == nic.parent);
+        for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had_address(ip)) {
+            let advice = match can_assign(network, ip) {
                 false => format!("network {} does not assign {ip}: set it in the instance", network.name),
-                true if keeps_old => {
+                true if keeps_old_lease => {
                     format!("the instance gets {ip} with its next DHCP request: restart it to apply the address")
                 }
                 true => continue,
             };
-            reported.push(format!("device {name}: {what}"));
+            warnings.push(format!("device {name}: {advice}"));
         }
     }
-    reported
+    warnings
 }
 
 /// Whether the network's DHCP server can assign this address.
 fn can_assign(network: &Network, ip: IpAddr) -> bool {
-    let served = if ip.is_ipv4() {
+    let has_dhcp = if ip.is_ipv4() {
         bridge::IPV4_DHCP.of(&network.config)
     } else {
         bridge::IPV6_DHCP.of(&network.config) && bridge::IPV6_DHCP_STATEFUL.of(&network.config)
     };
-    served && network.subnets().any(|subnet| subnet.contains(&ip))
+    has_dhcp && network.subnets().any(|subnet| subnet.contains(&ip))
 }
 
 #[cfg(test)]

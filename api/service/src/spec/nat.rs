@@ -6,17 +6,17 @@ use basalt_model::network::nat;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Devices;
 
-use super::invalid_device;
+use super::invalid_device_error;
 use crate::error::Error;
 
-/// Checks that NAT proxies lead to interfaces of the instance. Proxies that are already `present` are skipped, because
+/// Checks that NAT proxies lead to interfaces of the instance. Proxies that are already `current` are skipped, because
 /// the interface may have lost its address since. Proxies of profiles are not checked, like other devices in
 /// [`super::complete`]; the member checks them when it starts the instance.
-pub(super) fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
+pub(super) fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, current: &Devices) -> Result<(), Error> {
     let all = state.parsed_devices(project, spec);
-    for (name, device) in all.iter().filter(|(name, _)| spec.devices.get(name) != present.get(name)) {
+    for (name, device) in all.iter().filter(|(name, _)| spec.devices.get(name) != current.get(name)) {
         if let Device::Proxy(proxy) = device {
-            nat::target(state, project, &all, proxy).map_err(|wrong| invalid_device(name, wrong))?;
+            nat::target(state, project, &all, proxy).map_err(|invalid| invalid_device_error(name, invalid))?;
         }
     }
     Ok(())

@@ -14,20 +14,20 @@ use crate::error::Error;
 /// The name of a device, and what to do about it.
 type Obstacle = (String, &'static str);
 
-/// Checks a VM, ignoring devices that already prevented saving the memory of the `present` one.
+/// Checks a VM, ignoring devices that already prevented saving the memory of the `current` one.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    present: Option<&Spec>,
+    current: Option<&Spec>,
 ) -> Result<(), Error> {
-    let before = present.map(|present| obstacles(state, project, present)).unwrap_or_default();
-    refuse(&before, obstacles(state, project, spec))
+    let before = current.map(|current| obstacles(state, project, current)).unwrap_or_default();
+    refuse_new_obstacle(&before, obstacles(state, project, spec))
 }
 
 /// Checks a VM whose profiles differ `after` a change.
-pub(super) fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
-    refuse(&obstacles(before, &user.project, &user.spec), obstacles(after, &user.project, &user.spec))
+pub(super) fn check_profile_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
+    refuse_new_obstacle(&obstacles(before, &user.project, &user.spec), obstacles(after, &user.project, &user.spec))
 }
 
 /// Returns the names of the devices, each with what to do about it.
@@ -67,7 +67,7 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     }
 }
 
-fn refuse(before: &[Obstacle], after: Vec<Obstacle>) -> Result<(), Error> {
+fn refuse_new_obstacle(before: &[Obstacle], after: Vec<Obstacle>) -> Result<(), Error> {
     match after.into_iter().find(|obstacle| !before.contains(obstacle)) {
         None => Ok(()),
         Some((name, remedy)) => {

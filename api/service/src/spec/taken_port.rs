@@ -12,66 +12,77 @@ use basalt_model::{ClusterState, NetworkKey, ProjectName};
 use basalt_types::{Devices, Map};
 
 /// A transport protocol, an address, and the first and last port of a range.
-pub type Range = (Transport, IpAddr, u16, u16);
+pub type ListenRange = (Transport, IpAddr, u16, u16);
 
-/// Says which port of a proxy is taken, if any is. The proxy is one of the devices `given` in place of those `present`.
-pub(super) fn conflict(state: &ClusterState, proxy: &Proxy, given: &Devices, present: &Devices) -> Option<String> {
+/// Says which port of a proxy is taken, if any is. The proxy is one of the devices `given` in place of those `current`.
+pub(super) fn describe_conflict(
+    state: &ClusterState,
+    proxy: &Proxy,
+    given: &Devices,
+    current: &Devices,
+) -> Option<String> {
     if proxy.bind != Side::Member {
         return None;
     }
-    let listen = ranges(&proxy.listen);
+    let listen = listen_ranges(&proxy.listen);
     for network in state.networks.values() {
-        let forwarded = network.forwards.values().flat_map(of_forward);
-        for taken in forwarded.chain(network.balancers.values().flat_map(of_balancer)) {
+        let forwarded = network.forwards.values().flat_map(forward_ranges);
+        for taken in forwarded.chain(network.balancers.values().flat_map(balancer_ranges)) {
             if let Some(own) = listen.iter().find(|own| displaces(network, &taken, own)) {
-                return Some(format!("{} is taken by a network forward or load balancer", shown(*own)));
+                return Some(format!("{} is taken by a network forward or load balancer", format_range(*own)));
             }
         }
     }
-    let replaced: Vec<Proxy> = super::changed(present, given).filter_map(|(_, device)| on_member(device)).collect();
+    let replaced: Vec<Proxy> =
+        super::changed_devices(current, given).filter_map(|(_, device)| parse_member_proxy(device)).collect();
     // A member refuses the second of two proxies of the same mode when it starts, so instances can take turns on a port.
     let others = all_proxies(state).filter(|other| other.proxy.nat != proxy.nat && !replaced.contains(&other.proxy));
-    for taken in others.flat_map(|other| ranges(&other.proxy.listen)) {
-        if let Some(own) = listen.iter().find(|own| own.1 == taken.1 && overlap(own, &taken)) {
-            return Some(format!("{} is taken by another proxy", shown(*own)));
+    for taken in others.flat_map(|other| listen_ranges(&other.proxy.listen)) {
+        if let Some(own) = listen.iter().find(|own| own.1 == taken.1 && ports_overlap(own, &taken)) {
+            return Some(format!("{} is taken by another proxy", format_range(*own)));
         }
     }
     None
 }
 
-/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `present`. Only
+/// Returns a warning for each proxy in `given` whose port is taken, unless the device is already `current`. Only
 /// restored configurations have such proxies, because new ones are refused.
-pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec<String> {
+pub fn warnings(state: &ClusterState, given: &Devices, current: &Devices) -> Vec<String> {
     let warning = |(name, properties): (&String, &Map)| {
-        let why = conflict(state, &on_member(properties)?, given, present)?;
+        let why = describe_conflict(state, &parse_member_proxy(properties)?, given, current)?;
         Some(format!("device {name}: {why}"))
     };
-    super::changed(given, present).filter_map(warning).collect()
+    super::changed_devices(given, current).filter_map(warning).collect()
 }
 
-/// Names the first proxy that listens on a port that `network` is about to take. `sees` indicates whether the caller may see
+/// Names the first proxy that listens on a port that `network` is about to take. `can_see_project` indicates whether the caller may see
 /// the objects of a project.
-pub fn displaced_proxy(
+pub fn describe_displaced_proxy(
     state: &ClusterState,
     network: &NetworkKey,
-    taken: &BTreeSet<Range>,
-    sees: impl Fn(&ProjectName) -> bool,
+    taken: &BTreeSet<ListenRange>,
+    can_see_project: impl Fn(&ProjectName) -> bool,
 ) -> Option<String> {
     let network = state.networks.get(network)?;
-    all_proxies(state).find_map(|found| {
-        let is_displaced = |own: &Range| taken.iter().any(|range| displaces(network, range, own));
-        let own = ranges(&found.proxy.listen).into_iter().find(is_displaced)?;
-        let who = if sees(found.project) { found.description } else { "a proxy of another project".to_owned() };
-        Some(format!("{who} listens at {}", shown(own)))
+    all_proxies(state).find_map(|configured| {
+        let is_displaced = |own: &ListenRange| taken.iter().any(|range| displaces(network, range, own));
+        let own = listen_ranges(&configured.proxy.listen).into_iter().find(is_displaced)?;
+        let description = if can_see_project(configured.project) {
+            configured.description
+        } else {
+            "a proxy of another project".to_owned()
+        };
+        Some(format!("{description} listens at {}", format_range(own)))
     })
 }
 
-/// Whether a network that listens at `taken` gets packets that are meant for a proxy at `own`.
-fn displaces(network: &Network, taken: &Range, own: &Range) -> bool {
+/// Whether a network that listens at `taken` gets packets that are meant for a proxy at `proxy_range`.
+fn displaces(network: &Network, taken: &ListenRange, proxy_range: &ListenRange) -> bool {
     // A wildcard proxy is not affected by the addresses of a logical network, which no member has, nor by an address
     // that is forwarded as a whole, which belongs to its target.
     let may_be_shared = network.kind == NetworkKind::Bridge && (taken.2, taken.3) != (0, u16::MAX);
-    overlap(own, taken) && (own.1 == taken.1 || may_be_shared && is_wildcard(own.1, taken.1))
+    ports_overlap(proxy_range, taken)
+        && (proxy_range.1 == taken.1 || may_be_shared && is_wildcard_for(proxy_range.1, taken.1))
 }
 
 /// A proxy of an instance or a profile that listens on a member.
@@ -90,14 +101,14 @@ fn all_proxies(state: &ClusterState) -> impl Iterator<Item = ConfiguredProxy<'_>
     let profiles = state.profiles.values().map(|one| ("profile", one.name.as_str(), &one.project, &one.devices));
     instances.chain(profiles).flat_map(|(kind, owner, project, devices)| {
         devices.iter().filter_map(move |(name, properties)| {
-            let proxy = on_member(properties)?;
+            let proxy = parse_member_proxy(properties)?;
             Some(ConfiguredProxy { proxy, project, description: format!("device {name} of {kind} {owner}") })
         })
     })
 }
 
 /// Returns the device if it is a proxy that listens on a member.
-fn on_member(properties: &Map) -> Option<Proxy> {
+fn parse_member_proxy(properties: &Map) -> Option<Proxy> {
     // Test the type first, because parsing the devices of all instances would be slow.
     if TYPE.text(properties) != Some("proxy") {
         return None;
@@ -107,19 +118,20 @@ fn on_member(properties: &Map) -> Option<Proxy> {
 }
 
 /// Returns what the forward of a network listens at.
-pub fn of_forward(forward: &Forward) -> BTreeSet<Range> {
-    let ports = forward.mapped().into_iter().map(|(transport, port, ..)| (transport, forward.listen, port, port));
+pub fn forward_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
+    let ports =
+        forward.port_mappings().into_iter().map(|(transport, port, ..)| (transport, forward.listen, port, port));
     let rest = [Transport::Tcp, Transport::Udp].map(|transport| (transport, forward.listen, 0, u16::MAX));
     if forward.default_target().is_some() { ports.chain(rest).collect() } else { ports.collect() }
 }
 
 /// Returns what a load balancer listens at.
-pub fn of_balancer(balancer: &Balancer) -> BTreeSet<Range> {
-    let ports = balancer.mapped().into_iter();
+pub fn balancer_ranges(balancer: &Balancer) -> BTreeSet<ListenRange> {
+    let ports = balancer.port_mappings().into_iter();
     ports.map(|(transport, port, _)| (transport, balancer.listen, port, port)).collect()
 }
 
-pub(super) fn ranges(listen: &Endpoint) -> Vec<Range> {
+pub(super) fn listen_ranges(listen: &Endpoint) -> Vec<ListenRange> {
     let (transport, ports) = match listen {
         Endpoint::Tcp(ports) => (Transport::Tcp, ports),
         Endpoint::Udp(ports) => (Transport::Udp, ports),
@@ -129,16 +141,16 @@ pub(super) fn ranges(listen: &Endpoint) -> Vec<Range> {
 }
 
 /// Whether both have a port in common, regardless of their addresses.
-fn overlap(one: &Range, other: &Range) -> bool {
+fn ports_overlap(one: &ListenRange, other: &ListenRange) -> bool {
     one.0 == other.0 && one.2 <= other.3 && other.2 <= one.3
 }
 
-/// Whether a program that listens at `own` does so at all addresses, `ip` among them.
-pub(super) fn is_wildcard(own: IpAddr, ip: IpAddr) -> bool {
-    own.is_unspecified() && (own.is_ipv6() || ip.is_ipv4())
+/// Whether a program that listens at `listen_ip` does so at all addresses, `ip` among them.
+pub(super) fn is_wildcard_for(listen_ip: IpAddr, ip: IpAddr) -> bool {
+    listen_ip.is_unspecified() && (listen_ip.is_ipv6() || ip.is_ipv4())
 }
 
-fn shown((transport, ip, first, last): Range) -> String {
+fn format_range((transport, ip, first, last): ListenRange) -> String {
     format!("{}:{}", transport.as_str(), Ports { ip, ranges: vec![(first, last)] })
 }
 
@@ -188,7 +200,7 @@ mod tests {
             other.spec.devices = proxy(listen, nat);
             state.instances.insert(other.id, other);
             let taken = BTreeSet::from([(Transport::Tcp, "192.0.2.1".parse().unwrap(), 80, 80)]);
-            displaced_proxy(&state, network, &taken, |_| sees).unwrap_or_default()
+            describe_displaced_proxy(&state, network, &taken, |_| sees).unwrap_or_default()
         };
         for (listen, nat) in [("tcp:192.0.2.1:443,70-90", "false"), ("tcp:192.0.2.1:80", "true")] {
             for network in [&bridge, &logical] {

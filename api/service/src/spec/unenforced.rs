@@ -35,7 +35,7 @@ impl Limit {
     }
 }
 
-fn find(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Limit> {
+fn find_unenforced_limits(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Limit> {
     if spec.kind != Kind::Container {
         return Vec::new();
     }
@@ -63,41 +63,51 @@ fn find(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Limit> 
     limits
 }
 
-fn first_new(before: &[Limit], after: Vec<Limit>) -> Option<Limit> {
+fn first_new_limit(before: &[Limit], after: Vec<Limit>) -> Option<Limit> {
     after.into_iter().find(|limit| !before.contains(limit))
 }
 
-/// Checks an instance that is new, or that is a change or a copy of `former`.
+/// Checks an instance that is new, or that is a change or a copy of `previous`.
 ///
 /// # Errors
-/// Names a limit that `former` does not have.
+/// Names a limit that `previous` does not have.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    former: Option<&Instance>,
+    previous: Option<&Instance>,
 ) -> Result<(), Error> {
-    let before = former.map(|former| find(state, &former.project, &former.spec)).unwrap_or_default();
-    let Some(limit) = first_new(&before, find(state, project, spec)) else { return Ok(()) };
+    let before =
+        previous.map(|previous| find_unenforced_limits(state, &previous.project, &previous.spec)).unwrap_or_default();
+    let Some(limit) = first_new_limit(&before, find_unenforced_limits(state, project, spec)) else { return Ok(()) };
     let Limit { device, key, .. } = &limit;
     let why =
         format!("{}, or unset the key (`--device {device},{key}=` overrides a profile or a source)", limit.reason());
     Err(Error::invalid(limit.field(), why))
 }
 
-/// Checks the containers that use a profile, which becomes `changed`. `sees` indicates whether the caller may see those
+/// Checks the containers that use a profile, which becomes `changed`. `can_see_project` indicates whether the caller may see those
 /// in a project.
 ///
 /// # Errors
 /// Names a limit, and the first container that would newly have it.
-pub fn check_users(state: &ClusterState, changed: &Profile, sees: impl Fn(&ProjectName) -> bool) -> Result<(), Error> {
+pub fn check_profile_users(
+    state: &ClusterState,
+    changed: &Profile,
+    can_see_project: impl Fn(&ProjectName) -> bool,
+) -> Result<(), Error> {
     let mut after = state.clone();
     after.profiles.insert((changed.project.clone(), changed.name.clone()), changed.clone());
     for user in state.profile_users(&changed.project, &changed.name) {
-        let before = find(state, &user.project, &user.spec);
-        if let Some(limit) = first_new(&before, find(&after, &user.project, &user.spec)) {
-            let whose = if sees(&user.project) { format!("container {}", user.name) } else { "a container".to_owned() };
-            let why = format!("{whose} uses this profile, and {}, or set the key on the VMs alone", limit.reason());
+        let before = find_unenforced_limits(state, &user.project, &user.spec);
+        if let Some(limit) = first_new_limit(&before, find_unenforced_limits(&after, &user.project, &user.spec)) {
+            let container_label = if can_see_project(&user.project) {
+                format!("container {}", user.name)
+            } else {
+                "a container".to_owned()
+            };
+            let why =
+                format!("{container_label} uses this profile, and {}, or set the key on the VMs alone", limit.reason());
             return Err(Error::invalid(limit.field(), why));
         }
     }
@@ -106,6 +116,6 @@ pub fn check_users(state: &ClusterState, changed: &Profile, sees: impl Fn(&Proje
 
 /// Returns a warning for a copy or a restored instance that has brought such a limit along.
 pub(super) fn warning(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Option<String> {
-    let limit = find(state, project, spec).into_iter().next()?;
+    let limit = find_unenforced_limits(state, project, spec).into_iter().next()?;
     Some(format!("{} is kept, but not enforced, because {}", limit.field(), limit.reason()))
 }

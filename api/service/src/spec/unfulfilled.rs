@@ -17,40 +17,40 @@ use basalt_model::profile::Profile;
 use basalt_model::{ClusterState, ProjectName, restriction};
 use basalt_types::Map;
 
-use super::vm::refuse;
+use super::vm::refuse_new_fault;
 use crate::error::Error;
 
-/// Checks an instance, except for faults that the `present` one has, too.
-pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Spec>) -> Result<(), Error> {
+/// Checks an instance, except for faults that the `current` one has, too.
+pub fn check(state: &ClusterState, project: &ProjectName, spec: &Spec, current: Option<&Spec>) -> Result<(), Error> {
     let after = faults(state, project, spec);
     if after.is_empty() {
         return Ok(());
     }
-    refuse(&present.map(|present| faults(state, project, present)).unwrap_or_default(), after)
+    refuse_new_fault(&current.map(|current| faults(state, project, current)).unwrap_or_default(), after)
 }
 
-/// Checks the instances that use the `present` profile, which becomes the `changed` one.
-pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
+/// Checks the instances that use the `current` profile, which becomes the `changed` one.
+pub fn check_profile_users(state: &ClusterState, current: &Profile, changed: &Profile) -> Result<(), Error> {
     let mut after = state.clone();
-    after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
-    for user in state.profile_users(&present.project, &present.name) {
+    after.profiles.insert((current.project.clone(), current.name.clone()), changed.clone());
+    for user in state.profile_users(&current.project, &current.name) {
         let new = faults(&after, &user.project, &user.spec);
         if !new.is_empty() {
-            refuse(&faults(state, &user.project, &user.spec), new)?;
+            refuse_new_fault(&faults(state, &user.project, &user.spec), new)?;
         }
     }
     Ok(())
 }
 
-/// Checks that failover, if it is on, has data to start from, unless that was already missing in the `former` project and
+/// Checks that failover, if it is on, has data to start from, unless that was already missing in the `previous` project and
 /// spec of the instance.
 pub fn check_failover(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    former: Option<&Instance>,
+    previous: Option<&Instance>,
 ) -> Result<(), Error> {
-    if former.is_some_and(|former| failover_fault(state, &former.project, &former.spec).is_some()) {
+    if previous.is_some_and(|previous| failover_fault(state, &previous.project, &previous.spec).is_some()) {
         return Ok(());
     }
     failover_fault(state, project, spec).map_or(Ok(()), |(field, why)| Err(Error::invalid(field, why)))

@@ -8,7 +8,7 @@ use basalt_types::Map;
 use crate::error::Error;
 
 /// Unsupported instance keys, including their subkeys, each with its error message.
-const KEYS: [(&str, &str); 5] = [
+const UNSUPPORTED_KEYS: [(&str, &str); 5] = [
     ("security.syscalls.intercept", "interception of system calls is not supported: use a virtual machine"),
     ("security.sev", "encrypted memory (SEV) is not supported"),
     ("raw.qemu.conf", RAW_QEMU_ERROR),
@@ -20,13 +20,13 @@ const GPU_SLICE_ERROR: &str = "GPU partitions are not supported: pass through a 
      device of type pci";
 
 /// Unsupported device keys: device type, key and error message.
-const DEVICE_KEYS: [(&str, &str, &str); 2] = [
+const UNSUPPORTED_DEVICE_KEYS: [(&str, &str, &str); 2] = [
     ("nic", "host_name", "is not supported: Basalt chooses the name, and shows it in the state of the instance"),
     ("nic", "queue.tx.length", "is not supported: set the length of the queue in the instance"),
 ];
 
 /// Unsupported device values: device type, key, value and error message.
-const VALUES: [(&str, &str, &str, &str); 5] = [
+const UNSUPPORTED_DEVICE_VALUES: [(&str, &str, &str, &str); 5] = [
     (
         "disk",
         IO_BUS.name(),
@@ -45,10 +45,10 @@ const VALUES: [(&str, &str, &str, &str); 5] = [
 ];
 
 /// Checks the keys of an instance or a profile.
-pub(super) fn keys(config: &Map) -> Result<(), Error> {
+pub(super) fn check_instance_keys(config: &Map) -> Result<(), Error> {
     for key in config.keys() {
         let is_below = |name: &str| key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        if let Some((_, why)) = KEYS.iter().find(|(name, _)| is_below(name)) {
+        if let Some((_, why)) = UNSUPPORTED_KEYS.iter().find(|(name, _)| is_below(name)) {
             return Err(Error::invalid(format!("config.{key}"), why));
         }
     }
@@ -56,7 +56,7 @@ pub(super) fn keys(config: &Map) -> Result<(), Error> {
 }
 
 /// Checks the keys of the cluster.
-pub(crate) fn server(config: &Map) -> Result<(), Error> {
+pub(crate) fn check_server_keys(config: &Map) -> Result<(), Error> {
     let is_set = |key: &&str| config.get(*key).is_some_and(|value| !value.is_empty());
     match ["storage.backups_volume", "storage.images_volume"].into_iter().find(is_set) {
         Some(key) => {
@@ -68,14 +68,14 @@ pub(crate) fn server(config: &Map) -> Result<(), Error> {
 }
 
 /// Checks one device.
-pub(super) fn device(properties: &Map) -> Result<(), InvalidKey> {
+pub(super) fn check_device(properties: &Map) -> Result<(), InvalidKey> {
     let has = |key: &str, value: &str| properties.get(key).is_some_and(|found| found == value);
     if let Some((_, key, why)) =
-        DEVICE_KEYS.into_iter().find(|(kind, key, _)| has("type", kind) && properties.contains_key(*key))
+        UNSUPPORTED_DEVICE_KEYS.into_iter().find(|(kind, key, _)| has("type", kind) && properties.contains_key(*key))
     {
         return Err(InvalidKey { key: key.to_owned(), why: why.to_owned() });
     }
-    match VALUES.into_iter().find(|(kind, key, value, _)| has("type", kind) && has(key, value)) {
+    match UNSUPPORTED_DEVICE_VALUES.into_iter().find(|(kind, key, value, _)| has("type", kind) && has(key, value)) {
         Some((_, key, _, why)) => Err(InvalidKey { key: key.to_owned(), why: why.to_owned() }),
         None => Ok(()),
     }
@@ -88,7 +88,7 @@ mod tests {
     use basalt_model::testing::map;
     use basalt_types::Devices;
 
-    use crate::spec::{config, devices};
+    use crate::spec::{validate_config, validate_devices};
 
     #[test]
     fn what_is_not_supported_is_called_so() {
@@ -100,12 +100,12 @@ mod tests {
             "raw.qemu.conf",
             "raw.qemu.qmp.early",
         ] {
-            let why = config(&state, map(&[(key, "true")])).unwrap_err().to_string();
+            let why = validate_config(&state, map(&[(key, "true")])).unwrap_err().to_string();
             assert!(why.starts_with(&format!("config.{key}: ")) && why.contains("not supported"), "{why}");
         }
-        assert!(config(&state, map(&[("raw.qemu", "-S")])).is_ok());
+        assert!(validate_config(&state, map(&[("raw.qemu", "-S")])).is_ok());
         for key in ["storage.images_volume", "storage.backups_volume"] {
-            assert!(super::server(&map(&[(key, "p/v")])).is_err());
+            assert!(super::check_server_keys(&map(&[(key, "p/v")])).is_err());
         }
         for (device, key) in [
             (map(&[("type", "nic"), ("network", "lan"), ("host_name", "web0")]), "host_name"),
@@ -114,7 +114,8 @@ mod tests {
             (map(&[("type", "nic"), ("nictype", "sriov"), ("parent", "eno1")]), "nictype"),
             (map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv"), ("io.bus", "9p")]), "io.bus"),
         ] {
-            let why = devices(&state, [("a".to_owned(), device)].into(), &Devices::new()).unwrap_err().to_string();
+            let why =
+                validate_devices(&state, [("a".to_owned(), device)].into(), &Devices::new()).unwrap_err().to_string();
             assert!(why.starts_with(&format!("devices.a.{key}: ")) && why.contains("not supported"), "{why}");
         }
     }

@@ -14,49 +14,49 @@ use basalt_types::{Devices, Map};
 use super::saved_memory;
 use crate::error::Error;
 
-/// Checks a VM, except for faults that the `present` one has, too.
+/// Checks a VM, except for faults that the `current` one has, too.
 pub(super) fn check(
     state: &ClusterState,
     project: &ProjectName,
     spec: &Spec,
-    present: Option<&Spec>,
+    current: Option<&Spec>,
 ) -> Result<(), Error> {
-    match present {
-        Some(present) => refuse(&faults(state, project, present), faults(state, project, spec)),
+    match current {
+        Some(current) => refuse_new_fault(&faults(state, project, current), faults(state, project, spec)),
         // A backup can be fixed only after it is imported.
         None if spec.origin == Origin::External => Ok(()),
-        None => refuse(&[], faults(state, project, spec)),
+        None => refuse_new_fault(&[], faults(state, project, spec)),
     }?;
-    saved_memory::check(state, project, spec, present)
+    saved_memory::check(state, project, spec, current)
 }
 
-/// Checks the VMs that use the `present` profile, which becomes the `changed` one.
-pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
-    let users = state.profile_users(&present.project, &present.name);
+/// Checks the VMs that use the `current` profile, which becomes the `changed` one.
+pub fn check_profile_users(state: &ClusterState, current: &Profile, changed: &Profile) -> Result<(), Error> {
+    let users = state.profile_users(&current.project, &current.name);
     let vms: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
     if vms.is_empty() {
         return Ok(());
     }
     let mut after = state.clone();
-    after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
+    after.profiles.insert((current.project.clone(), current.name.clone()), changed.clone());
     vms.into_iter().try_for_each(|user| {
-        let name = |error| match error {
+        let add_instance_name = |error| match error {
             Error::Invalid { field, why } => Error::invalid(field, format!("{why} (instance {})", user.name)),
             other => other,
         };
-        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
-            .and_then(|()| saved_memory::check_user(state, &after, user))
-            .and_then(|()| held_device::check_user(state, &after, user).map_err(Error::from))
-            .map_err(name)
+        refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
+            .and_then(|()| saved_memory::check_profile_user(state, &after, user))
+            .and_then(|()| held_device::check_profile_user(state, &after, user).map_err(Error::from))
+            .map_err(add_instance_name)
     })
 }
 
 /// Returns a warning if a VM's root disk would shrink while its member is offline. This is not an error: only the owner
 /// knows whether the disk ever had the larger size, and a mistyped size must be correctable.
-pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> Option<String> {
-    let size = |spec: &Spec| state.root_disk(&present.project, spec)?.size;
-    let is_unchecked = present.placement.owner().is_some_and(|(owner, _)| !state.online(owner));
-    let shrinks = spec.kind == Kind::VirtualMachine && is_unchecked && size(spec)? < size(&present.spec)?;
+pub(super) fn shrinking_root_warning(state: &ClusterState, spec: &Spec, current: &Instance) -> Option<String> {
+    let size = |spec: &Spec| state.root_disk(&current.project, spec)?.size;
+    let is_unchecked = current.placement.owner().is_some_and(|(owner, _)| !state.is_online(owner));
+    let shrinks = spec.kind == Kind::VirtualMachine && is_unchecked && size(spec)? < size(&current.spec)?;
     shrinks.then(|| {
         format!(
             "a disk cannot shrink: if the root disk already has the previous {SIZE}, the VM starts only with that \
@@ -66,7 +66,7 @@ pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> 
 }
 
 /// Refuses the first fault that is new.
-pub(super) fn refuse(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
+pub(super) fn refuse_new_fault(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
     match after.into_iter().find(|fault| !before.contains(fault)) {
         None => Ok(()),
         Some((field, why)) => Err(Error::invalid(field, why)),
@@ -82,15 +82,15 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     let mut faults = microvm::faults(spec, &config, &devices);
     faults.extend(key_conflicts(&config));
     for (name, properties) in &devices {
-        let fault = of_disk(state, project, name, properties);
+        let fault = disk_fault(state, project, name, properties);
         faults.extend(fault.map(|(key, why)| (format!("devices.{name}{key}"), why)));
     }
-    faults.extend(of_buses(&devices));
+    faults.extend(bus_faults(&devices));
     faults
 }
 
 /// Returns the fault of a disk other than the root disk. Its field is below that of the device.
-fn of_disk(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
+fn disk_fault(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
     let is_readonly_disk = match device::parse(properties).ok()? {
         Device::Drive(drive) => {
             if let Some(why) = device::non_raw_image_error(drive.source.as_ref()) {
@@ -122,14 +122,14 @@ fn of_disk(state: &ClusterState, project: &ProjectName, name: &str, properties: 
 }
 
 /// Returns a fault for each device that is one too many on its bus, so that a VM can lose them one by one.
-fn of_buses(devices: &Devices) -> Vec<Fault> {
+fn bus_faults(devices: &Devices) -> Vec<Fault> {
     // Optional disks are not counted, because their source may be missing.
     let required = || devices.values().filter(|properties| REQUIRED.of(properties));
     let sata = required().filter(|device| DiskIo::of(device).bus == DiskBus::Sata).count();
     let usb = required().filter(|device| DiskIo::of(device).bus == DiskBus::Usb || NicBus::of(device) == NicBus::Usb);
-    let surplus = |(bus, count, most): (&'static str, usize, usize)| {
-        let why = format!("a VM has at most {most} devices with {IO_BUS}={bus}: choose another bus");
-        (most + 1..=count).map(move |number| ("devices".to_owned(), format!("{why} for number {number}")))
+    let surplus = |(bus, count, max_devices): (&'static str, usize, usize)| {
+        let why = format!("a VM has at most {max_devices} devices with {IO_BUS}={bus}: choose another bus");
+        (max_devices + 1..=count).map(move |number| ("devices".to_owned(), format!("{why} for number {number}")))
     };
     [("sata", sata, SATA_PORTS), ("usb", usb.count(), USB_PORTS)].into_iter().flat_map(surplus).collect()
 }
@@ -195,10 +195,10 @@ mod tests {
         state.profiles.insert((present.project.clone(), present.name.clone()), present.clone());
         for (key, field) in [("migration.stateful", "devices.d0: "), ("security.csm", "config.security.csm: ")] {
             let changed = Profile { config: map(&[(key, "true")]), ..present.clone() };
-            let why = check_users(&state, &present, &changed).unwrap_err().to_string();
+            let why = check_profile_users(&state, &present, &changed).unwrap_err().to_string();
             assert!(why.starts_with(field) && why.ends_with("(instance v1)"), "{why}");
         }
-        assert!(check_users(&state, &present, &present).is_ok());
+        assert!(check_profile_users(&state, &present, &present).is_ok());
     }
 
     #[test]
@@ -207,7 +207,7 @@ mod tests {
         let placement =
             basalt_model::instance::Placement::On { node: basalt_model::NodeId(9), epoch: basalt_model::Epoch(1) };
         let present = Instance { spec: sized("2GiB"), placement, ..testing::instance("v1") };
-        let warns = |size| warning(&ClusterState::default(), &sized(size), &present).is_some();
+        let warns = |size| shrinking_root_warning(&ClusterState::default(), &sized(size), &present).is_some();
         assert_eq!(["1GiB", "2GiB", "3GiB"].map(warns), [true, false, false]);
     }
 }

@@ -25,16 +25,16 @@ const IGNORED_KEYS: [&str; 4] = [
 ];
 
 /// Checks the configuration of a new volume, and adds the defaults of its pool.
-pub(crate) fn new(state: &ClusterState, pool: &Pool, content: Content, given: Map) -> Result<Map, Error> {
+pub(crate) fn for_new_volume(state: &ClusterState, pool: &Pool, content: Content, given: Map) -> Result<Map, Error> {
     let mut config = check_keys(state, given, &Map::new())?;
-    for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| applies_to(content, key)) {
+    for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| default_applies_to(content, key)) {
         config.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }
     Ok(config)
 }
 
 /// Whether a default of the pool means something for a volume with this content.
-fn applies_to(content: Content, key: &str) -> bool {
+fn default_applies_to(content: Content, key: &str) -> bool {
     match content {
         // Only root disks have layers.
         _ if pool::VOLUME_BLOCK_TYPE.name().strip_prefix("volume.") == Some(key) => false,
@@ -44,13 +44,13 @@ fn applies_to(content: Content, key: &str) -> bool {
     }
 }
 
-/// Checks the configuration that replaces the `present` one, and removes unset keys.
+/// Checks the configuration that replaces the `current` one, and removes unset keys.
 ///
 /// # Errors
 /// Names every invalid key, or one that cannot be changed any more.
-pub(crate) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result<Map, Error> {
-    let config = check_keys(state, given, present)?;
-    match INITIAL_KEYS.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
+pub(crate) fn for_update(state: &ClusterState, given: Map, current: &Map) -> Result<Map, Error> {
+    let config = check_keys(state, given, current)?;
+    match INITIAL_KEYS.iter().find(|key| config.get(**key).is_some_and(|value| current.get(**key) != Some(value))) {
         Some(key) => {
             Err(Error::invalid(format!("config.{key}"), "applies only to new volumes: change the directory itself"))
         }
@@ -58,16 +58,16 @@ pub(crate) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result
     }
 }
 
-fn check_keys(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, Error> {
+fn check_keys(state: &ClusterState, mut given: Map, current: &Map) -> Result<Map, Error> {
     given.retain(|key, _| !IGNORED_KEYS.contains(&key.as_str()));
-    spec::check_new(state, volume::TABLE, &given, present)?;
+    spec::check_changed_config(state, volume::TABLE, &given, current)?;
     given.retain(|_, value| !value.is_empty());
     Ok(given)
 }
 
 /// Returns the configuration of a copy: what the request says, or else that of the source. A copied disk is not smaller
 /// than its source.
-pub(crate) fn copied(state: &ClusterState, source: &CustomVolume, given: Map) -> Result<Map, Error> {
+pub(crate) fn for_copy(state: &ClusterState, source: &CustomVolume, given: Map) -> Result<Map, Error> {
     let given = if given.is_empty() { source.config.clone() } else { given };
     let mut config = check_keys(state, given, &source.config)?;
     let key = &volume::SIZE;
@@ -101,7 +101,7 @@ mod tests {
         let config = [("volume.size", "5GiB"), ("volume.initial.mode", "755"), ("volume.security.shared", "true")];
         let pool = Pool { config: map(&config), ..testing::pool("default") };
         let state = state();
-        let made = |content, given: &[(&str, &str)]| new(&state, &pool, content, map(given)).unwrap();
+        let made = |content, given: &[(&str, &str)]| for_new_volume(&state, &pool, content, map(given)).unwrap();
         assert_eq!(made(Content::Files, &[("size", "1GiB")]), map(&[("size", "1GiB"), ("initial.mode", "755")]));
         assert_eq!(made(Content::Block, &[]), map(&[("size", "5GiB"), ("security.shared", "true")]));
         assert_eq!(made(Content::Iso, &[]), Map::new());
@@ -112,7 +112,7 @@ mod tests {
         let state = state();
         let disk =
             |size| CustomVolume { content: Content::Block, config: map(size), ..testing::volume("default", "disk") };
-        let copied = |source: &CustomVolume, given: &[(&str, &str)]| copied(&state, source, map(given));
+        let copied = |source: &CustomVolume, given: &[(&str, &str)]| for_copy(&state, source, map(given));
         let large = disk(&[("size", "20GiB"), ("user.a", "b")]);
         assert_eq!(copied(&large, &[]).unwrap(), large.config);
         assert_eq!(copied(&large, &[("user.c", "d")]).unwrap(), map(&[("size", "20GiB"), ("user.c", "d")]));
@@ -124,7 +124,7 @@ mod tests {
     fn what_only_creation_reads_cannot_change() {
         let state = state();
         let present = map(&[("initial.uid", "5")]);
-        let changed = |given: &[(&str, &str)]| changed(&state, map(given), &present);
+        let changed = |given: &[(&str, &str)]| for_update(&state, map(given), &present);
         assert!(changed(&[("initial.uid", "5"), ("volatile.idmap.last", "[]")]).is_ok());
         assert!(changed(&[]).is_ok());
         let refused = changed(&[("initial.uid", "6")]).unwrap_err();

@@ -7,8 +7,8 @@ use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, CustomVolume, Origin};
 use basalt_types::volume::Post;
 
-use super::record::record;
-use super::{Place, config, copy, edit, migrate};
+use super::record::new_volume;
+use super::{VolumeParams, config, copy, edit, migrate};
 use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
@@ -21,13 +21,13 @@ use crate::wait;
 const MIN_DISK_SIZE: u64 = 1 << 20;
 
 /// Creates a volume in `pool`. This member is its owner.
-pub async fn post(call: Call, place: Place, pool: Pool, body: Post) -> Outcome {
-    let kind = if place.kind.is_empty() { &body.kind } else { &place.kind };
+pub async fn post(call: Call, params: VolumeParams, pool: Pool, body: Post) -> Outcome {
+    let kind = if params.kind.is_empty() { &body.kind } else { &params.kind };
     if !matches!(kind.as_str(), "" | "custom") {
         return Err(Error::invalid("type", format!("{kind:?} cannot be created here: only custom volumes can")));
     }
     match body.source.kind.as_str() {
-        "" | "none" => empty(call, &pool, body).await,
+        "" | "none" => create_empty(call, &pool, body).await,
         "copy" => copy::post(call, &pool, body).await,
 
         "migration" => migrate::receive(call, &pool, body).await,
@@ -35,7 +35,7 @@ pub async fn post(call: Call, place: Place, pool: Pool, body: Post) -> Outcome {
     }
 }
 
-async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
+async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     let content = match body.content_type.as_str() {
         "" | "filesystem" => Content::Files,
         "block" => Content::Block,
@@ -46,19 +46,19 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
         other => return Err(Error::invalid("content_type", format!("{other:?} is neither filesystem nor block"))),
     };
     let has_own_size = SIZE.text(&body.config).is_some_and(|size| !size.is_empty());
-    let config = config::new(&call.view, pool, content, body.config)?;
-    let volume = record(&call, &pool.name, &body.name, content, Origin::Empty, config)?;
+    let config = config::for_new_volume(&call.view, pool, content, body.config)?;
+    let volume = new_volume(&call, &pool.name, &body.name, content, Origin::Empty, config)?;
     let mut volume = CustomVolume { description: body.description, ..volume };
-    if !has_own_size && edit::is_unenforced(&call, &volume) {
+    if !has_own_size && edit::has_unenforced_size(&call, &volume) {
         // The pool cannot limit files here, so its default size applies only to block volumes.
         volume.config.remove(SIZE.name());
     }
-    edit::check_enforced(&call, &volume)?;
+    edit::check_size_enforced(&call, &volume)?;
     if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < MIN_DISK_SIZE) {
         let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));
     }
-    let on_fuse =
+    let fuse_warning =
         (content == Content::Block).then(|| root_disk::zfs_fuse_warning(&call.view, &pool.name, pool.kind)).flatten();
     let id = volume.id;
     let url = url(&volume);
@@ -66,7 +66,7 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
     call.propose(Command::Volume(create)).await?;
     let tasks = call.tasks.clone();
-    run_to_completion(&call, async move { wait::volume::made(&tasks, id, None).await }).await?;
+    run_to_completion(&call, async move { wait::volume::created_or_abandon(&tasks, id, None).await }).await?;
     call.publish_event("storage-volume-created", url, Some(&project));
-    outcome::warned(outcome::done(), on_fuse)
+    outcome::with_warnings(outcome::done(), fuse_warning)
 }

@@ -4,23 +4,27 @@ use basalt_model::instance::{self, Instance};
 use basalt_model::volume::{CustomVolume, Stage};
 use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
 
-use super::{Kind, Place};
+use super::{Kind, VolumeParams};
 use crate::call::Call;
 use crate::error::Error;
-use crate::wait::lost_owner;
+use crate::wait::owner_offline_error;
 
 /// Returns the volume that the path names, which a user has made.
 ///
 /// # Errors
 /// There is none of that name, or there are several, or users cannot change volumes of this kind.
-pub fn custom(call: &Call, place: &Place) -> Result<CustomVolume, Error> {
-    call.other_target()?;
-    custom_on(call, place, call.target())
+pub fn custom(call: &Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
+    call.remote_target_member()?;
+    custom_on_member(call, params, call.target())
 }
 
 /// Like [`custom`], for the volume that `member` has.
-pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Result<CustomVolume, Error> {
-    match place.kind()? {
+pub(crate) fn custom_on_member(
+    call: &Call,
+    params: &VolumeParams,
+    member: Option<&str>,
+) -> Result<CustomVolume, Error> {
+    match params.kind()? {
         Kind::Custom => {}
         Kind::Root(_) => {
             let why = "this is the root volume of an instance: change, copy, export or delete that instance";
@@ -28,10 +32,10 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
         }
         Kind::Image => return Err(Error::Refused("image volumes are managed by Basalt".into())),
     }
-    let pool = call.pool(&place.name)?;
+    let pool = call.find_pool(&params.pool_name)?;
     let project = call.project()?;
-    let volume = named(&call.view, &pool.name, &project, &place.volume, member)?;
-    crate::host_access::check_volume(&call.who, &call.view, volume)?;
+    let volume = by_name(&call.view, &pool.name, &project, &params.volume, member)?;
+    crate::host_access::check_volume(&call.caller, &call.view, volume)?;
     Ok(volume.clone())
 }
 
@@ -40,7 +44,7 @@ pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
 ///
 /// # Errors
 /// There is none of that name, or several members have one.
-pub(crate) fn named<'a>(
+pub(crate) fn by_name<'a>(
     view: &'a StateView,
     pool: &PoolName,
     project: &ProjectName,
@@ -48,20 +52,20 @@ pub(crate) fn named<'a>(
     member: Option<&str>,
 ) -> Result<&'a CustomVolume, Error> {
     let missing = || Error::NotFound(format!("Storage volume {name:?}"));
-    let valid = VolumeName::new(name).map_err(|_| missing())?;
+    let parsed_name = VolumeName::new(name).map_err(|_| missing())?;
     let owner = |volume: &CustomVolume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
-    let all = view.volumes_named(pool, project, &valid);
+    let all = view.volumes_named(pool, project, &parsed_name);
     let member = if view.is_shared_pool(pool) { None } else { member };
-    let mut found: Vec<&CustomVolume> =
+    let mut matches: Vec<&CustomVolume> =
         all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
-    if found.iter().any(|volume| !volume.is_successor()) {
-        found.retain(|volume| !volume.is_successor());
+    if matches.iter().any(|volume| !volume.is_move_target()) {
+        matches.retain(|volume| !volume.is_move_target());
     }
-    match found.len() {
+    match matches.len() {
         0 => Err(missing()),
-        1 => Ok(found[0]),
+        1 => Ok(matches[0]),
         _ => {
-            let members: Vec<&str> = found.iter().map(|volume| owner(volume)).collect();
+            let members: Vec<&str> = matches.iter().map(|volume| owner(volume)).collect();
             let why = format!("is missing: members {} each have a storage volume {name:?}", members.join(", "));
             Err(Error::invalid("target", why))
         }
@@ -72,25 +76,29 @@ pub(crate) fn named<'a>(
 ///
 /// # Errors
 /// Same as [`custom`]; or the volume is [`Error::Elsewhere`].
-pub async fn local(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
+pub async fn custom_or_forward(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
     // The volume, or another one with its name, may just have been created or deleted through another member.
-    if custom(call, place).is_err() {
-        call.confirm().await?;
+    if custom(call, params).is_err() {
+        call.refresh_with_quorum().await?;
     }
-    let volume = custom(call, place)?;
-    if call.view.online(volume.owner) { call.on(volume.owner).map(|()| volume) } else { Ok(volume) }
+    let volume = custom(call, params)?;
+    if call.view.is_online(volume.owner) {
+        call.forward_unless_local(volume.owner).map(|()| volume)
+    } else {
+        Ok(volume)
+    }
 }
 
 /// Returns the volume if this member has it, and the request may access its files.
-pub async fn with_files(call: &mut Call, place: &Place) -> Result<CustomVolume, Error> {
-    let volume = local(call, place).await?;
+pub async fn for_file_access(call: &mut Call, params: &VolumeParams) -> Result<CustomVolume, Error> {
+    let volume = custom_or_forward(call, params).await?;
     check_local(call, &volume)?;
     if volume.stage != Stage::Ready {
         return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
     }
     match call.view.volume_change_blocker(&volume) {
         // A write at this time would be lost.
-        Some(why) if call.parameters.writes => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
+        Some(why) if call.parameters.can_write => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
         Some(_) | None => Ok(volume),
     }
 }
@@ -101,10 +109,10 @@ pub async fn with_files(call: &mut Call, place: &Place) -> Result<CustomVolume, 
 /// Its owner is offline.
 pub fn check_local(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
-    if volume.owner == call.me() {
+    if volume.owner == call.local_member_id() {
         Ok(())
     } else {
-        Err(lost_owner(&call.view, volume.id).map_or_else(away, Error::from))
+        Err(owner_offline_error(&call.view, volume.id).map_or_else(away, Error::from))
     }
 }
 
@@ -112,14 +120,14 @@ pub fn check_local(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
 ///
 /// # Errors
 /// The pool has no root volume of such an instance.
-pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instance, Error> {
-    let pool = call.pool(&place.name)?;
+pub fn instance_of_root(call: &Call, params: &VolumeParams, kind: instance::Kind) -> Result<Instance, Error> {
+    let pool = call.find_pool(&params.pool_name)?;
     let project = call.project()?;
-    let named = InstanceName::new(place.volume.as_str()).ok();
-    let found = named.and_then(|name| call.view.instance(&project, &name));
-    let is_here =
+    let parsed_name = InstanceName::new(params.volume.as_str()).ok();
+    let found = parsed_name.and_then(|name| call.view.instance(&project, &name));
+    let is_in_pool =
         |i: &&Instance| i.spec.kind == kind && call.view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
-    found.filter(is_here).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
+    found.filter(is_in_pool).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
 }
 
 #[cfg(test)]
@@ -150,7 +158,7 @@ mod tests {
             state.volumes.insert(volume.id, volume.clone());
         }
         let view = StateView::new(Version(1), Arc::new(state));
-        let found = |member| named(&view, &source.pool, &source.project, "data", member).unwrap().id;
+        let found = |member| by_name(&view, &source.pool, &source.project, "data", member).unwrap().id;
         assert_eq!((found(None), found(Some("node2"))), (source.id, incoming.id));
     }
 }

@@ -4,29 +4,35 @@
 use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
-use basalt_model::volume::{Content, CustomVolume, DISK_SIZE, Origin};
+use basalt_model::volume::{Content, CustomVolume, DEFAULT_DISK_SIZE, Origin};
 use basalt_model::{SnapshotId, StateView, Timestamp, snapshot};
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
 use basalt_types::backup_file::Index;
 
 use super::{config, edit, record};
-use crate::backup::progress::Arrived;
-use crate::backup::restore::{Record, Restore};
+use crate::backup::progress::ReceivedBytes;
+use crate::backup::restore::{Restore, RestoredRecord};
 use crate::backup::{omission_warnings, parse_time_or_never};
 use crate::call::Call;
 use crate::error::Error;
-use crate::migration::snapshot_name;
+use crate::migration::sanitize_snapshot_name;
 use crate::outcome::{self, Outcome};
 use crate::spec;
 
 /// A new volume, its snapshots, and warnings about what was left out.
 pub(crate) type Records = (CustomVolume, Vec<Snapshot<VolumeSpec>>, Vec<String>);
 
-pub async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
+pub async fn restore(
+    call: Call,
+    pool: &Pool,
+    name: String,
+    file: Box<dyn BackupFile>,
+    received_bytes: ReceivedBytes,
+) -> Outcome {
     // As in Incus, whoever names the member may add a volume with the name of one on another member.
     let (restore, warnings) = plan_restore(&call, pool, &name, file, call.target().is_some())?;
-    outcome::warned(restore.upload(call, arrived).await, warnings)
+    outcome::with_warnings(restore.start_and_wait(call, received_bytes).await, warnings)
 }
 
 /// Validates the restore of a backup as a new volume. Also returns warnings about omitted and ineffective settings.
@@ -37,12 +43,12 @@ pub(crate) fn plan_restore(
     file: Box<dyn BackupFile>,
     may_share_name: bool,
 ) -> Result<(Restore, Vec<String>), Error> {
-    let (volume, snapshots, mut warnings) = record(call, pool, name, file.index())?;
+    let (volume, snapshots, mut warnings) = build_records(call, pool, name, file.index())?;
     if !may_share_name {
         check_name_free(&call.view, &volume)?;
     }
     warnings.extend(edit::unenforced_size_warning(call, &volume));
-    Ok((Restore { record: Record::Volume(Box::new(volume), snapshots), file }, warnings))
+    Ok((Restore { record: RestoredRecord::Volume(Box::new(volume), snapshots), file }, warnings))
 }
 
 /// Refuses a name that a volume has on any member. Devices could mean either of the two.
@@ -57,44 +63,50 @@ fn check_name_free(view: &StateView, volume: &CustomVolume) -> Result<(), Error>
 }
 
 /// Returns the records of the volume and its snapshots, and what was left out.
-pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Result<Records, Error> {
-    index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
-    let found = if index.config.container.is_none() { index.config.volume.as_ref() } else { None };
-    let Some(found) = found else {
+pub(crate) fn build_records(call: &Call, pool: &Pool, name: &str, index: &Index) -> Result<Records, Error> {
+    index.check_size_limits().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
+    let saved = if index.config.container.is_none() { index.config.volume.as_ref() } else { None };
+    let Some(saved) = saved else {
         let why = "Backup file is missing required information: it contains an instance, not a storage volume. Import it \
              with `basalt import FILE`";
         return Err(Error::Refused(why.into()));
     };
-    let content = match found.content_type.as_str() {
+    let content = match saved.content_type.as_str() {
         "" | "filesystem" => Content::Files,
         "block" => Content::Block,
         "iso" => Content::Iso,
         other => return Err(Error::invalid("content_type", format!("{other:?} is not one of filesystem, block, iso"))),
     };
     let mut left_out = Vec::new();
-    let mut own = accepted_keys(&call.view, &found.config, &mut left_out);
+    let mut accepted = accepted_keys(&call.view, &saved.config, &mut left_out);
     if content == Content::Block {
         // The default of the pool may be smaller than that of the other server.
-        own.entry(volume::SIZE.to_string()).or_insert_with(|| DISK_SIZE.to_string());
+        accepted.entry(volume::SIZE.to_string()).or_insert_with(|| DEFAULT_DISK_SIZE.to_string());
     }
-    let old_name = if found.name.is_empty() { &index.name } else { &found.name };
+    let old_name = if saved.name.is_empty() { &index.name } else { &saved.name };
     let name = if name.is_empty() { old_name.as_str() } else { name };
-    let config = config::new(&call.view, pool, content, own)?;
-    let made = record::record(call, &pool.name, name, content, Origin::External, config)?;
-    let volume = CustomVolume { description: found.description.clone(), ..made };
+    let config = config::for_new_volume(&call.view, pool, content, accepted)?;
+    let base = record::new_volume(call, &pool.name, name, content, Origin::External, config)?;
+    let volume = CustomVolume { description: saved.description.clone(), ..base };
     let now = clock::now();
     let mut snapshots = Vec::new();
     for old in &index.snapshots {
-        let known = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
-        let created_at = known.map_or(now, |known| parse_time_or_never(&known.created_at));
-        let expires_at = known.and_then(|known| known.expires_at.as_deref());
+        let saved_snapshot = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
+        let created_at = saved_snapshot.map_or(now, |saved_snapshot| parse_time_or_never(&saved_snapshot.created_at));
+        let expires_at = saved_snapshot.and_then(|saved_snapshot| saved_snapshot.expires_at.as_deref());
         snapshots.push(Snapshot {
             id: SnapshotId(uuid::Uuid::now_v7()),
             volume: volume.id,
-            name: snapshot_name(old)?,
+            name: sanitize_snapshot_name(old)?,
             spec: VolumeSpec {
-                description: known.map(|known| known.description.clone()).unwrap_or_default(),
-                config: accepted_keys(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
+                description: saved_snapshot
+                    .map(|saved_snapshot| saved_snapshot.description.clone())
+                    .unwrap_or_default(),
+                config: accepted_keys(
+                    &call.view,
+                    saved_snapshot.map_or(&saved.config, |saved_snapshot| &saved_snapshot.config),
+                    &mut left_out,
+                ),
             },
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: expires_at.map_or(Timestamp::NEVER, parse_time_or_never),
@@ -108,12 +120,12 @@ pub(crate) fn record(call: &Call, pool: &Pool, name: &str, index: &Index) -> Res
 /// Keeps the keys that all members accept.
 fn accepted_keys(view: &StateView, foreign: &basalt_types::Map, left_out: &mut Vec<String>) -> basalt_types::Map {
     let mut config = foreign.clone();
-    config.retain(|key, value| !value.is_empty() && keys::instance::VOLATILE.rest(key).is_none());
+    config.retain(|key, value| !value.is_empty() && keys::instance::VOLATILE.wildcard_part(key).is_none());
     config.retain(|key, value| {
-        let wrong = spec::check(view, volume::TABLE, &[(key.clone(), value.clone())].into()).err();
-        let is_right = wrong.is_none();
-        left_out.extend(wrong.map(|why| why.to_string()));
-        is_right
+        let error = spec::check_config(view, volume::TABLE, &[(key.clone(), value.clone())].into()).err();
+        let is_accepted = error.is_none();
+        left_out.extend(error.map(|why| why.to_string()));
+        is_accepted
     });
     config
 }

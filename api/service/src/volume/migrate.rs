@@ -6,7 +6,7 @@ use basalt_model::pool::Pool;
 use basalt_model::volume::{CustomVolume, Volume};
 use basalt_types::volume::{Post, Target};
 
-use super::{Place, find};
+use super::{VolumeParams, find};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::{self, Mode, receive};
@@ -16,37 +16,37 @@ use request::ReceiveRequest;
 /// Sends a volume or one of its snapshots. Only its owner can do that, so any other member forwards the whole request.
 pub(crate) async fn send(
     mut call: Call,
-    place: &Place,
+    params: &VolumeParams,
     snapshot: Option<&str>,
-    alone: bool,
+    without_snapshots: bool,
     target: Option<Target>,
 ) -> Outcome {
-    let volume = find::local(&mut call, place).await?;
+    let volume = find::custom_or_forward(&mut call, params).await?;
     find::check_local(&call, &volume)?;
-    migration::send(&call, Volume::custom(&call.view, &volume), snapshot, alone, target)
+    migration::send(&call, Volume::custom(&call.view, &volume), snapshot, without_snapshots, target)
 }
 
 /// Receives a volume from another server, or refreshes an earlier copy.
 pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome {
-    let old = if body.source.refresh { old(&call, pool, &body.name)? } else { None };
-    if let Some(old) = old.as_ref().filter(|old| old.owner != call.me()) {
+    let old = if body.source.refresh { find_earlier_copy(&call, pool, &body.name)? } else { None };
+    if let Some(old) = old.as_ref().filter(|old| old.owner != call.local_member_id()) {
         return Err(Error::Elsewhere(old.owner));
     }
     let source = &mut body.source;
-    let other = Target {
+    let sender = Target {
         operation: std::mem::take(&mut source.operation),
         certificate: std::mem::take(&mut source.certificate),
         secrets: std::mem::take(&mut source.secrets),
     };
-    let mode = Mode::of(&call, &source.mode, other)?;
-    let wanted = ReceiveRequest::of(old, pool, body)?;
-    receive::receive(call, mode, wanted).await
+    let mode = Mode::parse(&call, &source.mode, sender)?;
+    let request = ReceiveRequest::from_post(old, pool, body)?;
+    receive::receive(call, mode, request).await
 }
 
 /// Returns the earlier copy of that name. The first refresh has none.
-fn old(call: &Call, pool: &Pool, name: &str) -> Result<Option<CustomVolume>, Error> {
+fn find_earlier_copy(call: &Call, pool: &Pool, name: &str) -> Result<Option<CustomVolume>, Error> {
     let project = call.project()?;
-    match find::named(&call.view, &pool.name, &project, name, call.target()) {
+    match find::by_name(&call.view, &pool.name, &project, name, call.target()) {
         Ok(volume) => Ok(Some(volume.clone())),
         Err(Error::NotFound(_)) => Ok(None),
         Err(error) => Err(error),

@@ -19,25 +19,25 @@ use crate::{etag, spec};
 const MAX_BYTES: usize = 64 << 10;
 
 /// Returns the description and the configuration of the root volume of an instance.
-pub fn of(instance: &Instance) -> (String, Map) {
+pub fn read(instance: &Instance) -> (String, Map) {
     let stored = VOLATILE_VOLUME_NOTES.text(&instance.spec.config);
     stored.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 
 /// Returns the ETag of the root volume of an instance.
-pub fn tag(instance: &Instance) -> String {
-    etag::of(&(&instance.name, of(instance)))
+pub fn compute_etag(instance: &Instance) -> String {
+    etag::of(&(&instance.name, read(instance)))
 }
 
-pub(super) async fn change(mut call: Call, instance: &Instance, body: Put, replaces: bool) -> Outcome {
-    call.require(Need::Edit, &instance.project)?;
-    call.check_tag(|| tag(instance))?;
-    let (description, config) = if replaces { Default::default() } else { of(instance) };
+pub(super) async fn update(mut call: Call, instance: &Instance, body: Put, is_put: bool) -> Outcome {
+    call.require_right(Need::Edit, &instance.project)?;
+    call.check_etag(|| compute_etag(instance))?;
+    let (description, config) = if is_put { Default::default() } else { read(instance) };
     let description = body.description.unwrap_or(description);
-    let mut config = spec::merged(&config, body.config.unwrap_or_default());
+    let mut config = spec::config_after_patch(&config, body.config.unwrap_or_default());
     config.retain(|_, value| !value.is_empty());
-    spec::plain_text("config", &config)?;
-    if let Some(key) = config.keys().find(|key| USER.rest(key).is_none()) {
+    spec::check_plain_text("config", &config)?;
+    if let Some(key) = config.keys().find(|key| USER.wildcard_part(key).is_none()) {
         let why = "the root volume of an instance has only user keys: change the instance, or its root disk";
         return Err(Error::invalid(format!("config.{key}"), why));
     }

@@ -12,28 +12,28 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The project may not use the member in `target=`, or none that is online.
-pub fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
-    if call.who.from_member {
+pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
+    if call.caller.is_from_member {
         // The member that forwarded the request has already chosen this one.
         return Ok(None);
     }
-    let target = call.other_target()?;
+    let target = call.remote_target_member()?;
     if call.target().is_some() {
-        check_permitted(call, target.unwrap_or_else(|| call.me()))?;
+        check_permitted(call, target.unwrap_or_else(|| call.local_member_id()))?;
         return Ok(target);
     }
-    if may_use_member(call, call.me()) {
+    if may_use_member(call, call.local_member_id()) {
         return Ok(None);
     }
     let mut others =
-        call.view.members.keys().copied().filter(|node| call.view.online(*node) && may_use_member(call, *node));
+        call.view.members.keys().copied().filter(|node| call.view.is_online(*node) && may_use_member(call, *node));
     let nobody = || Error::Refused(format!("{RESTRICTED_CLUSTER_GROUPS}: no member of these groups is online"));
     others.next().map(Some).ok_or_else(nobody)
 }
 
 /// Checks that the caller may choose this member. As for instances, callers with full access may choose any.
 pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
-    if call.who.has_full_access() {
+    if call.caller.has_full_access() {
         return Ok(());
     }
     if !may_use_member(call, owner) {

@@ -12,7 +12,7 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The name is not valid, or the project may have no volumes.
-pub(crate) fn record(
+pub(crate) fn new_volume(
     call: &Call,
     pool: &PoolName,
     name: &str,
@@ -26,7 +26,7 @@ pub(crate) fn record(
         pool: pool.clone(),
         project: call.volume_project()?,
         name: VolumeName::new(name).map_err(|e| Error::invalid("name", e))?,
-        owner: call.me(),
+        owner: call.local_member_id(),
         epoch: Epoch(1),
         content,
         origin,

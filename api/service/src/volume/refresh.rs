@@ -10,15 +10,15 @@ use super::edit;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Proposes a refresh of `copy`, and returns the number of its job. If the source, which has the keys `of_source`, is
+/// Proposes a refresh of `copy`, and returns the number of its job. If the source, which has the keys `source_config`, is
 /// larger, the copy gets that size first, and keeps it if the refresh fails.
 pub(crate) async fn begin(
     call: &Call,
     copy: &CustomVolume,
-    of_source: &Config,
+    source_config: &Config,
     begin: VolumeCommand,
 ) -> Result<u64, Error> {
-    if let Some(grow) = growth(copy, of_source) {
+    if let Some(grow) = grow_command(copy, source_config) {
         let mut grown = ClusterState::clone(&call.view);
         match grown.apply(&grow) {
             Ok(()) => {
@@ -31,14 +31,14 @@ pub(crate) async fn begin(
             Err(refusal) => return Err(refusal.into()),
         }
     }
-    edit::begin_work(call, copy, begin).await
+    edit::begin_job(call, copy, begin).await
 }
 
 /// Returns the command that gives a copy the size of its source, if that is larger.
-fn growth(copy: &CustomVolume, of_source: &Config) -> Option<Command> {
+fn grow_command(copy: &CustomVolume, source_config: &Config) -> Option<Command> {
     let mut grown = copy.clone();
     // Another server can send any text.
-    match SIZE.of(of_source).and(SIZE.text(of_source)) {
+    match SIZE.of(source_config).and(SIZE.text(source_config)) {
         Some(size) => grown.config.insert(SIZE.to_string(), size.to_owned()),
         None => grown.config.remove(SIZE.name()),
     };

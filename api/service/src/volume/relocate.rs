@@ -6,25 +6,25 @@ use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
 use basalt_types::volume::Change;
 use serde_json::Map;
 
-use super::{Place, copy, edit, find, migrate, owner};
+use super::{VolumeParams, copy, edit, find, migrate, owner};
 use crate::call::Call;
-use crate::error::{Error, refuse};
+use crate::error::{Error, fail_if_some};
 use crate::outcome::{self, Outcome};
-use crate::volume_resource::{operation, url};
+use crate::volume_resource::{operation_spec, url};
 use crate::wait;
 
-pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
-    let to = destination(&call, &body)?;
-    if to.is_none() && (body.migration || body.target.is_some()) {
-        return migrate::send(call, &place, None, body.volume_only, body.target).await;
+pub async fn post(call: Call, params: VolumeParams, body: Change) -> Outcome {
+    let new_owner = destination_member(&call, &body)?;
+    if new_owner.is_none() && (body.migration || body.target.is_some()) {
+        return migrate::send(call, &params, None, body.volume_only, body.target).await;
     }
-    let volume = match to {
+    let volume = match new_owner {
         // A single server reports the location of its volumes as "none".
-        Some(_) => find::custom_on(&call, &place, location(&body).filter(|member| *member != "none"))?,
-        None => find::custom(&call, &place)?,
+        Some(_) => find::custom_on_member(&call, &params, source_location(&body).filter(|member| *member != "none"))?,
+        None => find::custom(&call, &params)?,
     };
-    let owner = to.unwrap_or(volume.owner);
-    let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.pool(&body.pool)?.name };
+    let owner = new_owner.unwrap_or(volume.owner);
+    let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.find_pool(&body.pool)?.name };
     let project = if body.project.is_empty() { call.project()? } else { call.project_named(&body.project)? };
     // The request's own project may share the volumes of the default project.
     let project = if project == call.project()? { volume.project.clone() } else { project };
@@ -33,7 +33,7 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         text => VolumeName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
     let stays_shared = (&pool, &project) == (&volume.pool, &volume.project) && call.view.is_shared_pool(&pool);
-    if stays_shared && to.is_some() && name == volume.name {
+    if stays_shared && new_owner.is_some() && name == volume.name {
         return Err(Error::Refused(format!(
             "pool {pool} is shared, so any member can use storage volume {name}: attach it"
         )));
@@ -43,28 +43,28 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
     }
     let moved = CustomVolume { owner, pool, project, name, ..volume.clone() };
     let may_ignore_size = call.view.pools.get(&moved.pool).is_some_and(|pool| !pool.kind.enforces_file_system_size());
-    if may_ignore_size && moved.pool != volume.pool && moved.size().is_some() && call.view.online(owner) {
+    if may_ignore_size && moved.pool != volume.pool && moved.size().is_some() && call.view.is_online(owner) {
         // Only that member knows whether its file system has quotas.
-        call.on(owner)?;
-        edit::check_enforced(&call, &moved)?;
+        call.forward_unless_local(owner)?;
+        edit::check_size_enforced(&call, &moved)?;
     }
     relocate(call, volume, moved).await
 }
 
 /// Returns where the volume is, if the request says so.
-fn location(body: &Change) -> Option<&str> {
+fn source_location(body: &Change) -> Option<&str> {
     body.source.as_ref().map(|source| source.location.as_str()).filter(|location| !location.is_empty())
 }
 
 /// Returns the destination member of a volume move: the one in `target=`, if the request specifies the volume's
 /// location. In any other request, `target=` is that location.
-fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
-    if !body.migration || body.target.is_some() || location(body).is_none() || call.target().is_none() {
+fn destination_member(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
+    if !body.migration || body.target.is_some() || source_location(body).is_none() || call.target().is_none() {
         return Ok(None);
     }
-    let owner = call.other_target()?.unwrap_or_else(|| call.me());
+    let owner = call.remote_target_member()?.unwrap_or_else(|| call.local_member_id());
     owner::check_permitted(call, owner)?;
-    if call.view.online(owner) {
+    if call.view.is_online(owner) {
         Ok(Some(owner))
     } else {
         Err(Error::Unavailable("the member in target= is offline".into()))
@@ -81,9 +81,9 @@ async fn rename(call: &Call, volume: CustomVolume, name: VolumeName) -> Outcome 
 /// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as in LXD and Incus.
 /// Nobody can write to the volume meanwhile.
 async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outcome {
-    refuse(wait::lost_owner(&call.view, volume.id))?;
+    fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let id = VolumeId(uuid::Uuid::now_v7());
-    let (copy, snapshots) = copy::plan(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
+    let (copy, snapshots) = copy::plan_copy(volume.id, None, copy::copied_snapshots(&call.view, &volume, id));
     let moved = CustomVolume {
         id,
         epoch: Epoch(1),
@@ -95,10 +95,10 @@ async fn relocate(call: Call, volume: CustomVolume, moved: CustomVolume) -> Outc
     };
     let url = url(&moved);
     let project = moved.project.clone();
-    let new = operation(&call, "Moving storage volume", Volume::custom(&call.view, &moved));
+    let new = operation_spec(&call, "Moving storage volume", Volume::custom(&call.view, &moved));
     call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;
-    call.start(new, |call, handle| async move {
-        wait::volume::made(&call.tasks, id, &handle).await?;
+    call.continue_in_operation(new, |call, handle| async move {
+        wait::volume::created_or_abandon(&call.tasks, id, &handle).await?;
         call.publish_event("storage-volume-renamed", url, Some(&project));
         Ok(Map::new())
     })

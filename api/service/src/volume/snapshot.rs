@@ -7,15 +7,15 @@ use basalt_model::{Command, SnapshotName};
 use basalt_port::clock;
 use basalt_types::volume as wire;
 
-use super::{Kind, Place, find, migrate};
+use super::{Kind, VolumeParams, find, migrate};
 use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
-use crate::outcome::{self, Outcome, Shown};
+use crate::outcome::{self, ObjectResult, Outcome};
 use crate::snapshot::{self, NewSnapshot};
 
 /// Converts a snapshot for a response about that snapshot alone, in which `expires_at` is always present.
-pub fn shown(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::Snapshot {
+pub fn to_wire(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
         description: snapshot.spec.description.clone(),
@@ -27,7 +27,7 @@ pub fn shown(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::Sn
 }
 
 /// Converts a snapshot of an instance.
-pub fn of_root(snapshot: &Snapshot) -> wire::Snapshot {
+pub fn root_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
         created_at: clock::text(snapshot.created_at),
@@ -36,27 +36,27 @@ pub fn of_root(snapshot: &Snapshot) -> wire::Snapshot {
     }
 }
 
-pub async fn get(call: Call, place: Place, name: String) -> Shown<wire::Snapshot> {
-    if let Kind::Root(kind) = place.kind()? {
-        let instance = find::owner(&call, &place, kind)?;
+pub async fn get(call: Call, params: VolumeParams, name: String) -> ObjectResult<wire::Snapshot> {
+    if let Kind::Root(kind) = params.kind()? {
+        let instance = find::instance_of_root(&call, &params, kind)?;
         let valid = SnapshotName::new(name.as_str()).ok();
         let found = valid.and_then(|name| call.view.snapshot_named(instance.id, &name));
         let found = found.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?}")))?;
-        return outcome::shown(of_root(found));
+        return outcome::without_etag(root_to_wire(found));
     }
-    let volume = find::custom(&call, &place)?;
+    let volume = find::custom(&call, &params)?;
     let found = snapshot::find_of_custom(&call.view, &volume, &name)?;
-    outcome::tagged(shown(&volume, &found), &tag(&found))
+    outcome::with_etag(to_wire(&volume, &found), &compute_etag(&found))
 }
 
 /// Returns the ETag, which covers the fields that `PUT` may change.
-fn tag(snapshot: &Snapshot<VolumeSpec>) -> String {
+fn compute_etag(snapshot: &Snapshot<VolumeSpec>) -> String {
     etag::of(&(&snapshot.name, &snapshot.spec.description, snapshot.expires_at))
 }
 
-pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outcome {
-    let volume = find::custom(&call, &place)?;
-    let command = |NewSnapshot { id, name, at, expires_at }| {
+pub async fn create(call: Call, params: VolumeParams, body: wire::SnapshotPost) -> Outcome {
+    let volume = find::custom(&call, &params)?;
+    let command = |NewSnapshot { id, name, created_at: at, expires_at }| {
         let spec = VolumeSpec { description: body.description.clone(), config: volume.config.clone() };
         let volume = volume.id;
         let stage = Stage::Pending;
@@ -66,18 +66,18 @@ pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outco
     snapshot::create(&call, Volume::custom(&call.view, &volume), &body.name, body.expires_at.as_deref(), command).await
 }
 
-pub async fn put(call: Call, place: Place, name: String, body: wire::SnapshotPut) -> Outcome {
+pub async fn put(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
     let body = wire::SnapshotPut {
         description: Some(body.description.unwrap_or_default()),
         expires_at: Some(body.expires_at.unwrap_or_default()),
     };
-    patch(call, place, name, body).await
+    patch(call, params, name, body).await
 }
 
-pub async fn patch(call: Call, place: Place, name: String, body: wire::SnapshotPut) -> Outcome {
-    let volume = find::custom(&call, &place)?;
+pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
+    let volume = find::custom(&call, &params)?;
     let found = snapshot::find_of_custom(&call.view, &volume, &name)?;
-    call.check_tag(|| tag(&found))?;
+    call.check_etag(|| compute_etag(&found))?;
     let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
     let update = VolumeCommand::UpdateSnapshot {
         volume: volume.id,
@@ -87,21 +87,21 @@ pub async fn patch(call: Call, place: Place, name: String, body: wire::SnapshotP
         expires_at: expires_at.transpose()?.unwrap_or(found.expires_at),
     };
     call.propose(Command::Volume(update)).await?;
-    let updated = snapshot::event(&call, Volume::custom(&call.view, &volume), "snapshot-updated", &found.name);
-    call.tasks.events.lifecycle(updated);
+    let updated = snapshot::prepare_event(&call, Volume::custom(&call.view, &volume), "snapshot-updated", &found.name);
+    call.tasks.events.publish_lifecycle(updated);
     outcome::done()
 }
 
 /// Renames a snapshot, or sends it to another server.
-pub async fn rename(call: Call, place: Place, name: String, body: wire::SnapshotChange) -> Outcome {
+pub async fn rename(call: Call, params: VolumeParams, name: String, body: wire::SnapshotChange) -> Outcome {
     if body.migration || body.target.is_some() {
-        return migrate::send(call, &place, Some(&name), true, body.target).await;
+        return migrate::send(call, &params, Some(&name), true, body.target).await;
     }
-    let volume = find::custom(&call, &place)?;
+    let volume = find::custom(&call, &params)?;
     snapshot::rename(&call, Volume::custom(&call.view, &volume), &name, body.name).await
 }
 
-pub async fn delete(call: Call, place: Place, name: String) -> Outcome {
-    let volume = find::custom(&call, &place)?;
+pub async fn delete(call: Call, params: VolumeParams, name: String) -> Outcome {
+    let volume = find::custom(&call, &params)?;
     snapshot::delete(&call, Volume::custom(&call.view, &volume), &name).await
 }

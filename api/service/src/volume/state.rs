@@ -4,61 +4,63 @@ use basalt_model::volume::Content;
 use basalt_model::{NodeId, PoolName, VolumeId};
 use basalt_types::volume as wire;
 
-use super::{Kind, Place, find};
+use super::{Kind, VolumeParams, find};
 use crate::call::Call;
 use crate::error::Error;
-use crate::outcome::{self, Shown};
+use crate::outcome::{self, ObjectResult};
 
 /// What a request measures.
-struct Measured {
+struct MeasuredVolume {
     id: VolumeId,
     owner: Option<NodeId>,
     pool: PoolName,
     /// Size that the user has chosen.
     size: Option<u64>,
     /// Whether the pool may be unable to keep files within that size.
-    files: bool,
+    is_file_system: bool,
 }
 
-pub async fn get(mut call: Call, place: Place) -> Shown<wire::State> {
+pub async fn get(mut call: Call, params: VolumeParams) -> ObjectResult<wire::State> {
     // The volume, or another one with its name, may just have been created or deleted through another member.
-    if measured(&call, &place).is_err() {
-        call.confirm().await?;
+    if find_measured_volume(&call, &params).is_err() {
+        call.refresh_with_quorum().await?;
     }
-    let Some(volume) = measured(&call, &place)? else { return outcome::shown(wire::State::default()) };
-    if let Some(owner) = volume.owner.filter(|owner| *owner != call.me() && call.view.online(*owner)) {
+    let Some(volume) = find_measured_volume(&call, &params)? else {
+        return outcome::without_etag(wire::State::default());
+    };
+    if let Some(owner) = volume.owner.filter(|owner| *owner != call.local_member_id() && call.view.is_online(*owner)) {
         return Err(Error::Elsewhere(owner));
     }
-    if volume.owner != Some(call.me()) {
+    if volume.owner != Some(call.local_member_id()) {
         // The owner is unavailable. An empty state lets clients still show the rest of the volume.
-        return outcome::shown(wire::State::default());
+        return outcome::without_etag(wire::State::default());
     }
     let volumes = &call.ports.volumes;
     let limit = match volume.size {
-        Some(size) if !volume.files || volumes.limits_files(&volume.pool) => Some(size),
+        Some(size) if !volume.is_file_system || volumes.can_limit_files(&volume.pool) => Some(size),
         Some(_) | None => None,
     };
     let usage = volumes.usage(volume.id).await?;
     let usage = usage.map(|usage| wire::Usage { used: usage.used, total: limit.or(usage.size).unwrap_or(0) });
-    outcome::shown(wire::State { usage })
+    outcome::without_etag(wire::State { usage })
 }
 
 /// Returns the volume that the path names; `None` for an image, whose usage is not measured.
-fn measured(call: &Call, place: &Place) -> Result<Option<Measured>, Error> {
-    Ok(match place.kind()? {
+fn find_measured_volume(call: &Call, params: &VolumeParams) -> Result<Option<MeasuredVolume>, Error> {
+    Ok(match params.kind()? {
         Kind::Custom => {
-            let volume = find::custom(call, place)?;
+            let volume = find::custom(call, params)?;
             let size = volume.size();
-            let files = volume.content == Content::Files;
-            Some(Measured { id: volume.id, owner: Some(volume.owner), pool: volume.pool, size, files })
+            let is_file_system = volume.content == Content::Files;
+            Some(MeasuredVolume { id: volume.id, owner: Some(volume.owner), pool: volume.pool, size, is_file_system })
         }
         Kind::Root(kind) => {
-            let instance = find::owner(call, place, kind)?;
+            let instance = find::instance_of_root(call, params, kind)?;
             let root = call.view.root_disk(&instance.project, &instance.spec);
             let root = root.ok_or_else(|| Error::NotFound("Storage volume".into()))?;
             let owner = instance.placement.owner().map(|(node, _)| node);
-            let files = kind == basalt_model::instance::Kind::Container;
-            Some(Measured { id: instance.id.into(), owner, pool: root.pool, size: root.size, files })
+            let is_file_system = kind == basalt_model::instance::Kind::Container;
+            Some(MeasuredVolume { id: instance.id.into(), owner, pool: root.pool, size: root.size, is_file_system })
         }
         Kind::Image => None,
     })

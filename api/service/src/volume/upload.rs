@@ -15,35 +15,35 @@ use crate::await_applied::run_to_completion;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::Outcome;
-use crate::volume_resource::{operation, url};
+use crate::volume_resource::{operation_spec, url};
 use crate::wait;
 
 /// Number of received bytes after which the project's quota is checked again.
 const QUOTA_CHECK_BYTES: u64 = 64 << 20;
 
-/// Creates a volume from an ISO image of the `announced` length, which is 0 if it is unknown.
-pub async fn made<E>(
+/// Creates a volume from an ISO image of the `announced_length` length, which is 0 if it is unknown.
+pub async fn create_from_iso<E>(
     call: Call,
     pool: &Pool,
     name: &str,
-    announced: u64,
+    announced_length: u64,
     body: impl Stream<Item = Result<Bytes, E>> + Unpin,
 ) -> Outcome {
-    let mut volume = record::record(&call, &pool.name, name, Content::Iso, Origin::External, Default::default())?;
+    let mut volume = record::new_volume(&call, &pool.name, name, Content::Iso, Origin::External, Default::default())?;
     let mut upload = call.ports.volumes.receive(&volume).await?;
-    receive(&call, &volume, announced, body, upload.as_mut()).await?;
+    receive(&call, &volume, announced_length, body, upload.as_mut()).await?;
     let (length, content) = upload.finish().await?;
     volume.config.insert(SIZE.to_string(), length.to_string());
     let id = volume.id;
     let url = url(&volume);
     let project = volume.project.clone();
-    let new = operation(&call, "Creating storage volume", Volume::custom(&call.view, &volume));
+    let spec = operation_spec(&call, "Creating storage volume", Volume::custom(&call.view, &volume));
     let create = create_command(volume);
     // Continue even if the client disconnects, so that the record is not left without its content.
     run_to_completion(&call.clone(), async move {
         call.propose(create).await?;
-        call.start(new, |call, handle| async move {
-            wait::volume::filled(&call.tasks, id, content.deliver(), &handle).await?;
+        call.continue_in_operation(spec, |call, handle| async move {
+            wait::volume::delivered_or_abandon(&call.tasks, id, content.deliver(), &handle).await?;
             call.publish_event("storage-volume-created", url, Some(&project));
             Ok(Map::new())
         })
@@ -60,20 +60,20 @@ fn create_command(volume: CustomVolume) -> Command {
 async fn receive<E>(
     call: &Call,
     volume: &CustomVolume,
-    announced: u64,
+    announced_length: u64,
     mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     upload: &mut dyn VolumeUpload,
 ) -> Result<(), Error> {
     let mut length = 0u64;
-    let mut checked = 0u64;
+    let mut next_check_at = 0u64;
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|_| Error::invalid("body", "ended early"))?;
         length += chunk.len() as u64;
-        if length > checked {
+        if length > next_check_at {
             let mut sized = volume.clone();
-            sized.config.insert(SIZE.to_string(), length.max(announced).to_string());
-            ClusterState::clone(&call.latest()).apply(&create_command(sized))?;
-            checked = length + QUOTA_CHECK_BYTES;
+            sized.config.insert(SIZE.to_string(), length.max(announced_length).to_string());
+            ClusterState::clone(&call.latest_view()).apply(&create_command(sized))?;
+            next_check_at = length + QUOTA_CHECK_BYTES;
         }
         upload.write(chunk).await?;
     }

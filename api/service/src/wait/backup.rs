@@ -5,30 +5,30 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Command, InstanceId, SnapshotId, VolumeId};
 use basalt_port::PortError;
 
-use super::{created, lost_owner, undo, until};
+use super::{created, delete_failed_instance, owner_offline_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::operation::Handle;
+use crate::operation::OperationHandle;
 
 /// Waits until a backup can be downloaded. Removes the record if the backup could not be made.
 ///
 /// # Errors
 /// The owner could not create the backup, or is offline.
-pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
+pub async fn created_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the backup was deleted meanwhile, or its volume was replaced".into())));
-        let Some(backup) = view.backups.get(&(of, id)) else { return gone() };
+        let Some(backup) = view.backups.get(&(volume, id)) else { return gone() };
         match &backup.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
-            Stage::Pending => lost_owner(view, of).map(Err),
+            Stage::Pending => owner_offline_error(view, volume).map(Err),
             Stage::Deleting | Stage::Receiving | Stage::Former => gone(),
         }
     })
     .await;
-    if outcome.is_err() && tasks.view().backups.contains_key(&(of, id)) {
+    if outcome.is_err() && tasks.view().backups.contains_key(&(volume, id)) {
         // If this fails, the leader removes the record after a while.
-        let delete = Command::Backup(BackupCommand::Delete { volume: of, id });
+        let delete = Command::Backup(BackupCommand::Delete { volume, id });
         if let Err(error) = tasks.propose(delete).await {
             tracing::warn!(backup = %id, %error, "cannot delete a backup that failed");
         }
@@ -40,9 +40,11 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
 ///
 /// # Errors
 /// The owner is offline.
-pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
-    until(tasks, |view| if view.backups.contains_key(&(of, id)) { lost_owner(view, of).map(Err) } else { Some(Ok(())) })
-        .await
+pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    until(tasks, |view| {
+        if view.backups.contains_key(&(volume, id)) { owner_offline_error(view, volume).map(Err) } else { Some(Ok(())) }
+    })
+    .await
 }
 
 /// Waits until an instance whose content comes from outside exists. `delivery` brings the content. Deletes the instance
@@ -50,23 +52,23 @@ pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
 ///
 /// # Errors
 /// The content could not be delivered, or the instance could not be made of it.
-pub async fn unpacked(
+pub async fn unpacked_or_delete(
     tasks: &TaskContext,
     id: InstanceId,
     delivery: impl Future<Output = Result<(), PortError>>,
-    handle: &Handle,
+    handle: &OperationHandle,
 ) -> Result<(), Error> {
     if let Err(error) = delivery.await {
-        undo(tasks, id).await;
+        delete_failed_instance(tasks, id).await;
         return Err(error.into());
     }
     created(tasks, id, handle).await
 }
 
 /// Deletes an instance or a storage volume that was restored, and cannot be kept.
-pub async fn discard(tasks: &TaskContext, id: VolumeId) {
+pub async fn delete_restored(tasks: &TaskContext, id: VolumeId) {
     if tasks.view().instances.contains_key(&InstanceId(id.0)) {
-        return undo(tasks, InstanceId(id.0)).await;
+        return delete_failed_instance(tasks, InstanceId(id.0)).await;
     }
     if let Err(error) = tasks.propose(Command::Volume(VolumeCommand::Delete { id })).await {
         tracing::warn!(volume = %id, %error, "cannot clean up after a failed restore");

@@ -2,7 +2,7 @@
 
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
 
-use super::lost_owner;
+use super::owner_offline_error;
 use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
@@ -13,11 +13,11 @@ use crate::error::Error;
 /// The backup could not be created, or the owner is offline.
 pub async fn saved(
     tasks: &TaskContext,
-    of: VolumeId,
+    volume: VolumeId,
     backup_target: &BackupTargetName,
     id: SnapshotId,
 ) -> Result<(), Error> {
-    let key = (of, backup_target.clone());
+    let key = (volume, backup_target.clone());
     until(tasks, |view| {
         let refused = |why: String| Some(Err(Error::Refused(why)));
         let Some(series) = view.series.get(&key) else {
@@ -26,7 +26,7 @@ pub async fn saved(
             );
         };
         if series.current == Some(id) {
-            return lost_owner(view, of).map(Err);
+            return owner_offline_error(view, volume).map(Err);
         }
         match series.last.as_ref().filter(|last| last.id == id).map(|last| &last.failed) {
             Some(None) => Some(Ok(())),

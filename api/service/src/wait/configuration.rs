@@ -17,28 +17,28 @@ pub enum Outcome {
     /// The change is applied, or the guest is not running.
     Applied,
     /// The owner has not got to the change yet. The text says when it will.
-    Late(String),
+    Delayed(String),
     /// The owner cannot apply the change, or only at the next start.
     Unapplied(Reason),
 }
 
-/// Waits for at most `limit` until `generation` of an instance's configuration is applied to its running guest. After
+/// Waits for at most `max_wait` until `generation` of an instance's configuration is applied to its running guest. After
 /// that, the owner continues in the background.
 ///
 /// # Errors
 /// There is no quorum.
-pub async fn configured(
+pub async fn config_applied(
     tasks: &TaskContext,
     id: InstanceId,
     generation: Generation,
-    limit: Duration,
+    max_wait: Duration,
 ) -> Result<Outcome, Error> {
-    let late = |owner: &Member, when: &str| {
+    let delayed = |owner: &Member, when: &str| {
         let name = &owner.name;
-        Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
+        Outcome::Delayed(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
     };
-    let followed = until(tasks, |view| {
-        let Some((instance, owner)) = with_owner(view, id) else { return Some(Ok(Outcome::Applied)) };
+    let applied = until(tasks, |view| {
+        let Some((instance, owner)) = find_instance_and_owner(view, id) else { return Some(Ok(Outcome::Applied)) };
         let Some(report) = instance.current_report() else { return Some(Ok(Outcome::Applied)) };
         match report.phase {
             Phase::Stopped | Phase::Failed => Some(Ok(Outcome::Applied)),
@@ -46,21 +46,21 @@ pub async fn configured(
                 None => Outcome::Applied,
                 Some(why) => Outcome::Unapplied(why.clone()),
             })),
-            Phase::Running | Phase::Frozen if !view.online(owner.id) => Some(Ok(late(owner, "is back online"))),
+            Phase::Running | Phase::Frozen if !view.is_online(owner.id) => Some(Ok(delayed(owner, "is back online"))),
             Phase::Running | Phase::Frozen => None,
         }
     });
-    match tokio::time::timeout(limit, followed).await {
+    match tokio::time::timeout(max_wait, applied).await {
         Ok(outcome) => outcome,
-        Err(_) => Ok(match with_owner(&tasks.view(), id) {
-            Some((_, owner)) => late(owner, "has finished its other work"),
+        Err(_) => Ok(match find_instance_and_owner(&tasks.view(), id) {
+            Some((_, owner)) => delayed(owner, "has finished its other work"),
             None => Outcome::Applied,
         }),
     }
 }
 
 /// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
-pub fn is_older(reason: &Reason, before: &Instance) -> bool {
+pub fn was_reported_before(reason: &Reason, before: &Instance) -> bool {
     reason.problems().iter().all(|problem| was_reported(problem, before))
 }
 
@@ -72,7 +72,7 @@ fn was_reported(problem: &Problem, before: &Instance) -> bool {
 
 /// Omits from an outcome what the owner had already reported in the state `before`, except for keys and devices that
 /// `after` has changed. A refusal with nothing new is kept intact: it may block any change to the guest.
-pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
+pub fn omit_old_problems(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
     let Outcome::Unapplied(reason) = &outcome else { return outcome };
     let old = &before.spec;
     if old.profiles != after.profiles {
@@ -84,7 +84,7 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
         .filter(|key| old.config.get(*key) != after.config.get(*key))
         .chain(devices.filter(|name| old.devices.get(*name) != after.devices.get(*name)))
         .collect();
-    match without_older(reason, before, &changed) {
+    match without_old_problems(reason, before, &changed) {
         Some(new) => Outcome::Unapplied(new),
         None if reason.is_deferred() => Outcome::Applied,
         None => outcome,
@@ -93,7 +93,7 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
 
 /// Omits from a reason what the owner had already reported in the state `before`, except for the `changed` keys and
 /// devices. Returns `None` if nothing is left.
-pub fn without_older(reason: &Reason, before: &Instance, changed: &[&String]) -> Option<Reason> {
+pub fn without_old_problems(reason: &Reason, before: &Instance, changed: &[&String]) -> Option<Reason> {
     reason.filter(|problem| !was_reported(problem, before) || changed.iter().any(|name| mentions(&problem.text, name)))
 }
 
@@ -103,7 +103,7 @@ fn mentions(text: &str, name: &str) -> bool {
 }
 
 /// Returns the instance and its owner.
-fn with_owner(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
+fn find_instance_and_owner(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
     let instance = view.instances.get(&id)?;
     let owner = view.members.get(&instance.placement.owner()?.0)?;
     Some((instance, owner))
@@ -128,7 +128,7 @@ mod tests {
         let phase = Phase::Running;
         let mut before = testing::instance("c1");
         before.placement = Placement::On { node: NodeId(1), epoch };
-        assert!(!is_older(&"device a: no".into(), &before));
+        assert!(!was_reported_before(&"device a: no".into(), &before));
         let reason = Some("could not change the running instance: device a: no; device b: no".into());
         before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
         for (reason, expected) in [
@@ -139,7 +139,7 @@ mod tests {
             ("could not change the running instance: device c: no", false),
             ("device a: no; device b: no; device c: no", false),
         ] {
-            assert_eq!(is_older(&reason.into(), &before), expected, "{reason}");
+            assert_eq!(was_reported_before(&reason.into(), &before), expected, "{reason}");
         }
     }
 
@@ -161,15 +161,15 @@ mod tests {
         let reported = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
-            news(unapplied(reason), &before, &after)
+            omit_old_problems(unapplied(reason), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
         assert_eq!(reported("limits.cpu", &cpu), unapplied(&cpu));
         assert_eq!(reported("limits.memory", &cpu), Outcome::Applied);
         assert_eq!(reported("limits.memory", &both), unapplied(&memory));
         let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
-        let offline = Outcome::Late(offline);
-        assert_eq!(news(offline.clone(), &before, &before.spec), offline);
+        let offline = Outcome::Delayed(offline);
+        assert_eq!(omit_old_problems(offline.clone(), &before, &before.spec), offline);
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
         before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
         let mut after = before.spec.clone();
         after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
-        let reported = |reason: String| news(unapplied(&reason), &before, &after);
+        let reported = |reason: String| omit_old_problems(unapplied(&reason), &before, &after);
         let missing = "device cd: no such file (the log of member node1 has the details)";
         assert_eq!(reported(format!("{old}; {missing}")), unapplied(missing));
         let waits = "device cd: it comes at its next start";

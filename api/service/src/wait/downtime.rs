@@ -7,40 +7,40 @@ use tokio::time::Instant;
 /// When the phases of a cutover began.
 #[derive(Debug, Default)]
 pub(super) struct Cutover {
-    begun: Option<Instant>,
+    begun_at: Option<Instant>,
     /// Whether the guest is shut down and started, rather than paused.
-    restarts: bool,
-    stopped: Option<Instant>,
-    committed: Option<Instant>,
+    is_restart: bool,
+    stopped_at: Option<Instant>,
+    committed_at: Option<Instant>,
 }
 
 impl Cutover {
     pub(super) fn has_begun(&self) -> bool {
-        self.begun.is_some()
+        self.begun_at.is_some()
     }
 
     /// Records a stage in which the guest is down.
-    pub(super) fn reach(&mut self, stage: LiveStage, now: Instant) {
-        self.begun.get_or_insert(now);
-        self.restarts |= matches!(stage, LiveStage::Stopping | LiveStage::Stopped);
+    pub(super) fn record_stage(&mut self, stage: LiveStage, now: Instant) {
+        self.begun_at.get_or_insert(now);
+        self.is_restart |= matches!(stage, LiveStage::Stopping | LiveStage::Stopped);
         if stage == LiveStage::Stopped {
-            self.stopped.get_or_insert(now);
+            self.stopped_at.get_or_insert(now);
         }
     }
 
     /// Records that the target has all data.
-    pub(super) fn commit(&mut self, now: Instant) {
-        self.committed.get_or_insert(now);
+    pub(super) fn record_commit(&mut self, now: Instant) {
+        self.committed_at.get_or_insert(now);
     }
 
     /// Returns the operation's metadata for a guest that runs again `now`: the downtime and, after a restart, its parts.
     pub(super) fn metadata(&self, now: Instant) -> Option<Map<String, Value>> {
-        let begun = self.begun?;
-        let committed = self.committed?;
+        let begun = self.begun_at?;
+        let committed = self.committed_at?;
         let mut spans = vec![("downtime_ms", now - begun)];
-        if self.restarts {
+        if self.is_restart {
             // A stage that was too short to be seen took no time.
-            let stopped = self.stopped.unwrap_or(committed);
+            let stopped = self.stopped_at.unwrap_or(committed);
             spans.push(("shutdown_ms", stopped - begun));
             spans.push(("last_copy_ms", committed - stopped));
             spans.push(("start_ms", now - committed));
@@ -65,10 +65,10 @@ mod tests {
         let measured = |first, second| {
             let mut cutover = Cutover::default();
             for (stage, millis) in [(first, 0), (first, 50), (second, 100), (second, 150)] {
-                cutover.reach(stage, at(millis));
+                cutover.record_stage(stage, at(millis));
             }
-            cutover.commit(at(300));
-            cutover.commit(at(700));
+            cutover.record_commit(at(300));
+            cutover.record_commit(at(700));
             json!(cutover.metadata(at(700)))
         };
         let parts = json!({"downtime_ms": 700, "shutdown_ms": 100, "last_copy_ms": 200, "start_ms": 400});

@@ -4,7 +4,7 @@ use basalt_model::VolumeId;
 use basalt_model::volume::Stage;
 use basalt_port::PortError;
 
-use super::{deferred_error, until};
+use super::{deferred_request_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
@@ -18,11 +18,11 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, number: u64) -> Result<(),
             return Some(Err(Error::Refused("the instance or storage volume was deleted meanwhile".into())));
         };
         if volume.job().is_some_and(|job| job.number == number) {
-            return deferred_error(view, id).map(Err);
+            return deferred_request_error(view, id).map(Err);
         }
         // A custom disk is resized after its restore, and that can fail too.
-        let kept = if volume.instance().is_some() { ", which stays as it was" } else { "" };
-        let failed = |why| Error::Refused(format!("Failed replacing the content of {volume}{kept}: {why}"));
+        let unchanged_note = if volume.instance().is_some() { ", which stays as it was" } else { "" };
+        let failed = |why| Error::Refused(format!("Failed replacing the content of {volume}{unchanged_note}: {why}"));
         Some(volume.job_failure(number).map(failed).map_or(Ok(()), Err))
     })
     .await

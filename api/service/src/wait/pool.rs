@@ -15,7 +15,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn await_recovery(tasks: &TaskContext, volume: VolumeId) {
     let recovered = async {
         let mut view = tasks.view();
-        while has_failed(&view, volume) {
+        while has_failed_shared_pool(&view, volume) {
             view = tasks.cluster.changed_since(view.version).await;
         }
     };
@@ -23,10 +23,10 @@ pub(crate) async fn await_recovery(tasks: &TaskContext, volume: VolumeId) {
     let _ = tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await;
 }
 
-fn has_failed(view: &ClusterState, volume: VolumeId) -> bool {
+fn has_failed_shared_pool(view: &ClusterState, volume: VolumeId) -> bool {
     view.volume(volume).and_then(|volume| volume.pool()).is_some_and(|pool| {
         let mut reports = pool.status.iter();
         pool.kind.is_shared()
-            && reports.any(|(node, status)| view.online(*node) && matches!(status, PoolStatus::Failed { .. }))
+            && reports.any(|(node, status)| view.is_online(*node) && matches!(status, PoolStatus::Failed { .. }))
     })
 }

@@ -5,7 +5,7 @@ use basalt_model::instance::{Instance, Intent, LiveStage, Move};
 use basalt_model::{StateView, Timestamp};
 
 /// Returns the progress of a move.
-pub(super) fn migration(view: &StateView, moving: &Move) -> String {
+pub(super) fn migration_text(view: &StateView, moving: &Move) -> String {
     let Some(member) = moving.to.and_then(|node| view.members.get(&node)) else { return "Looking for a member".into() };
     match moving.stage() {
         None => format!("Copying to {}", member.name),
@@ -17,9 +17,10 @@ pub(super) fn migration(view: &StateView, moving: &Move) -> String {
     }
 }
 
-/// Returns the progress of the evacuation or restore ordered at `order`.
-pub(super) fn evacuation(view: &StateView, order: Timestamp) -> Option<String> {
-    let under_way = |i: &Instance| i.pending.evacuation.as_ref().filter(|t| t.order == order && t.under_way()).cloned();
+/// Returns the progress of the evacuation or restore ordered at `ordered_at`.
+pub(super) fn evacuation_text(view: &StateView, ordered_at: Timestamp) -> Option<String> {
+    let under_way =
+        |i: &Instance| i.pending.evacuation.as_ref().filter(|t| t.order == ordered_at && t.is_in_progress()).cloned();
     let (instance, trip) = view.instances.values().find_map(|i| Some((i, under_way(i)?)))?;
     let name = format!("{:?} in project {:?}", instance.name.as_str(), instance.project.as_str());
     Some(match (instance.placement.moving(), trip.stage) {
@@ -36,10 +37,10 @@ pub(super) fn evacuation(view: &StateView, order: Timestamp) -> Option<String> {
     })
 }
 
-/// Lists the instances that could not be moved as ordered at `order`, with the reasons.
-pub(super) fn evacuation_failures(view: &StateView, order: Timestamp) -> Option<String> {
+/// Lists the instances that could not be moved as ordered at `ordered_at`, with the reasons.
+pub(super) fn evacuation_failures(view: &StateView, ordered_at: Timestamp) -> Option<String> {
     let failed = |i: &Instance| {
-        let trip = i.pending.evacuation.as_ref().filter(|trip| trip.order == order)?;
+        let trip = i.pending.evacuation.as_ref().filter(|trip| trip.order == ordered_at)?;
         Some(format!("{}: {}", i.name, trip.failed.as_ref()?))
     };
     let mut all: Vec<String> = view.instances.values().filter_map(failed).collect();

@@ -7,15 +7,15 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::downtime::Cutover;
-use super::{following, lost_owner, progress, settled, until};
+use super::{owner_offline_error, progress, settled, until, with_transfer_progress};
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::operation::Handle;
+use crate::operation::OperationHandle;
 
 /// Metadata key in which clients look for progress.
-const PROGRESS: &str = "fs_progress";
+const PROGRESS_KEY: &str = "fs_progress";
 
-/// Waits until a move has ended. Returns metadata on the downtime, if the move was `live`.
+/// Waits until a move has ended. Returns metadata on the downtime, if the move was `is_live`.
 ///
 /// # Errors
 /// The instance was not moved, or is not running on the target. The error says where it is, and in which state.
@@ -23,8 +23,8 @@ pub async fn moved(
     tasks: &TaskContext,
     id: InstanceId,
     new_epoch: Epoch,
-    live: bool,
-    handle: &Handle,
+    is_live: bool,
+    handle: &OperationHandle,
 ) -> Result<Option<Map<String, Value>>, Error> {
     let mut cutover = Cutover::default();
     let moved = until(tasks, |view| {
@@ -34,28 +34,31 @@ pub async fn moved(
         if let Some(moving) = instance.placement.moving().filter(|moving| moving.target_epoch == new_epoch) {
             if let Some(stage) = moving.stage().filter(|stage| *stage != LiveStage::Copying) {
                 if !cutover.has_begun() {
-                    handle.commit();
+                    handle.forbid_cancel();
                 }
-                cutover.reach(stage, Instant::now());
+                cutover.record_stage(stage, Instant::now());
             }
-            handle.progress(PROGRESS, progress::migration(view, moving));
+            handle.set_progress(PROGRESS_KEY, progress::migration_text(view, moving));
             // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
             return None;
         }
         let (owner, epoch) = instance.placement.owner()?;
         let member = view.members.get(&owner)?.name.as_str();
         let has_moved = epoch >= new_epoch;
-        cutover.commit(Instant::now());
-        let is_settling = live && !instance.settled();
-        if is_settling && view.online(owner) {
-            handle.progress(PROGRESS, if has_moved { "Starting the instance" } else { "Recovering the instance" });
+        cutover.record_commit(Instant::now());
+        let is_settling = is_live && !instance.is_settled();
+        if is_settling && view.is_online(owner) {
+            handle.set_progress(
+                PROGRESS_KEY,
+                if has_moved { "Starting the instance" } else { "Recovering the instance" },
+            );
             return None;
         }
         if !has_moved {
-            return Some(Err(aborted_move_error(instance, member, view.online(owner))));
+            return Some(Err(aborted_move_error(instance, member, view.is_online(owner))));
         }
         if is_settling {
-            let state = offline_state(instance);
+            let state = describe_offline_state(instance);
             return Some(Err(Error::Unavailable(format!(
                 "The instance was moved to {member}, which is offline. {state}"
             ))));
@@ -65,35 +68,35 @@ pub async fn moved(
             Intent::Frozen => !instance.runs(),
             Intent::Stopped | Intent::Deleted => false,
         };
-        if live && cutover.has_begun() && is_down {
+        if is_live && cutover.has_begun() && is_down {
             let why = instance.current_report().and_then(Report::reason_text).unwrap_or_default();
-            let state = state(instance);
+            let state = state_word(instance);
             let text = format!("The instance was moved, but does not run there: {why}. It is {state} on {member}");
             return Some(Err(Error::Refused(text)));
         }
         // A VM that stays paused has no downtime.
         Some(Ok(if instance.run.intent == Intent::Frozen { None } else { cutover.metadata(Instant::now()) }))
     });
-    following(tasks, handle, PROGRESS, id.into(), moved).await
+    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), moved).await
 }
 
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
 fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
     let why = match &instance.pending.move_failed {
-        Some(why) if why.has(Cause::TargetRestarted) => "the agent of the target member was restarted".to_owned(),
+        Some(why) if why.has_cause(Cause::TargetRestarted) => "the agent of the target member was restarted".to_owned(),
         Some(why) => why.to_string(),
         None => "the move was aborted".to_owned(),
     };
     let whereabouts = if is_online {
-        format!("It is {} on {member}", state(instance))
+        format!("It is {} on {member}", state_word(instance))
     } else {
-        format!("It stays on {member}, which is offline. {}", offline_state(instance))
+        format!("It stays on {member}, which is offline. {}", describe_offline_state(instance))
     };
     Error::Refused(format!("Failed moving instance: {why}. {whereabouts}"))
 }
 
 /// Returns the state of the guest that its owner has last reported.
-fn state(instance: &Instance) -> &'static str {
+fn state_word(instance: &Instance) -> &'static str {
     match instance.phase() {
         Some(Phase::Running) => "running",
         Some(Phase::Frozen) => "paused",
@@ -102,11 +105,11 @@ fn state(instance: &Instance) -> &'static str {
 }
 
 /// Says what is known of a guest whose owner is offline.
-fn offline_state(instance: &Instance) -> String {
-    if instance.run.intent == Intent::Running && !instance.settled() {
+fn describe_offline_state(instance: &Instance) -> String {
+    if instance.run.intent == Intent::Running && !instance.is_settled() {
         "It may be paused or stopped for the move, and runs again when that member is back".to_owned()
     } else {
-        format!("It was {} when that member last reported", state(instance))
+        format!("It was {} when that member last reported", state_word(instance))
     }
 }
 
@@ -114,7 +117,7 @@ fn offline_state(instance: &Instance) -> String {
 ///
 /// # Errors
 /// The owner could not rebuild the root file system, or is offline.
-pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: &Handle) -> Result<(), Error> {
+pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: &OperationHandle) -> Result<(), Error> {
     let rebuilt = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
@@ -123,46 +126,48 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
         if instance.placement.owner().is_none_or(|(_, now)| now != epoch) {
             return Some(Ok(()));
         }
-        if let Some(lost) = lost_owner(view, instance.id) {
-            return Some(Err(lost));
+        if let Some(offline) = owner_offline_error(view, instance.id) {
+            return Some(Err(offline));
         }
         let Some(report) = instance.current_report() else {
-            handle.progress(PROGRESS, "Rebuilding the root file system");
+            handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
             return None;
         };
-        let kept = if instance.pending.kept_root.is_some() { ", which stays as it was" } else { "" };
+        let unchanged_note = if instance.pending.kept_root.is_some() { ", which stays as it was" } else { "" };
         match (report.made, report.phase) {
-            (true, _) if kept.is_empty() => Some(Ok(())),
+            (true, _) if unchanged_note.is_empty() => Some(Ok(())),
             (true, _) | (false, Phase::Failed) => {
                 let why = report.reason_text().unwrap_or_else(|| "the member gave no reason".into());
-                Some(Err(Error::Refused(format!("Failed rebuilding the root file system{kept}: {why}"))))
+                Some(Err(Error::Refused(format!("Failed rebuilding the root file system{unchanged_note}: {why}"))))
             }
             (false, Phase::Stopped | Phase::Running | Phase::Frozen) => None,
         }
     });
-    following(tasks, handle, PROGRESS, id.into(), rebuilt).await
+    with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), rebuilt).await
 }
 
-/// Waits until an instance is restored, and its guest in the `wanted` phase again, which `request` asked for.
+/// Waits until an instance is restored, and its guest in the `desired_phase` phase again, which `request` asked for.
 ///
 /// # Errors
 /// The instance has kept its old content, its guest could not be started, or its owner is offline.
-pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
+pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, desired_phase: Phase) -> Result<(), Error> {
     // The guest starts again in any case.
-    let settled = settled(tasks, id, request, wanted).await;
+    let settled = settled(tasks, id, request, desired_phase).await;
     let view = tasks.view();
     let Some(instance) = view.instances.get(&id) else { return settled };
     match &instance.pending.restore_failed {
         Some(why) => {
             Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
         }
-        None if wanted == Phase::Running && instance.pending.restore.is_none() => settled.map_err(not_started),
+        None if desired_phase == Phase::Running && instance.pending.restore.is_none() => {
+            settled.map_err(restored_not_started_error)
+        }
         None => settled,
     }
 }
 
 /// Adds to the error of a failed start that the snapshot was nevertheless restored.
-pub fn not_started(error: Error) -> Error {
+pub fn restored_not_started_error(error: Error) -> Error {
     match error {
         Error::Refused(why) => {
             Error::Refused(format!("The snapshot was restored, but the instance did not start: {why}"))

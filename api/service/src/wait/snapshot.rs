@@ -3,7 +3,7 @@
 use basalt_model::snapshot::Stage;
 use basalt_model::{SnapshotId, VolumeId};
 
-use super::{deferred_error, lost_owner, until};
+use super::{deferred_request_error, owner_offline_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
@@ -11,13 +11,13 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The owner could not take the snapshot, or is offline.
-pub async fn taken(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let mut delete = None;
     let outcome = until(tasks, |view| match view.snapshot((volume, id)).map(|snapshot| &snapshot.stage) {
         Some(Stage::Ready | Stage::Former) => Some(Ok(())),
-        Some(Stage::Pending | Stage::Receiving) => lost_owner(view, volume).map(Err),
+        Some(Stage::Pending | Stage::Receiving) => owner_offline_error(view, volume).map(Err),
         Some(Stage::Failed { reason }) => {
-            delete = view.volume(volume).map(|volume| volume.delete_snapshot(id));
+            delete = view.volume(volume).map(|volume| volume.delete_snapshot_command(id));
             Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
         }
         Some(Stage::Deleting) | None => Some(Err(Error::Refused("the snapshot was deleted meanwhile".into()))),
@@ -38,7 +38,7 @@ pub async fn taken(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Res
 /// The owner is offline.
 pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| match view.snapshot((volume, id)) {
-        Some(_) => deferred_error(view, volume).map(Err),
+        Some(_) => deferred_request_error(view, volume).map(Err),
         None => Some(Ok(())),
     })
     .await

@@ -8,16 +8,16 @@ use basalt_port::speed;
 use basalt_port::transfer::{Rounds, Transfer};
 
 use crate::context::TaskContext;
-use crate::operation::Handle;
+use crate::operation::OperationHandle;
 
 /// Interval between progress queries. Each one asks a member, and causes an event for every listener of the operation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits for `end`. Meanwhile, shows the progress of the transfer of `volume` under the metadata key `key`: percentage,
 /// speed and time left.
-pub async fn following<T>(
+pub async fn with_transfer_progress<T>(
     tasks: &TaskContext,
-    handle: &Handle,
+    handle: &OperationHandle,
     key: &str,
     volume: VolumeId,
     end: impl Future<Output = T>,
@@ -26,9 +26,9 @@ pub async fn following<T>(
     loop {
         tokio::select! {
             ended = &mut end => return ended,
-            text = next(tasks, volume) => {
+            text = next_progress_text(tasks, volume) => {
                 if let Some(text) = text {
-                    handle.progress(key, text);
+                    handle.set_progress(key, text);
                 }
             }
         }
@@ -36,15 +36,15 @@ pub async fn following<T>(
 }
 
 /// Returns the next text after a delay; `None` if there is nothing to report.
-async fn next(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
+async fn next_progress_text(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
     tokio::time::sleep(PROGRESS_INTERVAL).await;
-    transferred(tasks, volume).await.map(|(text, _)| text)
+    transfer_progress(tasks, volume).await.map(|(text, _)| text)
 }
 
 /// Returns the progress text of a volume's transfer and the elapsed time; `None` for whichever is unknown.
-pub async fn transferred(tasks: &TaskContext, volume: VolumeId) -> Option<(String, Option<Duration>)> {
+pub async fn transfer_progress(tasks: &TaskContext, volume: VolumeId) -> Option<(String, Option<Duration>)> {
     let view = tasks.view();
-    let node = receiver(&view, volume)?;
+    let node = receiving_member(&view, volume)?;
     let name = &view.members.get(&node)?.name;
     let moving = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
     let rounds = async {
@@ -53,41 +53,44 @@ pub async fn transferred(tasks: &TaskContext, volume: VolumeId) -> Option<(Strin
             Some(_) | None => None,
         }
     };
-    let (transfer, rounds) = tokio::join!(tasks.transfers.to(node, volume), rounds);
+    let (transfer, rounds) = tokio::join!(tasks.transfers.progress(node, volume), rounds);
     if transfer.is_none()
         && let Some(moving) = moving.filter(|moving| moving.stage() == Some(LiveStage::Copying))
-        && let Some(memory) = tasks.transfers.to(moving.from, volume).await
+        && let Some(memory) = tasks.transfers.progress(moving.from, volume).await
     {
-        return Some((text(&format!("Copying memory to {name}"), Some(memory), None)?, Some(memory.took)));
+        return Some((
+            format_progress(&format!("Copying memory to {name}"), Some(memory), None)?,
+            Some(memory.elapsed),
+        ));
     }
-    Some((text(&format!("Copying to {name}"), transfer, rounds)?, transfer.map(|transfer| transfer.took)))
+    Some((format_progress(&format!("Copying to {name}"), transfer, rounds)?, transfer.map(|transfer| transfer.elapsed)))
 }
 
-fn text(what: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Option<String> {
-    let copied = transfer.map(|Transfer { done, total, took }| {
-        let text = speed::text(what, done, Some(total).filter(|total| *total > 0), took);
-        match speed::left(done, total, took) {
+fn format_progress(label: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Option<String> {
+    let copied = transfer.map(|Transfer { done, total, elapsed: took }| {
+        let text = speed::progress_text(label, done, Some(total).filter(|total| *total > 0), took);
+        match speed::time_left_text(done, total, took) {
             Some(left) => format!("{text}, {left}"),
             None => text,
         }
     });
     // The first round copies everything, so it gives no information about the changes.
-    let Some(Rounds { count, last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
-    let copied = copied.unwrap_or_else(|| what.to_owned());
+    let Some(Rounds { count, last_duration: last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
+    let copied = copied.unwrap_or_else(|| label.to_owned());
     let last = last.as_secs_f64();
     Some(format!("{copied}; after {count} rounds, the last changes would take {last:.1} s"))
 }
 
 /// Returns the number of rounds in which the volume was copied, for an instance that has just been moved while running.
 /// `None` if its owner does not report it.
-pub async fn rounds(tasks: &TaskContext, id: InstanceId) -> Option<u64> {
+pub async fn count_copy_rounds(tasks: &TaskContext, id: InstanceId) -> Option<u64> {
     let (owner, _) = tasks.view().instances.get(&id)?.placement.owner()?;
     let rounds = tasks.transfers.rounds(owner, id.into()).await?;
     Some(rounds.count).filter(|count| *count > 0)
 }
 
 /// Returns the member to which a volume may be in transit.
-fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
+fn receiving_member(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
         Some(instance) => match instance.placement.moving() {
             Some(moving) => moving.to,
@@ -100,8 +103,8 @@ fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
 
 /// Whether the instance gets its content from another one, or from a backup.
 fn is_incoming(instance: &Instance) -> bool {
-    let comes = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
-    instance.pending.refresh.is_some() || comes && !instance.has_root_volume()
+    let is_copy_or_import = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
+    instance.pending.refresh.is_some() || is_copy_or_import && !instance.has_root_volume()
 }
 
 #[cfg(test)]
@@ -110,13 +113,13 @@ mod tests {
 
     #[test]
     fn the_last_changes_are_estimated_after_two_rounds() {
-        let transfer = Some(Transfer { done: 10, total: 20, took: Duration::from_secs(1) });
-        let rounds = |count| Some(Rounds { count, last: Duration::from_millis(420) });
-        let reported = |transfer, rounds| text("Copying to b", transfer, rounds).unwrap_or_default();
+        let transfer = Some(Transfer { done: 10, total: 20, elapsed: Duration::from_secs(1) });
+        let rounds = |count| Some(Rounds { count, last_duration: Duration::from_millis(420) });
+        let reported = |transfer, rounds| format_progress("Copying to b", transfer, rounds).unwrap_or_default();
         assert_eq!(reported(transfer, rounds(1)), "Copying to b: 50% (10.00B/s), 1s left");
         let estimate = "; after 3 rounds, the last changes would take 0.4 s";
         assert_eq!(reported(transfer, rounds(3)), format!("Copying to b: 50% (10.00B/s), 1s left{estimate}"));
         assert_eq!(reported(None, rounds(3)), format!("Copying to b{estimate}"));
-        assert_eq!(text("Copying to b", None, rounds(1)), None);
+        assert_eq!(format_progress("Copying to b", None, rounds(1)), None);
     }
 }

@@ -5,15 +5,15 @@ use basalt_model::volume::{CustomVolume, Report, Stage};
 use basalt_model::{Command, VolumeId};
 use basalt_port::PortError;
 
-use super::{deferred_error, following, lost_owner, until};
+use super::{deferred_request_error, owner_offline_error, until, with_transfer_progress};
 use crate::context::TaskContext;
 use crate::error::Error;
-use crate::operation::Handle;
+use crate::operation::OperationHandle;
 
 /// Metadata key in which clients look for progress.
-const PROGRESS: &str = "create_volume_progress";
+const PROGRESS_KEY: &str = "create_volume_progress";
 
-fn deleted() -> Error {
+fn deleted_error() -> Error {
     Error::Refused("the storage volume was deleted meanwhile".into())
 }
 
@@ -22,27 +22,31 @@ fn deleted() -> Error {
 ///
 /// # Errors
 /// The volume could not be created, or its owner is offline.
-pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Option<&'a Handle>>) -> Result<(), Error> {
+pub async fn created_or_abandon<'a>(
+    tasks: &TaskContext,
+    id: VolumeId,
+    handle: impl Into<Option<&'a OperationHandle>>,
+) -> Result<(), Error> {
     let handle = handle.into();
-    let made = until(tasks, |view| {
-        let Some(volume) = view.volumes.get(&id) else { return Some(Err(deleted())) };
+    let created = until(tasks, |view| {
+        let Some(volume) = view.volumes.get(&id) else { return Some(Err(deleted_error())) };
         match &volume.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating storage volume: {reason}")))),
-            Stage::Deleting => Some(Err(deleted())),
+            Stage::Deleting => Some(Err(deleted_error())),
             Stage::Pending => {
                 if let Some(handle) = handle {
                     let owner = view.members.get(&volume.owner).map(|member| member.name.to_string());
                     let owner = owner.unwrap_or_default();
-                    handle.progress(PROGRESS, format!("Creating the storage volume on {owner}"));
+                    handle.set_progress(PROGRESS_KEY, format!("Creating the storage volume on {owner}"));
                 }
-                lost_owner(view, volume.id).map(Err)
+                owner_offline_error(view, volume.id).map(Err)
             }
         }
     });
     let outcome = match handle {
-        Some(handle) => following(tasks, handle, PROGRESS, id, made).await,
-        None => made.await,
+        Some(handle) => with_transfer_progress(tasks, handle, PROGRESS_KEY, id, created).await,
+        None => created.await,
     };
     if let Err(error) = &outcome
         && !abandon(tasks, id).await
@@ -58,18 +62,18 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
 ///
 /// # Errors
 /// The content could not be delivered, or the volume could not be made of it.
-pub async fn filled(
+pub async fn delivered_or_abandon(
     tasks: &TaskContext,
     id: VolumeId,
     delivery: impl Future<Output = Result<(), PortError>>,
-    handle: &Handle,
+    handle: &OperationHandle,
 ) -> Result<(), Error> {
     if let Err(error) = delivery.await
         && abandon(tasks, id).await
     {
         return Err(error.into());
     }
-    made(tasks, id, handle).await
+    created_or_abandon(tasks, id, handle).await
 }
 
 /// Abandons a volume that is not ready yet and deletes its remains, which frees its name at once. A volume that has
@@ -102,7 +106,7 @@ async fn propose_cleanup(tasks: &TaskContext, id: VolumeId, command: VolumeComma
 pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     until(tasks, |view| match view.volumes.get(&id) {
         None => Some(Ok(())),
-        Some(volume) => deferred_error(view, volume.id).map(Err),
+        Some(volume) => deferred_request_error(view, volume.id).map(Err),
     })
     .await
 }

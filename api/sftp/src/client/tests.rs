@@ -131,7 +131,7 @@ impl FileServers for ListingServer {
                 server.read_exact(&mut packet).await.unwrap();
                 let kind = packet[0];
                 let id = packet.get(1..5).map_or(0, |id| u32::from_be_bytes(id.try_into().unwrap()));
-                let mut out = Packets::default();
+                let mut out = PacketWriter::default();
                 match kind {
                     1 => out.version(),
                     ask::OPENDIR => out.handle(id, 1),
@@ -179,17 +179,17 @@ async fn names_of_a_guest_are_names_or_end_the_listing() {
 #[test]
 fn answers_are_decoded_or_refused() {
     // A status, an incomplete list of names, and packets that end too soon.
-    assert!(matches!(answer(&[101, 0, 0, 0, 9, 0, 0, 0, 1]), Ok((9, Ok(Answer::End)))));
-    assert!(answer(&[104, 0, 0, 0, 9, 255, 255, 255, 255, 0, 0, 0, 1]).is_err());
+    assert!(matches!(parse_response(&[101, 0, 0, 0, 9, 0, 0, 0, 1]), Ok((9, Ok(Response::EndOfFile)))));
+    assert!(parse_response(&[104, 0, 0, 0, 9, 255, 255, 255, 255, 0, 0, 0, 1]).is_err());
     for length in 0..5 {
-        assert!(answer(&[103, 0, 0, 0, 9][..length]).is_err());
+        assert!(parse_response(&[103, 0, 0, 0, 9][..length]).is_err());
     }
 }
 
 #[test]
 fn reasons_are_found_in_the_text() {
-    assert!(matches!(refusal(4, "mkdir /x: file exists"), FileError::Exists));
-    assert!(matches!(refusal(4, "write /x: no space left on device"), FileError::NoSpace(None)));
-    assert!(matches!(refusal(3, ""), FileError::Permission));
-    assert!(matches!(refusal(4, "odd"), FileError::Other(text) if text == "odd"));
+    assert!(matches!(status_error(4, "mkdir /x: file exists"), FileError::Exists));
+    assert!(matches!(status_error(4, "write /x: no space left on device"), FileError::NoSpace(None)));
+    assert!(matches!(status_error(3, ""), FileError::Permission));
+    assert!(matches!(status_error(4, "odd"), FileError::Other(text) if text == "odd"));
 }

@@ -17,8 +17,8 @@ fn vms_have_the_metrics_of_incus() {
         ..seen.clone()
     };
     let page = |live| {
-        let sample = Sample { name: "v1".into(), project: "default".into(), kind: "virtual-machine", live };
-        page(Names::Incus, &[sample], None, None)
+        let sample = InstanceSample { name: "v1".into(), project: "default".into(), kind: "virtual-machine", live };
+        render_page(NamingScheme::Incus, &[sample], None, None)
     };
     let own = "name=\"v1\",project=\"default\",type=\"virtual-machine\"}";
     let seen = page(seen);
@@ -43,9 +43,9 @@ fn labels_are_sorted_and_the_page_ends() {
     let used = LiveDisk { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 };
     let disks = [("vda".to_owned(), used)].into();
     let live = LiveState { cpu_user_ns: 1_500_000_000, disks, ..known };
-    let sample = Sample { name: "c1".into(), project: "default".into(), kind: "container", live };
+    let sample = InstanceSample { name: "c1".into(), project: "default".into(), kind: "container", live };
     let all = [sample];
-    let page = page(Names::Lxd, &all, Some(Daemon::default()), None);
+    let page = render_page(NamingScheme::Lxd, &all, Some(DaemonSample::default()), None);
     assert!(
         page.contains(
             "lxd_cpu_seconds_total{cpu=\"0\",mode=\"user\",name=\"c1\",project=\"default\",type=\"container\"} 1.5\n"
@@ -62,10 +62,11 @@ fn labels_are_sorted_and_the_page_ends() {
     }
     // Unknown values are left out.
     assert!(!page.contains("lxd_memory_Cached_bytes"), "{page}");
-    let uncounted = Sample { live: LiveState { disks: BTreeMap::new(), ..all[0].live.clone() }, ..all[0].clone() };
-    assert!(!super::page(Names::Incus, &[uncounted], None, None).contains("incus_disk_"));
+    let uncounted =
+        InstanceSample { live: LiveState { disks: BTreeMap::new(), ..all[0].live.clone() }, ..all[0].clone() };
+    assert!(!render_page(NamingScheme::Incus, &[uncounted], None, None).contains("incus_disk_"));
     assert!(page.ends_with("# EOF\n"));
-    let ours = super::page(Names::Basalt, &all, Some(Daemon::default()), None);
+    let ours = render_page(NamingScheme::Basalt, &all, Some(DaemonSample::default()), None);
     for name in ["instance_cpu_seconds_total", "instance_memory_limit_bytes", "instance_processes", "operations"] {
         assert!(ours.contains(&format!("# TYPE basalt_{name} ")), "{name}: {ours}");
     }

@@ -33,7 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/auth/identities/bearer", any, nothing, token::create, "Creates an API token.")
             .takes::<wire::ApiTokenPost>()
             .returns::<wire::ApiToken>(),
-        Route::get("/1.0/auth/account", any, nothing, show, "The credentials of the caller.")
+        Route::get("/1.0/auth/account", any, nothing, get_account, "The credentials of the caller.")
             .returns::<wire::Account>(),
         Route::put("/1.0/auth/account/password", any, nothing, set_password, "Changes the caller's password.")
             .takes::<wire::PasswordPut>()
@@ -53,20 +53,20 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn show(call: HttpCall) -> Reply {
-    reply::sync(account::show(&call))
+async fn get_account(call: HttpCall) -> Reply {
+    reply::sync(account::describe_account(&call))
 }
 
 async fn set_password(call: HttpCall) -> Reply {
-    account::set_password(&call, &call.api.authenticator, &call.json().await?).await?;
+    account::set_password(&call, &call.api.authenticator, &call.read_json_body().await?).await?;
     reply::empty()
 }
 
 async fn enable_totp(call: HttpCall) -> Reply {
-    reply::sync(account::enable_totp(&call, &call.api.authenticator, &call.json().await?).await?)
+    reply::sync(account::enable_totp(&call, &call.api.authenticator, &call.read_json_body().await?).await?)
 }
 
 async fn disable_totp(call: HttpCall) -> Reply {
-    account::disable_totp(&call, &call.api.authenticator, &call.json().await?).await?;
+    account::disable_totp(&call, &call.api.authenticator, &call.read_json_body().await?).await?;
     reply::empty()
 }

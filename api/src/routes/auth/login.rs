@@ -1,10 +1,10 @@
 //! Logins, links and download tickets.
 
 use basalt_auth::link;
-use basalt_auth::login::start::{self, Attempt, Cookie};
+use basalt_auth::login::start::{self, AttemptDetails, Cookie};
 use basalt_auth::login::{self, ticket};
 use basalt_model::access::login::LoginId;
-use basalt_service::outcome::Listed;
+use basalt_service::outcome::ListResult;
 use basalt_types::login as wire;
 
 use crate::audit;
@@ -23,19 +23,21 @@ pub(crate) fn routes() -> Vec<Route> {
     let nothing = Need::Nothing;
     vec![
         Route::post(LOGINS, Access::Public, nothing, create, "Logs in with a link or a password, and sets a cookie.")
-            .local()
+            .without_quorum()
             .takes::<wire::LoginPost>()
             .returns::<wire::LoginResult>(),
-        Route::get(LOGINS, any, nothing, list, "The caller's logins.").with(&[Parameter::All]).lists::<wire::Login>(),
+        Route::get(LOGINS, any, nothing, list, "The caller's logins.")
+            .with_parameters(&[Parameter::All])
+            .lists::<wire::Login>(),
         Route::get(ONE, any, nothing, get, "A login; `current` is that of the request.").returns::<wire::Login>(),
         Route::delete(ONE, any, nothing, delete, "Ends a login; `current` is that of the request.")
-            .local()
+            .without_quorum()
             .returns_nothing(),
         Route::post("/1.0/auth/links", any, nothing, create_link, "Creates a link that logs in as the caller, once.")
-            .local()
+            .without_quorum()
             .returns::<wire::Link>(),
-        Route::post("/1.0/auth/links/inspect", Access::Public, nothing, inspect, "Says whom a link logs in.")
-            .local()
+        Route::post("/1.0/auth/links/inspect", Access::Public, nothing, inspect_link, "Says whom a link logs in.")
+            .without_quorum()
             .takes::<wire::LinkInspect>()
             .returns::<wire::LinkInfo>(),
         Route::post(
@@ -45,20 +47,20 @@ pub(crate) fn routes() -> Vec<Route> {
             create_ticket,
             "Lets a browser download one URL without the proof.",
         )
-        .local()
+        .without_quorum()
         .takes::<wire::Ticket>()
         .returns::<wire::Ticket>(),
     ]
 }
 
 async fn create(call: HttpCall) -> Reply {
-    let body = call.json().await?;
-    if browser::is_foreign(&call.headers, &call.view) {
+    let body = call.read_json_body().await?;
+    if browser::is_cross_origin(&call.headers, &call.view) {
         return Err(Error::Forbidden(
             "a page of another origin cannot log in: behind a proxy, set core.web_url".into(),
         ));
     }
-    let mut attempt = Attempt::default();
+    let mut attempt = AttemptDetails::default();
     let reply = match Box::pin(start::start(&call, &call.api.authenticator, &body, &mut attempt)).await {
         Ok((result, Some(cookie))) => browser::with_cookie(reply::sync(result), &cookie),
         // The login needs another step, so there is no result to record yet.
@@ -66,27 +68,28 @@ async fn create(call: HttpCall) -> Reply {
         Err(error) => Err(error),
     };
     let identity = attempt.identity.map(|id| id.to_string()).unwrap_or_default();
-    audit::login(reply, audit::Login { identity, method: attempt.method, failure: None })
+    audit::mark_as_login(reply, audit::LoginOutcome { identity, method: attempt.method, failure: None })
 }
 
-async fn list(call: HttpCall) -> Listed<wire::Login> {
-    Ok(login::list(&call, &call.api.authenticator, call.flag("all"), browser::named_login(&call.headers)))
+async fn list(call: HttpCall) -> ListResult<wire::Login> {
+    Ok(login::list(&call, &call.api.authenticator, call.flag("all"), browser::unverified_login_id(&call.headers)))
 }
 
-fn id(call: &HttpCall, text: &str) -> Result<LoginId, Error> {
-    let id = if text == "current" { browser::named_login(&call.headers) } else { text.parse().ok().map(LoginId) };
+fn parse_login_id(call: &HttpCall, text: &str) -> Result<LoginId, Error> {
+    let id =
+        if text == "current" { browser::unverified_login_id(&call.headers) } else { text.parse().ok().map(LoginId) };
     id.ok_or_else(|| Error::NotFound("Login".into()))
 }
 
-async fn get(call: HttpCall, text: String) -> Reply {
-    let id = id(&call, &text)?.0.to_string();
-    let all = login::list(&call, &call.api.authenticator, true, browser::named_login(&call.headers));
+async fn get(call: HttpCall, id_text: String) -> Reply {
+    let id = parse_login_id(&call, &id_text)?.0.to_string();
+    let all = login::list(&call, &call.api.authenticator, true, browser::unverified_login_id(&call.headers));
     let found = all.into_iter().find(|(_, login)| login.id == id);
     reply::sync(found.ok_or_else(|| Error::NotFound("Login".into()))?.1)
 }
 
-async fn delete(mut call: HttpCall, text: String) -> Reply {
-    let login = id(&call, &text)?;
+async fn delete(mut call: HttpCall, id_text: String) -> Reply {
+    let login = parse_login_id(&call, &id_text)?;
     let api = call.api.clone();
     login::end(&mut call, &api.authenticator, login).await?;
     browser::with_cookie(reply::empty(), &Cookie { login, secret: String::new(), max_age: 0 })
@@ -96,12 +99,12 @@ async fn create_link(call: HttpCall) -> Reply {
     reply::sync(link::create(&call, &call.api.authenticator).await?)
 }
 
-async fn inspect(call: HttpCall) -> Reply {
-    let body: wire::LinkInspect = call.json().await?;
+async fn inspect_link(call: HttpCall) -> Reply {
+    let body: wire::LinkInspect = call.read_json_body().await?;
     reply::sync(link::inspect(&call, &call.api.authenticator, &body.link).await?)
 }
 
 async fn create_ticket(call: HttpCall) -> Reply {
-    let body: wire::Ticket = call.json().await?;
-    reply::sync(ticket::create(&call, &call.api.authenticator, browser::named_login(&call.headers), &body.url)?)
+    let body: wire::Ticket = call.read_json_body().await?;
+    reply::sync(ticket::create(&call, &call.api.authenticator, browser::unverified_login_id(&call.headers), &body.url)?)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::body::BodyDataStream;
 use basalt_port::backups::BackupFile;
-use basalt_service::backup::progress::Arrived;
+use basalt_service::backup::progress::ReceivedBytes;
 use basalt_service::outcome::Outcome;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -28,50 +28,50 @@ const QUEUED_CHUNKS: usize = 8;
 /// Time limit for receiving the index, which is at the beginning of the file.
 pub(super) const INDEX_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Reads the index of the backup in the body, and calls `work` with the file. Streams the body until `work` returns.
-pub(crate) async fn receive<F, Fut>(call: &HttpCall, work: F) -> Outcome
+/// Reads the index of the backup in the body, and calls `restore` with the file. Streams the body until `restore` returns.
+pub(crate) async fn receive<F, Fut>(call: &HttpCall, restore: F) -> Outcome
 where
-    F: FnOnce(Box<dyn BackupFile>, Arrived) -> Fut,
+    F: FnOnce(Box<dyn BackupFile>, ReceivedBytes) -> Fut,
     Fut: Future<Output = Outcome>,
 {
     let mut body = call.request.take()?.into_body().into_data_stream();
-    let (pieces, file) = mpsc::channel(QUEUED_CHUNKS);
-    let arrived = Arrived::default();
-    let used = async {
+    let (chunk_sender, file) = mpsc::channel(QUEUED_CHUNKS);
+    let received_bytes = ReceivedBytes::default();
+    let restoring = async {
         let file = StreamReader::new(chunk_stream(file));
         let opened = tokio::time::timeout(INDEX_DEADLINE, call.ports.backups.open(Box::new(file))).await;
-        work(opened.map_err(|_| Error::Timeout)??, arrived.clone()).await
+        restore(opened.map_err(|_| Error::Timeout)??, received_bytes.clone()).await
     };
-    let (answer, ()) = tokio::join!(used, forward_body(&mut body, pieces, &arrived));
+    let (outcome, ()) = tokio::join!(restoring, forward_body(&mut body, chunk_sender, &received_bytes));
     // There may be more after the end of the archive.
     discard(&mut body).await;
-    answer
+    outcome
 }
 
 /// Sends the chunks of the body to the reader, until the reader is dropped. An empty chunk marks the end.
-async fn forward_body(body: &mut BodyDataStream, pieces: mpsc::Sender<Bytes>, arrived: &Arrived) {
-    while let Some(piece) = body.next().await {
+async fn forward_body(body: &mut BodyDataStream, chunk_sender: mpsc::Sender<Bytes>, received_bytes: &ReceivedBytes) {
+    while let Some(chunk) = body.next().await {
         // The reader detects the error by the missing end marker.
-        let Ok(piece) = piece else { return };
-        arrived.0.fetch_add(piece.len() as u64, Ordering::Relaxed);
-        if !piece.is_empty() && pieces.send(piece).await.is_err() {
+        let Ok(chunk) = chunk else { return };
+        received_bytes.0.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        if !chunk.is_empty() && chunk_sender.send(chunk).await.is_err() {
             return;
         }
     }
-    let _ = pieces.send(Bytes::new()).await;
+    let _ = chunk_sender.send(Bytes::new()).await;
 }
 
 /// Returns the chunks as a stream, which fails if the client disconnects: a truncated archive may look complete.
-pub(super) fn chunk_stream(pieces: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
-    let next = |pieces: Option<mpsc::Receiver<Bytes>>| async move {
-        let mut pieces = pieces?;
-        match pieces.recv().await {
-            Some(piece) if piece.is_empty() => None,
-            Some(piece) => Some((Ok(piece), Some(pieces))),
+pub(super) fn chunk_stream(chunks: mpsc::Receiver<Bytes>) -> Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>> {
+    let next = |chunks: Option<mpsc::Receiver<Bytes>>| async move {
+        let mut chunks = chunks?;
+        match chunks.recv().await {
+            Some(chunk) if chunk.is_empty() => None,
+            Some(chunk) => Some((Ok(chunk), Some(chunks))),
             None => Some((Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the upload was aborted")), None)),
         }
     };
-    Box::pin(stream::unfold(Some(pieces), next))
+    Box::pin(stream::unfold(Some(chunks), next))
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
             let mut body = Body::from_stream(stream::iter(all)).into_data_stream();
             let (pieces, file) = mpsc::channel(1);
             let mut text = String::new();
-            let arrived = Arrived::default();
+            let arrived = ReceivedBytes::default();
             let mut file = StreamReader::new(chunk_stream(file));
             let (read, ()) = tokio::join!(file.read_to_string(&mut text), forward_body(&mut body, pieces, &arrived));
             assert_eq!((read.is_ok(), arrived.0.load(Ordering::Relaxed)), (is_whole, 3));

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
-use basalt_port::backups::{BackupFile, Backups, Growth};
+use basalt_port::backups::{BackupFile, Backups, GrowthAllowance};
 use basalt_port::volumes::IncomingVolume;
 use basalt_service::outcome::Outcome;
 use basalt_types::backup_file::Index;
@@ -31,54 +31,59 @@ use crate::error::Error;
 
 /// Limits on the number of files and the total size of their heads, which are kept in memory.
 const MAX_FILES: usize = 64;
-const MAX_HEADS: u64 = 128 << 20;
+const MAX_TOTAL_HEAD_BYTES: u64 = 128 << 20;
 /// Total size of the unpacked indexes, as JSON.
-const MAX_INDEXES: usize = 32 << 20;
+const MAX_TOTAL_INDEX_BYTES: usize = 32 << 20;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The file of the instance, and those of its volumes.
-type Files = (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>);
+type BackupFiles = (Box<dyn BackupFile>, Vec<Box<dyn BackupFile>>);
 
 /// The length of the rest of a file, and the channel to its reader.
-type Rest = (u64, mpsc::Sender<Bytes>);
+type PendingRest = (u64, mpsc::Sender<Bytes>);
 
 /// Parses the parameter `files` into the lengths of the head and the rest of each file.
-pub(crate) fn lengths(text: &str) -> Result<Vec<(u64, u64)>, Error> {
+pub(crate) fn parse_lengths(text: &str) -> Result<Vec<(u64, u64)>, Error> {
     let pair = |text: &str| {
         let (head, rest) = text.split_once(':')?;
         Some((head.parse::<u64>().ok()?, rest.parse().ok()?))
     };
     let all: Option<Vec<_>> = text.split(',').map(pair).collect();
     let all = all.ok_or_else(|| Error::invalid("files", "must be a list of HEAD:REST, in bytes"))?;
-    if all.len() > MAX_FILES || all.iter().fold(0, |sum, (head, _)| head.saturating_add(sum)) > MAX_HEADS {
-        return Err(too_large());
+    if all.len() > MAX_FILES || all.iter().fold(0, |sum, (head, _)| head.saturating_add(sum)) > MAX_TOTAL_HEAD_BYTES {
+        return Err(too_large_error());
     }
     Ok(all)
 }
 
-fn too_large() -> Error {
+fn too_large_error() -> Error {
     let why = format!("are more than {MAX_FILES}, or their indexes are too large: import each file separately");
     Error::invalid("files", why)
 }
 
-/// Reads the index of each file, and calls `work` with the files. Streams the body until `work` returns.
-pub(crate) async fn receive<Fut>(call: &HttpCall, lengths: &[(u64, u64)], work: impl FnOnce(Files) -> Fut) -> Outcome
+/// Reads the index of each file, and calls `restore` with the files. Streams the body until `restore` returns.
+pub(crate) async fn receive<Fut>(
+    call: &HttpCall,
+    lengths: &[(u64, u64)],
+    restore: impl FnOnce(BackupFiles) -> Fut,
+) -> Outcome
 where
     Fut: Future<Output = Outcome>,
 {
     let mut body = call.request.take()?.into_body().into_data_stream();
-    let answer = async {
+    let outcome = async {
         let mut body = StreamReader::new((&mut body).map_err(io::Error::other));
         let mut files = Vec::new();
         let mut rests = Vec::new();
-        let mut indexes = 0;
+        let mut index_bytes = 0;
         for &(head_length, rest_length) in lengths {
-            let opened = tokio::time::timeout(INDEX_DEADLINE, open(call, &mut body, head_length, rest_length)).await;
+            let opened =
+                tokio::time::timeout(INDEX_DEADLINE, read_head(call, &mut body, head_length, rest_length)).await;
             let (file, rest) = opened.map_err(|_| Error::Timeout)??;
-            indexes += serde_json::to_vec(file.index()).map_or(0, |text| text.len());
-            if indexes > MAX_INDEXES {
-                return Err(too_large());
+            index_bytes += serde_json::to_vec(file.index()).map_or(0, |text| text.len());
+            if index_bytes > MAX_TOTAL_INDEX_BYTES {
+                return Err(too_large_error());
             }
             files.push(file);
             rests.push(rest);
@@ -86,24 +91,24 @@ where
         let mut files = files.into_iter();
         let instance = files.next().ok_or_else(|| Error::invalid("files", "is empty"))?;
         rests.rotate_left(1);
-        let mut work = Box::pin(work((instance, files.collect())));
+        let mut restore = Box::pin(restore((instance, files.collect())));
         tokio::select! {
-            answer = &mut work => answer,
-            () = forward_body(&mut body, rests) => work.await,
+            outcome = &mut restore => outcome,
+            () = forward_body(&mut body, rests) => restore.await,
         }
     };
-    let answer = answer.await;
+    let outcome = outcome.await;
     discard(&mut body).await;
-    answer
+    outcome
 }
 
 /// Reads the `head` bytes of a file and its index. Returns the file, and the channel for its `rest` bytes.
-async fn open(
+async fn read_head(
     call: &HttpCall,
     body: impl AsyncRead + Unpin,
     head: u64,
     rest: u64,
-) -> Result<(Box<dyn BackupFile>, Rest), Error> {
+) -> Result<(Box<dyn BackupFile>, PendingRest), Error> {
     let mut bytes = Vec::new();
     if !body.take(head).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == head) {
         return Err(Error::invalid("body", "ended early"));
@@ -111,9 +116,9 @@ async fn open(
     let head = Bytes::from(bytes);
     let backups = call.ports.backups.clone();
     let index = backups.open(Box::new(Cursor::new(head.clone()))).await?.index().clone();
-    let (pieces, arriving) = mpsc::channel(1);
-    let input = Box::new(Cursor::new(head).chain(StreamReader::new(chunk_stream(arriving)).take(rest)));
-    Ok((Box::new(ClosedFile { index, backups, input }), (rest, pieces)))
+    let (chunk_sender, chunk_receiver) = mpsc::channel(1);
+    let input = Box::new(Cursor::new(head).chain(StreamReader::new(chunk_stream(chunk_receiver)).take(rest)));
+    Ok((Box::new(ClosedFile { index, backups, input }), (rest, chunk_sender)))
 }
 
 /// A backup file whose index has been read. It holds no decoder until it is restored.
@@ -128,35 +133,40 @@ impl BackupFile for ClosedFile {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        Box::new(Content { file: *self, id, snapshots, growth })
+    fn restore(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        growth: GrowthAllowance,
+    ) -> Box<dyn IncomingVolume> {
+        Box::new(DeferredVolume { file: *self, id, snapshots, growth })
     }
 }
 
-/// The volume in a [`ClosedFile`] file. The file is reopened when the volume is delivered.
-struct Content {
+/// The volume in a [`ClosedFile`]. The file is reopened when the volume is delivered.
+struct DeferredVolume {
     file: ClosedFile,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
-    growth: Growth,
+    growth: GrowthAllowance,
 }
 
 #[async_trait]
-impl IncomingVolume for Content {
+impl IncomingVolume for DeferredVolume {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Content { file, id, snapshots, growth } = *self;
+        let DeferredVolume { file, id, snapshots, growth } = *self;
         file.backups.open(file.input).await?.restore(id, snapshots, growth).deliver().await
     }
 }
 
 /// Sends the rest of each file to its reader. If the body ends early, the readers find their channels closed.
-async fn forward_body(mut body: impl AsyncRead + Unpin, rests: Vec<Rest>) {
-    for (length, pieces) in rests {
+async fn forward_body(mut body: impl AsyncRead + Unpin, rests: Vec<PendingRest>) {
+    for (length, chunk_sender) in rests {
         let mut rest = ReaderStream::with_capacity((&mut body).take(length), CHUNK_BYTES);
-        while let Some(piece) = rest.next().await {
-            let Ok(piece) = piece else { return };
+        while let Some(chunk) = rest.next().await {
+            let Ok(chunk) = chunk else { return };
             // A reader may be done before the end of its file.
-            let _ = pieces.send(piece).await;
+            let _ = chunk_sender.send(chunk).await;
         }
     }
 }
@@ -167,9 +177,9 @@ mod tests {
 
     #[test]
     fn lengths_are_bounded() {
-        assert_eq!(lengths("1:2,3:0").unwrap(), [(1, 2), (3, 0)]);
+        assert_eq!(parse_lengths("1:2,3:0").unwrap(), [(1, 2), (3, 0)]);
         for wrong in ["1", "1:2,", "-1:2", &format!("1:0,{}:0", u64::MAX), &["1:1"; MAX_FILES + 1].join(",")] {
-            assert!(lengths(wrong).is_err(), "{wrong}");
+            assert!(parse_lengths(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -16,11 +16,11 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/cluster/groups/{name}", Access::Admin, Need::Inspect, get, "A group.")
             .returns_editable::<wire::Group>(),
         Route::put("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, put, "Replaces a group.")
-            .serialized("groups")
+            .serialized_on_leader("groups")
             .takes::<wire::GroupPut>()
             .edits(),
         Route::patch("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, patch, "Changes a group.")
-            .serialized("groups")
+            .serialized_on_leader("groups")
             .takes::<wire::GroupPut>()
             .edits(),
         Route::post("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, rename, "Renames a group.")

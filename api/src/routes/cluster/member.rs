@@ -1,40 +1,48 @@
 //! Members of the cluster.
 
-use basalt_service::cluster::member::{delete, get, invite, list, patch, plan, put, rename, set_state, state};
+use basalt_service::cluster::member::{
+    create_join_token, delete, get, get_state, list, patch, plan_state_change, put, rename, set_state,
+};
 use basalt_types::cluster as wire;
 
-use crate::merge::MEMBERS;
+use crate::merge::MEMBERS_LOCK;
 use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     const ONE: &str = "/1.0/cluster/members/{name}";
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Member>(),
-        Route::post("/1.0/cluster/members", Access::Admin, Need::Cluster, invite, "Creates a join token for a host.")
-            .takes::<wire::MemberName>()
-            .starts_operation(),
+        Route::post(
+            "/1.0/cluster/members",
+            Access::Admin,
+            Need::Cluster,
+            create_join_token,
+            "Creates a join token for a host.",
+        )
+        .takes::<wire::MemberName>()
+        .starts_operation(),
         Route::get(ONE, Access::Admin, Need::Inspect, get, "A member.").returns_editable::<wire::Member>(),
         Route::put(ONE, Access::Admin, Need::Cluster, put, "Replaces the editable fields of a member.")
-            .serialized(MEMBERS)
+            .serialized_on_leader(MEMBERS_LOCK)
             .takes::<wire::MemberPut>()
             .edits(),
         Route::patch(ONE, Access::Admin, Need::Cluster, patch, "Changes a member.")
-            .serialized(MEMBERS)
+            .serialized_on_leader(MEMBERS_LOCK)
             .takes::<wire::MemberPut>()
             .edits(),
         Route::post(ONE, Access::Admin, Need::Cluster, rename, "Renames a member.")
             .takes::<wire::MemberName>()
             .creates(),
         Route::delete(ONE, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
-            .with(&[Parameter::Force])
+            .with_parameters(&[Parameter::Force])
             .returns_nothing(),
         Route::get(
             "/1.0/cluster/members/{name}/state",
             Access::Admin,
             Need::Inspect,
-            state,
+            get_state,
             "Load and free space of a member.",
         )
         .returns::<wire::MemberState>(),
@@ -51,10 +59,10 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/cluster/members/{name}/plan",
             Access::Admin,
             Need::Inspect,
-            plan,
+            plan_state_change,
             "Previews evacuating, restoring or fencing a member.",
         )
-        .local()
+        .without_quorum()
         .takes::<wire::MemberStatePost>()
         .returns::<Vec<basalt_types::migration::Plan>>(),
     ]

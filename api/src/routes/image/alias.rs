@@ -4,35 +4,47 @@ use basalt_service::image::alias::{create, delete, get, list, patch, put, rename
 use basalt_types::image as wire;
 use basalt_types::network::Rename;
 
-use crate::route::{Access, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/images/aliases", Access::Public, Need::Nothing, list, "Aliases of images.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Alias>(),
-        Route::post("/1.0/images/aliases", Access::Owner(Feature::Images), Need::Edit, create, "Creates an alias.")
-            .takes::<wire::Alias>()
-            .creates(),
+        Route::post(
+            "/1.0/images/aliases",
+            Access::Owner(ProjectFeature::Images),
+            Need::Edit,
+            create,
+            "Creates an alias.",
+        )
+        .takes::<wire::Alias>()
+        .creates(),
         Route::get("/1.0/images/aliases/{name}", Access::Public, Need::Nothing, get, "An alias.")
             .returns_editable::<wire::Alias>(),
-        Route::put("/1.0/images/aliases/{name}", Access::Owner(Feature::Images), Need::Edit, put, "Replaces an alias.")
-            .serialized("aliases")
-            .takes::<wire::AliasPut>()
-            .edits(),
+        Route::put(
+            "/1.0/images/aliases/{name}",
+            Access::Owner(ProjectFeature::Images),
+            Need::Edit,
+            put,
+            "Replaces an alias.",
+        )
+        .serialized_on_leader("aliases")
+        .takes::<wire::AliasPut>()
+        .edits(),
         Route::patch(
             "/1.0/images/aliases/{name}",
-            Access::Owner(Feature::Images),
+            Access::Owner(ProjectFeature::Images),
             Need::Edit,
             patch,
             "Changes an alias.",
         )
-        .serialized("aliases")
+        .serialized_on_leader("aliases")
         .takes::<wire::AliasPut>()
         .edits(),
         Route::post(
             "/1.0/images/aliases/{name}",
-            Access::Owner(Feature::Images),
+            Access::Owner(ProjectFeature::Images),
             Need::Edit,
             rename,
             "Renames an alias.",
@@ -41,7 +53,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates(),
         Route::delete(
             "/1.0/images/aliases/{name}",
-            Access::Owner(Feature::Images),
+            Access::Owner(ProjectFeature::Images),
             Need::Edit,
             delete,
             "Removes an alias.",

@@ -21,43 +21,43 @@ use crate::api::Api;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::Reply;
-use crate::route::{Access, BYTES, Need, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/images/{fingerprint}/export", Access::Public, Need::Guest, get, "The files of an image.")
-            .returns_raw(BYTES)
+            .returns_raw(OCTET_STREAM)
             .returns_raw("multipart/form-data"),
     ]
 }
 
 /// Size of one read from a file, in bytes.
-const CHUNK: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
-async fn get(call: HttpCall, text: String) -> Reply {
-    let image = call.readable(&text)?;
+async fn get(call: HttpCall, fingerprint: String) -> Reply {
+    let image = call.find_readable_image(&fingerprint)?;
     call.check_download(&image)?;
-    let answer = download(&call.api, &image).await?;
-    if !image.public && !call.who.trusted() {
+    let response = download(&call.api, &image).await?;
+    if !image.public && !call.caller.is_trusted() {
         // The secret is valid for one download; if two race, only one gets the image.
         let secret = call.query("secret").unwrap_or_default();
-        call.secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
+        call.image_secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
     }
     call.publish_project_event("image-retrieved", pull::url(&image.fingerprint), &image.project);
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the files of an image.
 pub(crate) async fn download(api: &Api, image: &Image) -> Reply {
     let files = api.tasks.images.files(image).await?;
     match &files.rootfs {
-        None => unified(&image.fingerprint, &files).await,
-        Some(rootfs) => split(image, &files.metadata, rootfs).await,
+        None => unified_image_response(&image.fingerprint, &files).await,
+        Some(rootfs) => split_image_response(image, &files.metadata, rootfs).await,
     }
 }
 
 /// Returns the usual file name extension for this content.
-fn extension(head: &[u8]) -> &'static str {
+fn detect_extension(head: &[u8]) -> &'static str {
     match head {
         [0x1f, 0x8b, ..] => ".tar.gz",
         [b'B', b'Z', b'h', ..] => ".tar.bz2",
@@ -70,45 +70,45 @@ fn extension(head: &[u8]) -> &'static str {
     }
 }
 
-struct Opened {
+struct ImageFile {
     file: File,
     size: u64,
     extension: &'static str,
 }
 
-async fn open(path: &Path) -> Result<Opened, Error> {
-    let failed = |e: std::io::Error| Error::Internal(format!("image file: {e}"));
-    let mut file = File::open(path).await.map_err(failed)?;
-    let size = file.metadata().await.map_err(failed)?.len();
+async fn open(path: &Path) -> Result<ImageFile, Error> {
+    let file_error = |e: std::io::Error| Error::Internal(format!("image file: {e}"));
+    let mut file = File::open(path).await.map_err(file_error)?;
+    let size = file.metadata().await.map_err(file_error)?.len();
     let mut head = Vec::with_capacity(8);
-    (&mut file).take(8).read_to_end(&mut head).await.map_err(failed)?;
-    file.rewind().await.map_err(failed)?;
-    Ok(Opened { file, size, extension: extension(&head) })
+    (&mut file).take(8).read_to_end(&mut head).await.map_err(file_error)?;
+    file.rewind().await.map_err(file_error)?;
+    Ok(ImageFile { file, size, extension: detect_extension(&head) })
 }
 
-fn bytes_of(file: File) -> impl Stream<Item = std::io::Result<Bytes>> {
-    ReaderStream::with_capacity(file, CHUNK)
+fn file_stream(file: File) -> impl Stream<Item = std::io::Result<Bytes>> {
+    ReaderStream::with_capacity(file, CHUNK_BYTES)
 }
 
-fn set(response: &mut Response, name: HeaderName, value: &str) -> Result<(), Error> {
+fn set_header(response: &mut Response, name: HeaderName, value: &str) -> Result<(), Error> {
     let value = HeaderValue::from_str(value).map_err(|e| Error::Internal(e.to_string()))?;
     response.headers_mut().insert(name, value);
     Ok(())
 }
 
 /// The file of a unified image. It is named after the fingerprint, as scripts expect, not after the uploaded file.
-async fn unified(fingerprint: &Fingerprint, files: &ImageFiles) -> Reply {
-    let Opened { file, size, extension } = open(&files.metadata).await?;
-    let mut response = Response::new(Body::from_stream(bytes_of(file)));
-    set(&mut response, CONTENT_TYPE, "application/octet-stream")?;
-    set(&mut response, CONTENT_LENGTH, &size.to_string())?;
-    set(&mut response, CONTENT_DISPOSITION, &format!("attachment;filename={fingerprint}{extension}"))?;
+async fn unified_image_response(fingerprint: &Fingerprint, files: &ImageFiles) -> Reply {
+    let ImageFile { file, size, extension } = open(&files.metadata).await?;
+    let mut response = Response::new(Body::from_stream(file_stream(file)));
+    set_header(&mut response, CONTENT_TYPE, "application/octet-stream")?;
+    set_header(&mut response, CONTENT_LENGTH, &size.to_string())?;
+    set_header(&mut response, CONTENT_DISPOSITION, &format!("attachment;filename={fingerprint}{extension}"))?;
     Ok(response)
 }
 
-async fn split(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
+async fn split_image_response(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
     let boundary = random_secret();
-    let part = |name: &str, file: &str, first: bool| {
+    let part_header = |name: &str, file: &str, first: bool| {
         let line = if first { "" } else { "\r\n" };
         Bytes::from(format!(
             "{line}--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"{file}\"\r\n\
@@ -122,15 +122,19 @@ async fn split(image: &Image, metadata: &Path, rootfs: &Path) -> Reply {
     };
     let meta = open(metadata).await?;
     let root = open(rootfs).await?;
-    let first = part("metadata", &format!("meta-{fingerprint}{}", meta.extension), true);
-    let second = part(root_part, &format!("{fingerprint}{}", root.extension), false);
+    let first = part_header("metadata", &format!("meta-{fingerprint}{}", meta.extension), true);
+    let second = part_header(root_part, &format!("{fingerprint}{}", root.extension), false);
     let end = Bytes::from(format!("\r\n--{boundary}--\r\n"));
     let size = (first.len() + second.len() + end.len()) as u64 + meta.size + root.size;
-    let one = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
-    let body = one(first).chain(bytes_of(meta.file)).chain(one(second)).chain(bytes_of(root.file)).chain(one(end));
+    let single_chunk = |bytes: Bytes| stream::iter([std::io::Result::Ok(bytes)]);
+    let body = single_chunk(first)
+        .chain(file_stream(meta.file))
+        .chain(single_chunk(second))
+        .chain(file_stream(root.file))
+        .chain(single_chunk(end));
     let mut response = Response::new(Body::from_stream(body));
-    set(&mut response, CONTENT_TYPE, &format!("multipart/form-data; boundary={boundary}"))?;
-    set(&mut response, CONTENT_LENGTH, &size.to_string())?;
+    set_header(&mut response, CONTENT_TYPE, &format!("multipart/form-data; boundary={boundary}"))?;
+    set_header(&mut response, CONTENT_LENGTH, &size.to_string())?;
     Ok(response)
 }
 
@@ -145,7 +149,7 @@ mod tests {
         for (content, extension) in [(&b"\xfd7zXZ\0..."[..], "tar.xz"), (b"BZh9...", "tar.bz2"), (b"name", "tar")] {
             let files = ImageFiles { metadata: dir.path().join("uploaded.tgz"), rootfs: None };
             std::fs::write(&files.metadata, content).unwrap();
-            let answer = unified(&fingerprint, &files).await.unwrap();
+            let answer = unified_image_response(&fingerprint, &files).await.unwrap();
             assert_eq!(answer.headers()[CONTENT_DISPOSITION], format!("attachment;filename={fingerprint}.{extension}"));
         }
     }

@@ -7,8 +7,8 @@ use axum::extract::{Query, Request};
 use basalt_model::{AliasName, Fingerprint, NodeId, ProfileName, ProjectName};
 use basalt_port::image::ImageUpload;
 use basalt_port::secret::hex;
-use basalt_service::image::secret::{self, Bearer};
-use basalt_service::image::upload::keep;
+use basalt_service::image::secret::{self, UploadAuthorization};
+use basalt_service::image::upload::register_upload;
 use basalt_service::image::{self, source};
 use basalt_service::image_quota::ImageQuota;
 use basalt_service::pull::ImageOptions;
@@ -26,7 +26,7 @@ use crate::call::HttpCall;
 use crate::dialect;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Need, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -39,60 +39,60 @@ pub(crate) fn routes() -> Vec<Route> {
             "Adds an image from the files in the body, or from another server, a URL or an instance.",
         )
         .takes::<Post>()
-        .takes_raw(BYTES)
+        .takes_raw(OCTET_STREAM)
         .starts_operation(),
     ]
 }
 
 async fn post(call: HttpCall) -> Reply {
-    let header = |name| dialect::header(&call.headers, name);
-    let bearer = secret::bearer(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
+    let header = |name| dialect::prefixed_header(&call.headers, name);
+    let bearer = secret::authorize_upload(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
     let request = call.request.take()?;
-    let trusted = matches!(bearer, Bearer::Trusted);
-    let fingerprint = fingerprint(request.headers())?;
+    let is_trusted = matches!(bearer, UploadAuthorization::Trusted);
+    let fingerprint = stated_fingerprint(request.headers())?;
     let (project, options) = match &bearer {
         // The options come from the announcement of the image, except for the profiles, which the sending server names.
-        Bearer::Secret(_, announced) => {
+        UploadAuthorization::Secret(_, announced) => {
             let filename = filename(request.headers());
             let profiles = profiles_of_sender(&call, announced, request.headers())?;
             (announced.project.clone(), ImageOptions { filename, profiles, ..(**announced).clone() })
         }
-        Bearer::Trusted => (call.project()?, options(&call, request.headers())?),
+        UploadAuthorization::Trusted => (call.project()?, options_from_headers(&call, request.headers())?),
     };
     let content_type = content_type(request.headers());
-    if trusted && content_type.starts_with("application/json") {
-        return from_source(call, request.into_body()).await;
+    if is_trusted && content_type.starts_with("application/json") {
+        return add_from_source(call, request.into_body()).await;
     }
-    let mut upload = call.tasks.images.begin().await?;
-    let mut received = Received { hash: fingerprint.is_some().then(Sha256::new), quota: options.quota(&call.view) };
+    let mut upload = call.tasks.images.begin_upload().await?;
+    let mut tally = UploadTally { hash: fingerprint.is_some().then(Sha256::new), quota: options.quota(&call.view) };
     let (head, body) = request.into_parts();
     let mut body = body.into_data_stream();
     let stored = if content_type.starts_with("multipart/form-data") {
-        split(&head.headers, &mut body, upload.as_mut(), &mut received).await
+        receive_split(&head.headers, &mut body, upload.as_mut(), &mut tally).await
     } else {
         let first = body.next().await.transpose().map_err(|_| Error::invalid("body", "ended early"))?;
         let first = first.ok_or_else(|| Error::invalid("body", "is empty"))?;
         // Clients may send JSON without declaring it; no archive starts with a brace.
-        if trusted && first.trim_ascii_start().starts_with(b"{") {
-            return from_source(call, rest(first, body)).await;
+        if is_trusted && first.trim_ascii_start().starts_with(b"{") {
+            return add_from_source(call, prepend_chunk(first, body)).await;
         }
-        unified(first, &mut body, upload.as_mut(), &mut received).await
+        receive_unified(first, &mut body, upload.as_mut(), &mut tally).await
     };
     if let Err(error) = stored {
         drop(upload);
         // A client that is still sending would see a broken connection instead of the reason.
-        if matches!(error, Error::NoSpace(_)) || received.quota.take(0).is_err() {
+        if matches!(error, Error::NoSpace(_)) || tally.quota.count_bytes(0).is_err() {
             discard(&mut body).await;
         }
         return Err(error);
     }
-    if let (Some(wanted), Some(hash)) = (&fingerprint, received.hash) {
-        let found = hex(&hash.finalize());
-        if found != wanted.as_str() {
-            return Err(Error::invalid("fingerprint", format!("does not match the image, which has {found}")));
+    if let (Some(expected), Some(hash)) = (&fingerprint, tally.hash) {
+        let actual = hex(&hash.finalize());
+        if actual != expected.as_str() {
+            return Err(Error::invalid("fingerprint", format!("does not match the image, which has {actual}")));
         }
     }
-    reply::done(keep(&call, upload, options, project, bearer)?)
+    reply::from_done(register_upload(&call, upload, options, project, bearer)?)
 }
 
 fn content_type(headers: &HeaderMap) -> String {
@@ -101,41 +101,41 @@ fn content_type(headers: &HeaderMap) -> String {
 }
 
 /// Returns the body with its first chunk put back in front.
-fn rest(first: Bytes, body: BodyDataStream) -> Body {
+fn prepend_chunk(first: Bytes, body: BodyDataStream) -> Body {
     Body::from_stream(futures_util::stream::iter([Ok(first)]).chain(body))
 }
 
 /// Adds an image from a source other than the body.
-async fn from_source(call: HttpCall, body: Body) -> Reply {
-    let (request, _reservation) = call.api.bodies.read(&call.who, Request::new(body)).await?;
+async fn add_from_source(call: HttpCall, body: Body) -> Reply {
+    let (request, _reservation) = call.api.body_buffers.read(&call.caller, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
         Err(Error::Elsewhere(node)) => forward_to_owner(&call, node, &post).await,
-        outcome => reply::done(outcome?),
+        outcome => reply::from_done(outcome?),
     }
 }
 
 /// Returns the fingerprint that the client states for the image.
-fn fingerprint(headers: &HeaderMap) -> Result<Option<Fingerprint>, Error> {
-    let said = dialect::header(headers, "fingerprint").filter(|f| !f.is_empty());
-    said.map(Fingerprint::new).transpose().map_err(|e| Error::invalid("fingerprint", e))
+fn stated_fingerprint(headers: &HeaderMap) -> Result<Option<Fingerprint>, Error> {
+    let header_value = dialect::prefixed_header(headers, "fingerprint").filter(|f| !f.is_empty());
+    header_value.map(Fingerprint::new).transpose().map_err(|e| Error::invalid("fingerprint", e))
 }
 
 fn filename(headers: &HeaderMap) -> String {
-    dialect::header(headers, "filename").unwrap_or_default().to_owned()
+    dialect::prefixed_header(headers, "filename").unwrap_or_default().to_owned()
 }
 
 /// Reads a header that holds URL-encoded pairs.
-fn pairs(headers: &HeaderMap, name: &str) -> Result<Vec<(String, String)>, Error> {
-    let Some(text) = dialect::header(headers, name) else { return Ok(Vec::new()) };
+fn header_pairs(headers: &HeaderMap, name: &str) -> Result<Vec<(String, String)>, Error> {
+    let Some(text) = dialect::prefixed_header(headers, name) else { return Ok(Vec::new()) };
     let uri = format!("/?{text}").parse().map_err(|_| Error::invalid(name, "is not URL-encoded"))?;
     Query::<Vec<(String, String)>>::try_from_uri(&uri).map(|q| q.0).map_err(|e| Error::invalid(name, e.body_text()))
 }
 
 /// Returns the names of the profiles in the headers, if there are any.
 fn profile_names(headers: &HeaderMap) -> Result<Option<Vec<String>>, Error> {
-    let named = pairs(headers, "profiles")?.into_iter().filter(|(key, _)| key == "profile");
-    Ok(Some(named.map(|(_, name)| name).collect()).filter(|names: &Vec<String>| !names.is_empty()))
+    let entries = header_pairs(headers, "profiles")?.into_iter().filter(|(key, _)| key == "profile");
+    Ok(Some(entries.map(|(_, name)| name).collect()).filter(|names: &Vec<String>| !names.is_empty()))
 }
 
 /// Returns the profiles for an announced image. They are looked up in the request's project if that project uses the
@@ -146,70 +146,71 @@ fn profiles_of_sender(
     headers: &HeaderMap,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
     let Some(names) = profile_names(headers)? else { return Ok(announced.profiles.clone()) };
-    let named = call.query("project").and_then(|name| ProjectName::new(name).ok());
-    let project = named.filter(|project| call.view.image_project(project) == announced.project);
-    image::profiles_in(&call.view, project.as_ref().unwrap_or(&announced.project), Some(&names))
+    let request_project = call.query("project").and_then(|name| ProjectName::new(name).ok());
+    let project = request_project.filter(|project| call.view.image_project(project) == announced.project);
+    image::parse_profiles_in(&call.view, project.as_ref().unwrap_or(&announced.project), Some(&names))
 }
 
 /// Reads the image options from the headers.
-fn options(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error> {
-    let properties: BTreeMap<String, String> = pairs(headers, "properties")?.into_iter().collect();
-    spec::plain_text("properties", &properties)?;
-    let named = pairs(headers, "aliases")?.into_iter().filter(|(key, _)| key == "alias" || key == "name");
-    let aliases = named.map(|(_, name)| AliasName::new(name).map_err(|e| Error::invalid("aliases", e)));
+fn options_from_headers(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error> {
+    let properties: BTreeMap<String, String> = header_pairs(headers, "properties")?.into_iter().collect();
+    spec::check_plain_text("properties", &properties)?;
+    let alias_entries =
+        header_pairs(headers, "aliases")?.into_iter().filter(|(key, _)| key == "alias" || key == "name");
+    let aliases = alias_entries.map(|(_, name)| AliasName::new(name).map_err(|e| Error::invalid("aliases", e)));
     Ok(ImageOptions {
         filename: filename(headers),
-        public: dialect::header(headers, "public").is_some_and(basalt_model::keys::parse::is_true),
+        public: dialect::prefixed_header(headers, "public").is_some_and(basalt_model::keys::parse::is_true),
         properties,
         aliases: aliases.collect::<Result<_, _>>()?,
-        profiles: image::profiles(call, profile_names(headers)?.as_deref())?,
-        ..call.image_options()?
+        profiles: image::parse_profiles(call, profile_names(headers)?.as_deref())?,
+        ..call.default_image_options()?
     })
 }
 
 /// The running hash and quota of an upload.
-struct Received {
+struct UploadTally {
     hash: Option<Sha256>,
     quota: ImageQuota,
 }
 
-impl Received {
+impl UploadTally {
     fn add(&mut self, chunk: &[u8]) -> Result<(), Error> {
         if let Some(hash) = &mut self.hash {
             hash.update(chunk);
         }
-        self.quota.take(chunk.len() as u64)
+        self.quota.count_bytes(chunk.len() as u64)
     }
 }
 
-async fn unified(
+async fn receive_unified(
     first: Bytes,
     body: &mut BodyDataStream,
     upload: &mut dyn ImageUpload,
-    received: &mut Received,
+    tally: &mut UploadTally,
 ) -> Result<(), Error> {
     let mut next = Some(Ok(first));
     while let Some(chunk) = next {
         let chunk = chunk.map_err(|_: axum::Error| Error::invalid("body", "ended early"))?;
-        received.add(&chunk)?;
-        upload.metadata(chunk).await?;
+        tally.add(&chunk)?;
+        upload.write_metadata(chunk).await?;
         next = body.next().await;
     }
     Ok(())
 }
 
 /// Reads the parts `metadata`, then `rootfs` or `rootfs.img`: the fingerprint covers them in this order.
-async fn split(
+async fn receive_split(
     headers: &HeaderMap,
     body: &mut BodyDataStream,
     upload: &mut dyn ImageUpload,
-    received: &mut Received,
+    tally: &mut UploadTally,
 ) -> Result<(), Error> {
     let content_type = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let chunks = body.map(|chunk| chunk.map_err(|_| Error::invalid("body", "ended early")));
     let mut form = multipart::Reader::new(chunks, content_type, |why| Error::invalid("body", why))?;
     let mut parts = BTreeSet::new();
-    while let Some(multipart::Part { name, .. }) = form.part().await? {
+    while let Some(multipart::Part { name, .. }) = form.next_part().await? {
         let rootfs = match name.as_str() {
             "metadata" if parts.is_empty() => false,
             "rootfs" | "rootfs.img" if parts.contains("metadata") => true,
@@ -218,9 +219,9 @@ async fn split(
         if !parts.insert(if rootfs { "rootfs" } else { "metadata" }) {
             return Err(Error::invalid("body", format!("duplicate part {name:?}")));
         }
-        while let Some(chunk) = form.chunk().await? {
-            received.add(&chunk)?;
-            if rootfs { upload.rootfs(chunk).await? } else { upload.metadata(chunk).await? }
+        while let Some(chunk) = form.next_chunk().await? {
+            tally.add(&chunk)?;
+            if rootfs { upload.write_rootfs(chunk).await? } else { upload.write_metadata(chunk).await? }
         }
     }
     if parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
@@ -239,7 +240,7 @@ async fn forward_to_owner(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
     }
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     request.headers_mut().insert(CONTENT_LENGTH, length);
-    call.api.forward(&call.who, node, request).await
+    call.api.forward(&call.caller, node, request).await
 }
 
 #[cfg(test)]

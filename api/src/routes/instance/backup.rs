@@ -2,7 +2,7 @@
 
 use basalt_types::backup as wire;
 
-use crate::route::{Access, BYTES, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::backup::{create, delete, export, get, list, rename};
 
 pub(super) fn routes() -> Vec<Route> {
@@ -19,7 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
             .starts_operation(),
         Route::delete(ONE, Access::Projects, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         Route::get("/{name}/backups/{backup}/export", Access::Projects, Need::Guest, export, "The file of a backup.")
-            .with(&[Parameter::WithoutVolumes])
-            .returns_raw(BYTES),
+            .with_parameters(&[Parameter::WithoutVolumes])
+            .returns_raw(OCTET_STREAM),
     ]
 }

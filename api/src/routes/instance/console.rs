@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use basalt_model::instance::Instance;
-use basalt_service::instance::owner::must_run;
-use basalt_service::operation::New;
+use basalt_service::instance::owner::require_running;
+use basalt_service::operation::OperationSpec;
 use basalt_types::instance::Console;
 use basalt_types::operation::{Class, Operation};
 use serde_json::json;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::exec::terminal_size;
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::stream::console::{self, Kind};
 use crate::stream::screen;
 
@@ -29,8 +29,8 @@ pub(crate) fn routes() -> Vec<Route> {
             get,
             "Log of the text console; with `type=vga`, a screenshot of a virtual machine.",
         )
-        .with(&[Parameter::Console])
-        .returns_raw(BYTES)
+        .with_parameters(&[Parameter::Console])
+        .returns_raw(OCTET_STREAM)
         .returns_raw(PNG),
         Route::post(
             "/{name}/console",
@@ -40,43 +40,43 @@ pub(crate) fn routes() -> Vec<Route> {
             "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each viewer connection needs a websocket \
              with the secret `0`.",
         )
-        .local()
+        .without_quorum()
         .takes::<Console>()
         .starts_operation(),
         Route::delete("/{name}/console", Access::Projects, Need::Console, clear_log, "Clears the console log.")
-            .local()
+            .without_quorum()
             .returns_nothing(),
     ]
 }
 
 async fn get(mut call: HttpCall, name: String) -> Reply {
-    let kind = Kind::named(call.query("type").unwrap_or_default())?;
-    let instance = call.local_instance(&name).await?;
+    let kind = Kind::parse(call.query("type").unwrap_or_default())?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let guests = &call.ports.guests;
-    let answer = match kind {
-        Kind::Text => reply::raw(BYTES, guests.console_log(instance.id).await?),
+    let response = match kind {
+        Kind::Text => reply::raw(OCTET_STREAM, guests.console_log(instance.id).await?),
         Kind::Screen(_) => reply::raw(PNG, guests.screenshot(instance.id).await?),
     };
     call.publish_instance_event("instance-console-retrieved", &instance);
-    Ok(answer)
+    Ok(response)
 }
 
 async fn post(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
-    let body: Console = call.json().await?;
-    let kind = Kind::named(&body.kind)?;
-    must_run(&mut call, &name, &instance).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
+    let body: Console = call.read_json_body().await?;
+    let kind = Kind::parse(&body.kind)?;
+    require_running(&mut call, &name, &instance).await?;
     let started = match kind {
         Kind::Text => {
-            let taken = call.api.consoles.take(instance.id, kind, body.force)?;
-            text(&call, &instance, terminal_size(body.width, body.height), taken)
+            let session_ended = call.api.consoles.claim(instance.id, kind, body.force)?;
+            start_text_session(&call, &instance, terminal_size(body.width, body.height), session_ended)
         }
         Kind::Screen(protocol) => {
             // Get the socket first, so that a request for an unavailable screen does not disconnect the current
             // session.
             let socket = call.ports.guests.screen(instance.id, protocol).await?;
-            let taken = call.api.consoles.take(instance.id, kind, body.force)?;
-            screen(&call, &instance, socket, taken)
+            let session_ended = call.api.consoles.claim(instance.id, kind, body.force)?;
+            start_screen_session(&call, &instance, socket, session_ended)
         }
     };
     call.publish_instance_event("instance-console", &instance);
@@ -84,46 +84,63 @@ async fn post(mut call: HttpCall, name: String) -> Reply {
 }
 
 async fn clear_log(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     call.ports.guests.clear_console_log(instance.id).await?;
     call.publish_instance_event("instance-console-reset", &instance);
     reply::empty()
 }
 
-fn operation(call: &HttpCall, instance: &Instance) -> New {
-    New {
+fn console_operation(call: &HttpCall, instance: &Instance) -> OperationSpec {
+    OperationSpec {
         class: Class::Websocket,
-        owner: Some(call.who.requestor()),
+        stream_owner: Some(call.caller.requestor()),
         ..call.instance_operation("Showing console", instance)
     }
 }
 
 /// Starts a session with the text console.
-fn text(call: &HttpCall, instance: &Instance, size: (u16, u16), taken: CancellationToken) -> Operation {
+fn start_text_session(
+    call: &HttpCall,
+    instance: &Instance,
+    size: (u16, u16),
+    session_ended: CancellationToken,
+) -> Operation {
     let api = call.api.clone();
     let id = instance.id;
-    let lease = call.lease();
-    call.start_operation(operation(call, instance), |handle| {
-        let (data_secret, data) = handle.socket();
-        let (control_secret, control) = handle.socket();
-        handle.private("fds", json!({"0": data_secret, "control": control_secret}));
+    let lease = call.rights_lease();
+    call.start_operation(console_operation(call, instance), |handle| {
+        let (data_secret, data) = handle.expect_socket();
+        let (control_secret, control) = handle.expect_socket();
+        handle.set_private_metadata("fds", json!({"0": data_secret, "control": control_secret}));
         async move {
-            let session = console::Session { id, size, data, control, taken: taken.clone() };
-            lease.run(&taken, console::run(&*api.ports.guests, session)).await
+            let session = console::Session {
+                id,
+                terminal_size: size,
+                data_socket: data,
+                control_socket: control,
+                ended: session_ended.clone(),
+            };
+            lease.run_stream(&session_ended, console::run(&*api.ports.guests, session)).await
         }
     })
 }
 
 /// Starts a session with the screen that is served on `socket`.
-fn screen(call: &HttpCall, instance: &Instance, socket: PathBuf, taken: CancellationToken) -> Operation {
-    let lease = call.lease();
-    call.start_operation(operation(call, instance), |handle| {
-        let (data_secret, connections) = handle.sockets();
-        let (control_secret, control) = handle.socket();
-        handle.private("fds", json!({"0": data_secret, "control": control_secret}));
+fn start_screen_session(
+    call: &HttpCall,
+    instance: &Instance,
+    socket: PathBuf,
+    session_ended: CancellationToken,
+) -> Operation {
+    let lease = call.rights_lease();
+    call.start_operation(console_operation(call, instance), |handle| {
+        let (data_secret, connections) = handle.expect_sockets();
+        let (control_secret, control) = handle.expect_socket();
+        handle.set_private_metadata("fds", json!({"0": data_secret, "control": control_secret}));
         async move {
-            let session = screen::Session { screen: socket, connections, control, taken: taken.clone() };
-            lease.run(&taken, screen::run(session)).await
+            let session =
+                screen::Session { screen_socket: socket, connections, control, session_ended: session_ended.clone() };
+            lease.run_stream(&session_ended, screen::run(session)).await
         }
     })
 }

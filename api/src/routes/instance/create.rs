@@ -6,7 +6,7 @@ use basalt_types::instance::Post;
 
 use super::import;
 use crate::call::HttpCall;
-use crate::route::{Access, BYTES, Need, Parameter, Route, is_file};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route, has_file_body};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -17,19 +17,19 @@ pub(crate) fn routes() -> Vec<Route> {
             post,
             "Creates an instance, or imports one from a backup file or another server.",
         )
-        .at_member()
-        .with(&[Parameter::Files, Parameter::Move, Parameter::ShareDisks, Parameter::WithoutVolumes])
+        .with_target()
+        .with_parameters(&[Parameter::Files, Parameter::Move, Parameter::ShareDisks, Parameter::WithoutVolumes])
         .takes::<Post>()
-        .takes_raw(BYTES)
+        .takes_raw(OCTET_STREAM)
         .starts_operation(),
     ]
 }
 
 async fn post(call: HttpCall) -> Outcome {
-    if is_file(&call.headers) {
+    if has_file_body(&call.headers) {
         return import::post(call).await;
     }
-    let _space = call.buffer().await?;
-    let body = call.json().await?;
+    let _reservation = call.buffer_body().await?;
+    let body = call.read_json_body().await?;
     service::post(call.into(), body).await
 }

@@ -1,6 +1,6 @@
 //! Instance files, over HTTP with attributes in headers, and over SFTP. They are on the instance's owner.
 
-use crate::route::{Access, BYTES, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
@@ -13,17 +13,17 @@ pub(crate) fn routes() -> Vec<Route> {
             get,
             "A file, the target of a link, or the names in a directory.",
         )
-        .with(&[Parameter::Path, Parameter::Details, Parameter::Follow])
-        .returns_raw(BYTES)
+        .with_parameters(&[Parameter::Path, Parameter::Details, Parameter::Follow])
+        .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
         Route::post("/{name}/files", Access::Projects, Need::Guest, post, "Writes a file, a link or a directory.")
-            .local()
-            .with(&[Parameter::Path])
-            .takes_raw(BYTES)
+            .without_quorum()
+            .with_parameters(&[Parameter::Path])
+            .takes_raw(OCTET_STREAM)
             .returns_nothing(),
         Route::delete("/{name}/files", Access::Projects, Need::Guest, delete, "Removes a file or an empty directory.")
-            .local()
-            .with(&[Parameter::Path])
+            .without_quorum()
+            .with_parameters(&[Parameter::Path])
             .returns_nothing(),
         Route::get(
             "/{name}/snapshots/{snapshot}/files",
@@ -32,8 +32,8 @@ pub(crate) fn routes() -> Vec<Route> {
             get_in_snapshot,
             "A file, link or directory in a snapshot.",
         )
-        .with(&[Parameter::Path, Parameter::Details, Parameter::Follow])
-        .returns_raw(BYTES)
+        .with_parameters(&[Parameter::Path, Parameter::Details, Parameter::Follow])
+        .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
         Route::get("/{name}/sftp", Access::Projects, Need::Guest, sftp, "The guest's files by SFTP.").upgrades("SFTP"),
     ]

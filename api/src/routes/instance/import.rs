@@ -9,7 +9,7 @@ use basalt_service::outcome::Outcome;
 use basalt_types::instance::Put;
 
 use crate::call::HttpCall;
-use crate::dialect::name_header;
+use crate::dialect::prefixed_utf8_header;
 use crate::error::Error;
 use crate::routes::backup::receive::receive;
 use crate::routes::backup::several;
@@ -17,28 +17,28 @@ use crate::routes::backup::several;
 /// Imports an instance. The request is forwarded to the member that will own the instance.
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
-    let target = new_instance::target(&call, &project)?;
-    let files = call.query("files").map(several::lengths).transpose()?;
+    let target = new_instance::allowed_target(&call, &project)?;
+    let file_lengths = call.query("files").map(several::parse_lengths).transpose()?;
     let without_volumes = call.flag("without-volumes");
     let changes = call.query("move").map(serde_json::from_str::<Put>).transpose();
     let changes = changes.map_err(|why| Error::invalid("move", why))?;
-    let with_volumes = match target {
-        Target::Any => volumes::member(&call, &project, files.is_some(), without_volumes).await?,
+    let volume_member = match target {
+        Target::Any => volumes::member_with_volumes(&call, &project, file_lengths.is_some(), without_volumes).await?,
         Target::Member(_) | Target::Group(_) => None,
     };
-    let owner = owner::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
-    call.on(owner)?;
-    let wanted = {
-        let text = |name: &str| name_header(&call.headers, name).map(str::to_owned);
+    let owner = owner::choose(&call, &project, &volume_member.map_or_else(|| target.clone(), Target::Member))?;
+    call.forward_unless_local(owner)?;
+    let options = {
+        let text = |name: &str| prefixed_utf8_header(&call.headers, name).map(str::to_owned);
         let purpose = if changes.is_some() { Purpose::Move } else { Purpose::Restore };
         let share_disks = call.flag("share-disks");
         ImportOptions { project, target, name: text("name")?, pool: text("pool")?, purpose, share_disks }
     };
     let changes = changes.unwrap_or_default();
     let import = |instance, volumes, arrived| {
-        restore((*call).clone(), wanted, Upload { instance, volumes, without_volumes, changes }, arrived)
+        restore((*call).clone(), options, Upload { instance, volumes, without_volumes, changes }, arrived)
     };
-    match files {
+    match file_lengths {
         Some(lengths) => several::receive(&call, &lengths, |(instance, volumes)| import(instance, volumes, None)).await,
         None => receive(&call, |file, arrived| import(file, Vec::new(), Some(arrived))).await,
     }

@@ -5,13 +5,13 @@ use basalt_model::instance::Instance;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Need, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/{name}/logs", Access::Projects, Need::Guest, list, "Logs of an instance.")
             .returns::<Vec<String>>(),
-        Route::get("/{name}/logs/{file}", Access::Projects, Need::Guest, get, "A log.").returns_raw(BYTES),
+        Route::get("/{name}/logs/{file}", Access::Projects, Need::Guest, get, "A log.").returns_raw(OCTET_STREAM),
         Route::get(
             "/{name}/logs/exec-output",
             Access::Projects,
@@ -21,7 +21,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .returns::<Vec<String>>(),
         Route::get("/{name}/logs/exec-output/{file}", Access::Projects, Need::Guest, get_recording, "A recording.")
-            .returns_raw(BYTES),
+            .returns_raw(OCTET_STREAM),
         Route::delete(
             "/{name}/logs/exec-output/{file}",
             Access::Projects,
@@ -36,19 +36,19 @@ pub(crate) fn routes() -> Vec<Route> {
 const CONSOLE_LOG: &str = "console.log";
 
 /// Returns the name of the engine's log: `lxc.log` or `qemu.log`.
-fn engine_log(instance: &Instance) -> String {
+fn engine_log_name(instance: &Instance) -> String {
     format!("{}.log", instance.spec.default_engine().as_str())
 }
 
 async fn list(call: HttpCall, name: String) -> Reply {
-    let engine = engine_log(&call.instance(&name)?);
+    let engine = engine_log_name(&call.find_instance(&name)?);
     reply::sync([&engine, CONSOLE_LOG].map(|file| format!("/1.0/instances/{name}/logs/{file}")))
 }
 
 async fn get(mut call: HttpCall, name: String, file: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let log = match file.as_str() {
-        file if file == engine_log(&instance) => call.ports.guests.engine_log(instance.id).await?,
+        file if file == engine_log_name(&instance) => call.ports.guests.engine_log(instance.id).await?,
         CONSOLE_LOG => call.ports.guests.console_log(instance.id).await?,
         _ => return Err(Error::NotFound("Log".into())),
     };
@@ -56,19 +56,19 @@ async fn get(mut call: HttpCall, name: String, file: String) -> Reply {
 }
 
 async fn list_recordings(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let names = call.api.recordings.list(instance.id).into_iter();
     reply::sync(names.map(|file| format!("/1.0/instances/{name}/logs/exec-output/{file}")).collect::<Vec<_>>())
 }
 
 async fn get_recording(mut call: HttpCall, name: String, file: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     let bytes = call.api.recordings.get(instance.id, &file).ok_or_else(|| Error::NotFound("Recording".into()))?;
     Ok(reply::raw("application/octet-stream", bytes))
 }
 
 async fn delete_recording(mut call: HttpCall, name: String, file: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
     if call.api.recordings.remove(instance.id, &file) {
         reply::empty()
     } else {

@@ -1,6 +1,6 @@
 //! Image metadata and templates of an instance.
 
-use basalt_port::parts::{MAX_TEMPLATE, is_template_name};
+use basalt_port::parts::{MAX_TEMPLATE_SIZE, is_template_name};
 use basalt_service::instance::metadata::{get, patch, put};
 use basalt_types::image_metadata::ImageMetadata;
 
@@ -8,7 +8,7 @@ use crate::body::read_bytes;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -36,12 +36,12 @@ pub(crate) fn routes() -> Vec<Route> {
             "/{name}/metadata/templates",
             Access::Projects,
             Need::Guest,
-            templates,
+            get_templates,
             "Names of templates, or the content of the one that `path` names.",
         )
-        .with(&[Parameter::Template])
+        .with_parameters(&[Parameter::Template])
         .returns::<Vec<String>>()
-        .returns_raw(BYTES),
+        .returns_raw(OCTET_STREAM),
         Route::post(
             "/{name}/metadata/templates",
             Access::Projects,
@@ -49,8 +49,8 @@ pub(crate) fn routes() -> Vec<Route> {
             set_template,
             "Creates or replaces a template.",
         )
-        .with(&[Parameter::Path])
-        .takes_raw(BYTES)
+        .with_parameters(&[Parameter::Path])
+        .takes_raw(OCTET_STREAM)
         .returns_nothing(),
         Route::delete(
             "/{name}/metadata/templates",
@@ -59,13 +59,13 @@ pub(crate) fn routes() -> Vec<Route> {
             remove_template,
             "Removes a template.",
         )
-        .with(&[Parameter::Path])
+        .with_parameters(&[Parameter::Path])
         .returns_nothing(),
     ]
 }
 
 /// Returns the template name in the request.
-fn template(call: &HttpCall) -> Result<String, Error> {
+fn template_name(call: &HttpCall) -> Result<String, Error> {
     let name = call.query("path").ok_or_else(|| Error::invalid("path", "is missing"))?;
     if is_template_name(name) {
         Ok(name.to_owned())
@@ -75,29 +75,29 @@ fn template(call: &HttpCall) -> Result<String, Error> {
 }
 
 /// Returns all template names, or the content of the template that `path` names.
-async fn templates(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
+async fn get_templates(mut call: HttpCall, name: String) -> Reply {
+    let instance = call.find_instance_or_forward(&name).await?;
     if call.query("path").is_none() {
-        return reply::sync(call.ports.parts.templates(instance.id).await?);
+        return reply::sync(call.ports.image_parts.templates(instance.id).await?);
     }
-    let content = call.ports.parts.template(instance.id, &template(&call)?).await?;
+    let content = call.ports.image_parts.template(instance.id, &template_name(&call)?).await?;
     call.publish_instance_event("instance-metadata-template-retrieved", &instance);
     Ok(reply::raw("application/octet-stream", content))
 }
 
 async fn set_template(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
-    let template = template(&call)?;
-    let _space = call.buffer().await?;
-    let content = read_bytes(call.request.take()?.into_body(), MAX_TEMPLATE).await?;
-    call.ports.parts.set_template(instance.id, &template, content).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
+    let template = template_name(&call)?;
+    let _reservation = call.buffer_body().await?;
+    let content = read_bytes(call.request.take()?.into_body(), MAX_TEMPLATE_SIZE).await?;
+    call.ports.image_parts.set_template(instance.id, &template, content).await?;
     call.publish_instance_event("instance-metadata-template-created", &instance);
     reply::empty()
 }
 
 async fn remove_template(mut call: HttpCall, name: String) -> Reply {
-    let instance = call.local_instance(&name).await?;
-    call.ports.parts.remove_template(instance.id, &template(&call)?).await?;
+    let instance = call.find_instance_or_forward(&name).await?;
+    call.ports.image_parts.remove_template(instance.id, &template_name(&call)?).await?;
     call.publish_instance_event("instance-metadata-template-deleted", &instance);
     reply::empty()
 }

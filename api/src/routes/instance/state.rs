@@ -1,6 +1,6 @@
 //! Live state of guests; starts, stops and freezes them.
 
-use basalt_service::instance::state::{bulk, put};
+use basalt_service::instance::state::{put, put_bulk};
 use basalt_service::protection::standby_age;
 use basalt_service::render;
 use basalt_types::instance::{BulkState, StatePut};
@@ -16,7 +16,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "",
             Access::Projects,
             Need::Power,
-            bulk,
+            put_bulk,
             "Starts, stops, restarts, freezes or unfreezes all instances of a project.",
         )
         .takes::<BulkState>()
@@ -36,19 +36,19 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(call: HttpCall, name: String) -> Reply {
-    let instance = call.instance(&name)?;
+    let instance = call.find_instance(&name)?;
     let owner = instance.placement.owner().map(|(node, _)| node);
     let telemetry = &call.ports.telemetry;
-    let live = if owner == Some(call.me()) {
+    let live = if owner == Some(call.local_member_id()) {
         telemetry.measure(instance.id).await
     } else {
         // The owner has the best data. If it is unreachable, its last report is the fallback.
-        if let Some(node) = owner.filter(|node| call.view.online(*node) && !call.who.from_member)
+        if let Some(node) = owner.filter(|node| call.view.is_online(*node) && !call.caller.is_from_member)
             && let Ok(response) = call.forward(node).await
         {
             return Ok(response);
         }
-        telemetry.live().await.remove(&instance.id)
+        telemetry.live_states().await.remove(&instance.id)
     };
     let state = render::state(render::status(&call.view, &instance), live.as_ref());
     let standby_age = standby_age(&telemetry.standby_copies().await, instance.id);

@@ -7,16 +7,16 @@ use basalt_types::network::Rename;
 use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-acls", Access::Projects, Need::View, list, "Access control lists.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Acl>(),
         Route::post(
             "/1.0/network-acls",
-            Access::Owner(Feature::Networks),
+            Access::Owner(ProjectFeature::Networks),
             Need::Edit,
             create,
             "Creates an access control list.",
@@ -25,12 +25,18 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates(),
         Route::get("/1.0/network-acls/{name}", Access::Projects, Need::View, get, "An access control list.")
             .returns_editable::<wire::Acl>(),
-        Route::put("/1.0/network-acls/{name}", Access::Owner(Feature::Networks), Need::Edit, put, "Replaces a list.")
-            .takes::<wire::Put>()
-            .edits(),
+        Route::put(
+            "/1.0/network-acls/{name}",
+            Access::Owner(ProjectFeature::Networks),
+            Need::Edit,
+            put,
+            "Replaces a list.",
+        )
+        .takes::<wire::Put>()
+        .edits(),
         Route::patch(
             "/1.0/network-acls/{name}",
-            Access::Owner(Feature::Networks),
+            Access::Owner(ProjectFeature::Networks),
             Need::Edit,
             patch,
             "Changes a list.",
@@ -39,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .edits(),
         Route::post(
             "/1.0/network-acls/{name}",
-            Access::Owner(Feature::Networks),
+            Access::Owner(ProjectFeature::Networks),
             Need::Edit,
             rename,
             "Renames an unused list.",
@@ -48,7 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates(),
         Route::delete(
             "/1.0/network-acls/{name}",
-            Access::Owner(Feature::Networks),
+            Access::Owner(ProjectFeature::Networks),
             Need::Edit,
             delete,
             "Removes an unused list.",
@@ -58,19 +64,19 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/network-acls/{name}/log",
             Access::Admin,
             Need::Inspect,
-            log,
+            get_log,
             "Packets logged by rules, one JSON object per line.",
         )
-        .returns_raw(BYTES),
+        .returns_raw(OCTET_STREAM),
     ]
 }
 
 /// Returns the packets logged by the rules of an ACL on all members; omits members that do not respond.
-async fn log(call: HttpCall, name: String) -> Reply {
+async fn get_log(call: HttpCall, name: String) -> Reply {
     let acl = find(&call, &name)?;
     let mut entries = call.ports.telemetry.acl_log(acl.number).await?;
-    let url = format!("{}/log{}", path(&acl.id()), acl.project.suffix());
-    entries.extend(call.ask_other_members(|_| Some(url.clone()), parse_log).await.into_iter().flatten());
+    let url = format!("{}/log{}", path(&acl.id()), acl.project.query_suffix());
+    entries.extend(call.query_other_members(|_| Some(url.clone()), parse_log).await.into_iter().flatten());
     entries.sort_by(|a, b| a.time.cmp(&b.time));
     let line = |entry: &wire::LogEntry| serde_json::to_string(entry).map(|text| text + "\n");
     let text: Result<String, _> = entries.iter().map(line).collect();

@@ -4,14 +4,14 @@ use basalt_service::network::address_set::{create, delete, get, list, patch, put
 use basalt_types::address_set as wire;
 use basalt_types::network::Rename;
 
-use crate::route::{Access, Feature, Need, Parameter, Route};
+use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(Feature::Networks);
+    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
     const ONE: &str = "/1.0/network-address-sets/{name}";
     vec![
         Route::get("/1.0/network-address-sets", Access::Projects, Need::View, list, "Address sets.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::AddressSet>(),
         Route::post("/1.0/network-address-sets", OWNER, Need::Edit, create, "Creates an address set.")
             .takes::<wire::AddressSet>()

@@ -23,46 +23,47 @@ pub(crate) fn routes() -> Vec<Route> {
 /// How long another member may take to report on its switch.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Handles `GET /1.0/networks/{name}/doctor`. For another member, reports only on the switch of this host.
+/// Handles `GET /1.0/networks/{name}/doctor`. If a member calls, reports only on the switch of this host.
 async fn get(call: HttpCall, name: String) -> Reply {
-    let network = call.network(&name)?;
+    let network = call.find_network(&name)?;
     if network.kind != NetworkKind::Ovn {
         let kind = network.kind.as_str();
         return Err(Error::Refused(format!("only networks of type ovn can be examined: {name} is of type {kind}")));
     }
-    let me = call.me();
+    let me = call.local_member_id();
     let mut hosts = BTreeMap::new();
     // A host that is not a chassis takes no part in the network.
-    if call.who.from_member || call.view.members.get(&me).is_some_and(|m| m.announced.chassis.is_some()) {
-        hosts.insert(call.my_name(), call.ports.diagnostics.host().await);
+    if call.caller.is_from_member || call.view.members.get(&me).is_some_and(|m| m.announced.chassis.is_some()) {
+        hosts.insert(call.local_member_name(), call.ports.diagnostics.switch_state().await);
     }
-    if call.who.from_member {
+    if call.caller.is_from_member {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
     }
     let others = call.view.members.values().filter(|m| m.id != me && m.announced.chassis.is_some());
-    let asking = &call;
-    let of = &network;
-    let asked = others.map(|m| async move { (m.name.to_string(), of_member(asking, of, m.id).await) });
-    hosts.extend(futures_util::future::join_all(asked).await);
+    let shared_call = &call;
+    let shared_network = &network;
+    let requests =
+        others.map(|m| async move { (m.name.to_string(), switch_report(shared_call, shared_network, m.id).await) });
+    hosts.extend(futures_util::future::join_all(requests).await);
     let findings = call.ports.diagnostics.diagnose(&network, &hosts).await;
     let healthy = findings.iter().all(|finding| finding.severity != "error");
     reply::sync(Diagnosis { healthy, findings, hosts })
 }
 
-async fn of_member(call: &HttpCall, network: &Network, node: NodeId) -> Host {
-    let lacking = |why: String| Host { lacking: why, ..Host::default() };
-    if !call.view.online(node) {
-        return lacking("the member is offline".into());
+async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host {
+    let without_report = |why: String| Host { lacking: why, ..Host::default() };
+    if !call.view.is_online(node) {
+        return without_report("the member is offline".into());
     }
-    match tokio::time::timeout(PEER_DEADLINE, ask(call, network, node)).await {
+    match tokio::time::timeout(PEER_DEADLINE, request_switch_report(call, network, node)).await {
         Ok(Ok(host)) => host,
-        Ok(Err(error)) => lacking(error.to_string()),
-        Err(_) => lacking(format!("no answer within {} s", PEER_DEADLINE.as_secs())),
+        Ok(Err(error)) => without_report(error.to_string()),
+        Err(_) => without_report(format!("no answer within {} s", PEER_DEADLINE.as_secs())),
     }
 }
 
-async fn ask(call: &HttpCall, network: &Network, node: NodeId) -> Result<Host, Error> {
-    let path = format!("/1.0/networks/{}/doctor{}", network.name, network.project.suffix());
+async fn request_switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Result<Host, Error> {
+    let path = format!("/1.0/networks/{}/doctor{}", network.name, network.project.query_suffix());
     let (_, bytes) = call.get_from_member(node, &path).await?;
     let host = metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
     host.ok_or_else(|| Error::Internal("the member did not report on its switch".into()))

@@ -3,10 +3,10 @@
 use basalt_service::network::forward::{create, delete, get, list, patch, put};
 use basalt_types::balance as wire;
 
-use crate::route::{Access, Feature, Need, Route};
+use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(Feature::Networks);
+    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
     const ONE: &str = "/1.0/networks/{name}/forwards/{listen}";
     vec![
         Route::get("/1.0/networks/{name}/forwards", Access::Projects, Need::View, list, "Forwards of a network.")

@@ -1,7 +1,7 @@
 //! Health of a load balancer's backends.
 
 use basalt_model::network::balance::{Backend, Balancer};
-use basalt_port::diagnostics::Checked;
+use basalt_port::diagnostics::HealthCheck;
 use basalt_service::network::balancer;
 use basalt_types::balance::{BackendHealth, BalancerState, CheckedPort};
 
@@ -35,18 +35,19 @@ async fn get(call: HttpCall, name: String, listen: String) -> Reply {
     if let Some(node) = packet_path::member_with_ovn_access(&call).await {
         return Err(Error::Elsewhere(node));
     }
-    let network = call.network(network.name.as_str())?;
+    let network = call.find_network(network.name.as_str())?;
     let addresses: Vec<_> = balancer.backends.iter().map(|backend| backend.target_address).collect();
-    let checked = call.ports.diagnostics.checked(&call.view, &network, &addresses).await?;
-    let health = |backend: &Backend| (backend.name.clone(), health(&balancer, backend, &checked));
+    let port_checks = call.ports.diagnostics.health_checks(&call.view, &network, &addresses).await?;
+    let health = |backend: &Backend| (backend.name.clone(), health_of_backend(&balancer, backend, &port_checks));
     reply::sync(BalancerState { backend_health: balancer.backends.iter().map(health).collect() })
 }
 
-fn health(balancer: &Balancer, backend: &Backend, checked: &[Checked]) -> BackendHealth {
-    let ports = balancer.reached(backend).into_iter().map(|(transport, port)| {
+fn health_of_backend(balancer: &Balancer, backend: &Backend, port_checks: &[HealthCheck]) -> BackendHealth {
+    let ports = balancer.backend_ports(backend).into_iter().map(|(transport, port)| {
         let protocol = transport.as_str();
-        let is = |c: &&Checked| c.address == backend.target_address && c.protocol == protocol && c.port == port;
-        let status = checked.iter().find(is).and_then(|found| found.status.clone());
+        let is_same_port =
+            |c: &&HealthCheck| c.address == backend.target_address && c.protocol == protocol && c.port == port;
+        let status = port_checks.iter().find(is_same_port).and_then(|found| found.status.clone());
         CheckedPort { protocol: protocol.into(), port, status: status.unwrap_or_else(|| "unknown".into()) }
     });
     BackendHealth { address: backend.target_address.to_string(), ports: ports.collect() }

@@ -4,10 +4,10 @@ use basalt_service::network::peer::{create, delete, get, list, patch, put};
 use basalt_types::network::Put;
 use basalt_types::peer as wire;
 
-use crate::route::{Access, Feature, Need, Route};
+use crate::route::{Access, Need, ProjectFeature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    const OWNER: Access = Access::Owner(Feature::Networks);
+    const OWNER: Access = Access::Owner(ProjectFeature::Networks);
     const ONE: &str = "/1.0/networks/{name}/peers/{peer}";
     vec![
         Route::get("/1.0/networks/{name}/peers", Access::Projects, Need::View, list, "Peerings of a network.")

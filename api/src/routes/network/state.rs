@@ -7,8 +7,8 @@ use basalt_model::network::NetworkKind;
 use basalt_model::{NetworkKey, Version, keys};
 use basalt_port::HostPart;
 use basalt_runtime::fs;
-use basalt_service::await_applied::limit;
-use basalt_service::network::host::{self, SYS, host_interfaces};
+use basalt_service::await_applied::apply_timeout;
+use basalt_service::network::host::{self, SYS_CLASS_NET, host_interfaces};
 use basalt_service::network::lease::leases;
 use basalt_service::render;
 use basalt_types::network::{Bridge, Lease, State};
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
             get,
             "Live state of a network on a member.",
         )
-        .at_member()
+        .with_target()
         .returns::<State>(),
         Route::get("/1.0/networks/{name}/leases", Access::Projects, Need::View, leases, "DHCP leases of a network.")
             .returns::<Vec<Lease>>(),
@@ -39,54 +39,55 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Returns the route with which members ask each other what they have applied.
 pub(super) fn applied_routes() -> Vec<Route> {
     let summary = "For members only: waits until this member has applied a state version to a part of its host.";
-    let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, Need::View, applied, summary);
+    let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, Need::View, get_apply_errors, summary);
     vec![route.returns::<BTreeMap<String, String>>()]
 }
 
 /// Returns the networks or guests to which this member failed to apply the state version, each with the reason.
-async fn applied(call: HttpCall, part: String, version: String) -> Reply {
+async fn get_apply_errors(call: HttpCall, part: String, version: String) -> Reply {
     let version = version.parse().map_err(|why| Error::invalid("path", why))?;
-    let part = if call.who.from_member { HostPart::named(&part) } else { None };
+    let part = if call.caller.is_from_member { HostPart::from_name(&part) } else { None };
     let part = part.ok_or_else(|| Error::NotFound("The requested path".into()))?;
-    let applied = tokio::time::timeout(limit(part), call.applied_here(part, Version(version))).await;
+    let applied = tokio::time::timeout(apply_timeout(part), call.await_applied_locally(part, Version(version))).await;
     let mut errors = applied.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
     // Restricted clients change only networks of their own projects, and must learn nothing about others. Guests are
     // not filtered here: the requesting member reduces those that its client may not see to a count.
     errors.retain(|network, _| {
         let id = NetworkKey::try_from(network.clone());
-        let may_see =
-            |id: NetworkKey| call.who.has_full_access() || !id.project.is_default() && call.who.sees(&id.project);
+        let may_see = |id: NetworkKey| {
+            call.caller.has_full_access() || !id.project.is_default() && call.caller.is_allowed_in(&id.project)
+        };
         part == HostPart::Guests || id.is_ok_and(may_see)
     });
     reply::sync(errors)
 }
 
 fn read_attribute(name: &str, file: &str) -> Option<String> {
-    let text = fs::read_to_string(Path::new(SYS).join(name).join(file)).ok()?;
+    let text = fs::read_to_string(Path::new(SYS_CLASS_NET).join(name).join(file)).ok()?;
     Some(text.trim().to_owned())
 }
 
-fn count(name: &str, file: &str) -> i64 {
+fn read_counter(name: &str, file: &str) -> i64 {
     read_attribute(name, &format!("statistics/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0)
 }
 
 async fn get(call: HttpCall, name: String) -> Reply {
-    call.on_target()?;
+    call.forward_to_target()?;
     // Only names of existing interfaces become part of a path.
-    if call.unmanaged().contains(&name) {
-        return reply::sync(of_interface(&name));
+    if call.unmanaged_interfaces().contains(&name) {
+        return reply::sync(interface_state(&name));
     }
-    let network = call.network(&name)?;
+    let network = call.find_network(&name)?;
     let interface = match network.kind {
-        NetworkKind::Ovn => return packet_path::state(&call, &network).await,
+        NetworkKind::Ovn => return packet_path::logical_network_state(&call, &network).await,
         NetworkKind::Bridge => network.name.as_str(),
-        NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).unwrap_or_default(),
+        NetworkKind::Physical => network.config_value(keys::uplink::PARENT.name()).unwrap_or_default(),
     };
     if host_interfaces().iter().any(|name| name == interface) {
-        let mut state = of_interface(interface);
+        let mut state = interface_state(interface);
         // The ports of a bridge include the guests of all projects, and interfaces of the host.
         if let Some(bridge) = &mut state.bridge
-            && !call.who.has_full_access()
+            && !call.caller.has_full_access()
         {
             bridge.upper_devices.clear();
         }
@@ -96,43 +97,43 @@ async fn get(call: HttpCall, name: String) -> Reply {
     }
 }
 
-fn of_interface(name: &str) -> State {
-    let nets = host::addresses(|interface| interface == name).into_iter();
-    let up = read_attribute(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
+fn interface_state(name: &str) -> State {
+    let nets = host::interface_addresses(|interface| interface == name).into_iter();
+    let is_up = read_attribute(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
     State {
         addresses: nets.map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         counters: Counters {
-            bytes_received: count(name, "rx_bytes"),
-            bytes_sent: count(name, "tx_bytes"),
-            packets_received: count(name, "rx_packets"),
-            packets_sent: count(name, "tx_packets"),
-            errors_received: count(name, "rx_errors"),
-            errors_sent: count(name, "tx_errors"),
-            packets_dropped_outbound: count(name, "tx_dropped"),
-            packets_dropped_inbound: count(name, "rx_dropped"),
+            bytes_received: read_counter(name, "rx_bytes"),
+            bytes_sent: read_counter(name, "tx_bytes"),
+            packets_received: read_counter(name, "rx_packets"),
+            packets_sent: read_counter(name, "tx_packets"),
+            errors_received: read_counter(name, "rx_errors"),
+            errors_sent: read_counter(name, "tx_errors"),
+            packets_dropped_outbound: read_counter(name, "tx_dropped"),
+            packets_dropped_inbound: read_counter(name, "rx_dropped"),
         },
         hwaddr: read_attribute(name, "address").unwrap_or_default(),
         mtu: read_attribute(name, "mtu").and_then(|t| t.parse().ok()).unwrap_or(0),
-        state: if up { "up" } else { "down" }.into(),
+        state: if is_up { "up" } else { "down" }.into(),
         kind: if name == "lo" { "loopback" } else { "broadcast" }.into(),
-        bridge: bridge(name),
+        bridge: bridge_state(name),
         ..State::default()
     }
 }
 
-fn bridge(name: &str) -> Option<Bridge> {
+fn bridge_state(name: &str) -> Option<Bridge> {
     let number = |file: &str| read_attribute(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
-    let mut upper: Vec<String> = fs::read_dir(Path::new(SYS).join(name).join("brif"))
+    let mut ports: Vec<String> = fs::read_dir(Path::new(SYS_CLASS_NET).join(name).join("brif"))
         .ok()?
         .filter_map(|e| e.ok()?.file_name().into_string().ok())
         .collect();
-    upper.sort();
+    ports.sort();
     Some(Bridge {
         id: read_attribute(name, "bridge/bridge_id")?,
         stp: number("stp_state") != 0,
         forward_delay: number("forward_delay"),
         vlan_default: number("default_pvid"),
         vlan_filtering: number("vlan_filtering") != 0,
-        upper_devices: upper,
+        upper_devices: ports,
     })
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use basalt_model::network::port;
 use basalt_model::{InstanceName, ProjectName};
-use basalt_port::diagnostics::{Payload, Question};
+use basalt_port::diagnostics::{Payload, TraceRequest};
 use basalt_service::render;
 
 use crate::call::HttpCall;
@@ -22,7 +22,13 @@ pub(crate) fn routes() -> Vec<Route> {
             get,
             "Traces the path of a packet from an instance.",
         )
-        .with(&[Parameter::Instance, Parameter::Device, Parameter::Address, Parameter::Protocol, Parameter::Port])
+        .with_parameters(&[
+            Parameter::Instance,
+            Parameter::Device,
+            Parameter::Address,
+            Parameter::Protocol,
+            Parameter::Port,
+        ])
         .returns::<basalt_types::diagnosis::Trace>(),
     ]
 }
@@ -30,20 +36,20 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Handles `GET /1.0/network-trace`. This member responds if it can, otherwise the instance's owner does.
 async fn get(call: HttpCall) -> Reply {
     let project = call.project()?;
-    let payload = payload(&call)?;
-    let to: IpAddr = match call.query("address") {
+    let payload = parse_payload(&call)?;
+    let destination: IpAddr = match call.query("address") {
         None => return Err(Error::invalid("address", "is missing")),
         Some(text) => text.parse().map_err(|_| Error::invalid("address", format!("{text:?} is not an IP address")))?,
     };
-    if to.is_multicast() || to.is_unspecified() || to.is_loopback() {
-        return Err(Error::invalid("address", format!("{to} is not the address of a single host")));
+    if destination.is_multicast() || destination.is_unspecified() || destination.is_loopback() {
+        return Err(Error::invalid("address", format!("{destination} is not the address of a single host")));
     }
     let name = call.query("instance").ok_or_else(|| Error::invalid("instance", "is missing"))?;
-    let missing = || Error::NotFound(format!("Instance {name:?}"));
-    let name = InstanceName::new(name).map_err(|_| missing())?;
+    let not_found_error = || Error::NotFound(format!("Instance {name:?}"));
+    let name = InstanceName::new(name).map_err(|_| not_found_error())?;
     let found = call.view.instances.values().find(|i| i.project == project && i.name == name);
-    let instance = found.ok_or_else(missing)?;
-    let ports = port::of(&call.view, instance);
+    let instance = found.ok_or_else(not_found_error)?;
+    let ports = port::logical_ports_of(&call.view, instance);
     let device = call.query("device");
     let port = ports.iter().find(|p| device.is_none_or(|wanted| wanted == p.device)).ok_or_else(|| match device {
         Some(device) => {
@@ -51,24 +57,30 @@ async fn get(call: HttpCall) -> Reply {
         }
         None => Error::invalid("instance", format!("{name} has no interface on a network of type ovn")),
     })?;
-    let owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.me());
+    let owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.local_member_id());
     if let Some(node) = owner
-        && !call.who.from_member
-        && !call.ports.diagnostics.traces().await
+        && !call.caller.is_from_member
+        && !call.ports.diagnostics.can_trace().await
     {
         return Err(Error::Elsewhere(node));
     }
-    let question = Question { port: port.name(), network: port.network.number, to, payload, names: names(&call) };
+    let question = TraceRequest {
+        port: port.name(),
+        network: port.network.number,
+        destination,
+        payload,
+        port_names: port_labels(&call),
+    };
     let mut trace = call.ports.diagnostics.trace(question).await?;
-    trace.location = call.my_name();
-    if !call.who.has_full_access() {
+    trace.location = call.local_member_name();
+    if !call.caller.has_full_access() {
         // The raw trace names interfaces of other projects.
         trace.raw = String::new();
     }
     reply::sync(trace)
 }
 
-fn payload(call: &HttpCall) -> Result<Payload, Error> {
+fn parse_payload(call: &HttpCall) -> Result<Payload, Error> {
     let port = match call.query("port") {
         None => None,
         Some(text) => match text.parse::<u16>() {
@@ -87,19 +99,19 @@ fn payload(call: &HttpCall) -> Result<Payload, Error> {
 }
 
 /// Returns the names of logical ports for this caller; those in projects that the caller may not see stay anonymous.
-fn names(call: &HttpCall) -> BTreeMap<String, String> {
-    let all = port::all(&call.view).into_iter().map(|port| {
+fn port_labels(call: &HttpCall) -> BTreeMap<String, String> {
+    let all = port::all_logical_ports(&call.view).into_iter().map(|port| {
         let instance = port.instance;
-        let label = if call.who.sees(&instance.project) {
-            let named = if instance.project == ProjectName::default_project() {
+        let label = if call.caller.is_allowed_in(&instance.project) {
+            let instance_name = if instance.project == ProjectName::default_project() {
                 instance.name.to_string()
             } else {
                 format!("{}/{}", instance.project, instance.name)
             };
-            let at = render::location(&call.view, instance);
-            match at.as_str() {
-                "" | "none" => format!("{} of {named}", port.device),
-                at => format!("{} of {named} on {at}", port.device),
+            let member = render::location(&call.view, instance);
+            match member.as_str() {
+                "" | "none" => format!("{} of {instance_name}", port.device),
+                member => format!("{} of {instance_name} on {member}", port.device),
             }
         } else {
             "an interface of another project".into()

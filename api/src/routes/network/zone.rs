@@ -11,7 +11,7 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones", Access::Projects, Need::View, list, "Network zones.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Zone>(),
         Route::post("/1.0/network-zones", Access::Admin, Need::Cluster, create, "Creates a network zone.")
             .takes::<wire::Zone>()

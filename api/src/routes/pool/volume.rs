@@ -7,27 +7,27 @@ mod snapshot;
 mod upload;
 
 use basalt_service::outcome::Outcome;
-use basalt_service::volume::{Place, create, edit, owner, relocate, state};
+use basalt_service::volume::{VolumeParams, create, edit, owner, relocate, state};
 use basalt_types::volume as wire;
 
 use crate::call::HttpCall;
-use crate::route::{Access, BYTES, Feature, Need, Parameter, Route, is_file};
+use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route, has_file_body};
 
 /// Requests that change volumes. Restricted clients may change those of their own projects.
-const OWNER: Access = Access::Owner(Feature::Volumes);
+const OWNER: Access = Access::Owner(ProjectFeature::Volumes);
 
 pub(crate) fn routes() -> Vec<Route> {
-    let below = vec![
+    let relative_routes = vec![
         Route::get("", Access::Projects, Need::View, list::list, "Volumes of a pool, with their snapshots.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
         Route::post("", OWNER, Need::Edit, post, "Creates a storage volume.")
             .takes::<wire::Post>()
-            .takes_raw(BYTES)
+            .takes_raw(OCTET_STREAM)
             .returns_nothing()
             .starts_operation(),
         Route::get("/{kind}", Access::Projects, Need::View, list::list, "Volumes of one kind, with their snapshots.")
-            .with(&[Parameter::AllProjects, Parameter::Filter])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
         Route::post(
             "/{kind}",
@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Vec<Route> {
              an ISO image.",
         )
         .takes::<wire::Post>()
-        .takes_raw(BYTES)
+        .takes_raw(OCTET_STREAM)
         .returns_nothing()
         .starts_operation(),
         Route::get("/{kind}/{volume}", Access::Projects, Need::View, list::get, "A volume.")
@@ -70,18 +70,18 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/{kind}/{volume}/state", Access::Projects, Need::View, state::get, "Space that a volume takes.")
             .returns::<wire::State>(),
     ];
-    let all = below.into_iter().chain(backup::routes()).chain(files::routes()).chain(snapshot::routes());
-    all.map(|route| route.under("/1.0/storage-pools/{name}/volumes").in_project().at_member()).collect()
+    let all = relative_routes.into_iter().chain(backup::routes()).chain(files::routes()).chain(snapshot::routes());
+    all.map(|route| route.with_prefix("/1.0/storage-pools/{name}/volumes").in_project().with_target()).collect()
 }
 
 /// Creates a volume, with or without `{kind}` in the path. The request is forwarded to the member that will own it.
-async fn post(call: HttpCall, place: Place) -> Outcome {
-    let pool = call.pool(&place.name)?;
-    call.on(owner::elsewhere(&call)?.unwrap_or_else(|| call.me()))?;
-    if is_file(&call.headers) {
+async fn post(call: HttpCall, volume_path: VolumeParams) -> Outcome {
+    let pool = call.find_pool(&volume_path.pool_name)?;
+    call.forward_unless_local(owner::choose_remote(&call)?.unwrap_or_else(|| call.local_member_id()))?;
+    if has_file_body(&call.headers) {
         return upload::post(call, &pool).await;
     }
-    let _space = call.buffer().await?;
-    let body = call.json().await?;
-    create::post(call.into(), place, pool, body).await
+    let _reservation = call.buffer_body().await?;
+    let body = call.read_json_body().await?;
+    create::post(call.into(), volume_path, pool, body).await
 }

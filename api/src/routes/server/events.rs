@@ -6,9 +6,9 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use basalt_model::{NetworkKey, NetworkName, ProjectName, StateView, Version};
-use basalt_service::event::Published;
+use basalt_service::event::SerializedEvent;
 use basalt_service::identity::Identity;
-use basalt_service::identity::lease::Lease;
+use basalt_service::identity::lease::RightsLease;
 use basalt_service::load;
 use basalt_types::event::{Kind, Requestor};
 use serde_json::{Value, json};
@@ -18,17 +18,17 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::api::Api;
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::relay::{self, Listening, MISSED};
+use crate::relay::{self, ListenerGuard, MISSED_PARAMETER};
 use crate::reply::Reply;
 use crate::route::{Access, Need, Parameter, Route};
-use crate::stream::socket::PING;
+use crate::stream::socket::PING_INTERVAL;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/events", Access::Projects, Need::View, listen, "Events, as a stream.")
-            .while_joining()
+            .served_while_joining()
             .in_project()
-            .with(&[Parameter::AllProjects, Parameter::Type])
+            .with_parameters(&[Parameter::AllProjects, Parameter::Type])
             .upgrades("a websocket"),
     ]
 }
@@ -37,18 +37,18 @@ pub(crate) fn routes() -> Vec<Route> {
 const MAX_SILENT_PINGS: u32 = 2;
 
 /// Events that a listener wants and may see.
-struct Interest {
+struct EventFilter {
     kinds: BTreeSet<Kind>,
     /// `None` for all projects.
     projects: Option<BTreeSet<ProjectName>>,
     /// Whether the listener also sees events that belong to no project.
-    full: bool,
+    has_full_access: bool,
 }
 
-impl Interest {
-    fn covers(&self, view: &StateView, event: &Published) -> bool {
+impl EventFilter {
+    fn accepts(&self, view: &StateView, event: &SerializedEvent) -> bool {
         let project = match event.project.as_str() {
-            "" => self.full || self.shares(view, &event.source),
+            "" => self.has_full_access || self.uses_shared_object(view, &event.source),
             name => self.projects.as_ref().is_none_or(|projects| projects.iter().any(|p| p.as_str() == name)),
         };
         project && self.kinds.contains(&event.kind)
@@ -56,7 +56,7 @@ impl Interest {
 
     /// Whether one of the listener's projects uses an object of the default project. Events of such images and networks
     /// name no project.
-    fn shares(&self, view: &StateView, source: &str) -> bool {
+    fn uses_shared_object(&self, view: &StateView, source: &str) -> bool {
         let mut projects = self.projects.iter().flatten();
         if source.starts_with("/1.0/images") {
             return projects.any(|project| view.image_project(project).is_default());
@@ -76,40 +76,42 @@ impl Interest {
 struct Listener {
     socket: WebSocket,
     /// Last version sent to a member's relay; `None` for a client, which gets only events.
-    reported: Option<Version>,
+    reported_version: Option<Version>,
     /// The stream ends when this lease ends.
-    lease: Lease,
+    lease: RightsLease,
     who: Identity,
 }
 
 impl Listener {
     /// Sends an event. A relay first learns which version this member had applied by then.
-    async fn notify(&mut self, api: &Api, event: &Published) -> Result<(), axum::Error> {
-        if let Some(reported) = &mut self.reported {
-            let applied = api.latest().version;
+    async fn notify(&mut self, api: &Api, event: &SerializedEvent) -> Result<(), axum::Error> {
+        if let Some(reported) = &mut self.reported_version {
+            let applied = api.latest_view().version;
             if *reported < applied {
                 *reported = applied;
                 self.socket.send(Message::Binary(relay::version_message(applied))).await?;
             }
         }
-        self.socket.send(Message::text(shown(event, &self.who))).await
+        self.socket.send(Message::text(redacted_text(event, &self.who))).await
     }
 }
 
 /// Returns the text of an event. A tenant learns neither the names and addresses of other callers, nor the load of members.
-fn shown(event: &Published, who: &Identity) -> String {
+fn redacted_text(event: &SerializedEvent, who: &Identity) -> String {
     if who.has_full_access() {
-        return event.text.to_string();
+        return event.json.to_string();
     }
-    let mut shown: Value = serde_json::from_str(&event.text).unwrap_or_default();
+    let mut shown: Value = serde_json::from_str(&event.json).unwrap_or_default();
     match (event.kind, shown.get_mut("metadata")) {
         (Kind::Lifecycle, Some(Value::Object(metadata))) => {
-            let is_own = |value: &Value| serde_json::from_value::<Requestor>(value.clone()).is_ok_and(|by| who.is(&by));
+            let is_own = |value: &Value| {
+                serde_json::from_value::<Requestor>(value.clone()).is_ok_and(|by| who.is_requestor(&by))
+            };
             metadata.retain(|key, value| key != "requestor" || is_own(value));
         }
         (Kind::Operation, Some(metadata)) => {
             let operation = serde_json::from_value(metadata.take()).ok();
-            *metadata = json!(operation.map(|operation| load::shown_operation(who, operation)));
+            *metadata = json!(operation.map(|operation| load::redact_operation(who, operation)));
         }
         (Kind::Lifecycle | Kind::Operation | Kind::Logging | Kind::NetworkAcl, _) => {}
     }
@@ -117,47 +119,48 @@ fn shown(event: &Published, who: &Identity) -> String {
 }
 
 async fn listen(call: HttpCall) -> Reply {
-    let interest = interest(&call)?;
+    let interest = parse_filter(&call)?;
     let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
     // A member subscribes only to the events of this member. A client subscribes to those of all members, and gets its
     // response only after the subscriptions are up.
-    let everywhere = !call.who.from_member;
-    let events = call.tasks.events.subscribe(everywhere);
-    let listening = if everywhere { Some(call.api.relay.listen().await) } else { None };
-    let missed = if call.flag(MISSED) { call.tasks.operations.endings() } else { Vec::new() };
+    let from_all_members = !call.caller.is_from_member;
+    let events = call.tasks.events.subscribe(from_all_members);
+    let listening = if from_all_members { Some(call.api.event_relay.listen().await) } else { None };
+    let missed = if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();
-    let lease = call.lease();
-    let who = call.who.clone();
+    let lease = call.rights_lease();
+    let who = call.caller.clone();
     Ok(upgrade.on_upgrade(move |socket| async move {
-        let mut listener = Listener { socket, reported: (!everywhere).then(Version::default), lease, who };
-        for event in missed.iter().filter(|event| interest.covers(&api.latest(), event)) {
+        let mut listener =
+            Listener { socket, reported_version: (!from_all_members).then(Version::default), lease, who };
+        for event in missed.iter().filter(|event| interest.accepts(&api.latest_view(), event)) {
             if listener.notify(&api, event).await.is_err() {
                 return;
             }
         }
-        stream(api, listener, events, interest, listening).await;
+        stream_events(api, listener, events, interest, listening).await;
     }))
 }
 
-fn interest(call: &HttpCall) -> Result<Interest, Error> {
+fn parse_filter(call: &HttpCall) -> Result<EventFilter, Error> {
     let kinds = match call.query("type") {
         None => [Kind::Operation, Kind::Lifecycle, Kind::Logging, Kind::NetworkAcl].into_iter().collect(),
-        Some(words) => words.split(',').map(kind).collect::<Result<BTreeSet<_>, _>>()?,
+        Some(words) => words.split(',').map(parse_kind).collect::<Result<BTreeSet<_>, _>>()?,
     };
     // Logs are not for callers that see only some projects.
     let kinds = kinds
         .into_iter()
-        .filter(|k| call.who.has_full_access() || !matches!(k, Kind::Logging | Kind::NetworkAcl))
+        .filter(|k| call.caller.has_full_access() || !matches!(k, Kind::Logging | Kind::NetworkAcl))
         .collect();
-    let all = call.flag("all-projects") && call.who.has_full_access();
-    let projects = if all { None } else { Some(call.projects()?.into_iter().collect()) };
-    Ok(Interest { kinds, projects, full: call.who.has_full_access() })
+    let sees_all_projects = call.flag("all-projects") && call.caller.has_full_access();
+    let projects = if sees_all_projects { None } else { Some(call.projects()?.into_iter().collect()) };
+    Ok(EventFilter { kinds, projects, has_full_access: call.caller.has_full_access() })
 }
 
-fn kind(word: &str) -> Result<Kind, Error> {
+fn parse_kind(word: &str) -> Result<Kind, Error> {
     match word.trim() {
         "operation" => Ok(Kind::Operation),
         "lifecycle" => Ok(Kind::Lifecycle),
@@ -167,26 +170,26 @@ fn kind(word: &str) -> Result<Kind, Error> {
     }
 }
 
-async fn stream(
+async fn stream_events(
     api: Arc<Api>,
     mut listener: Listener,
-    mut events: Receiver<Arc<Published>>,
-    interest: Interest,
-    _listening: Option<Listening>,
+    mut events: Receiver<Arc<SerializedEvent>>,
+    interest: EventFilter,
+    _listening: Option<ListenerGuard>,
 ) {
-    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING, PING);
-    let mut silent = 0;
+    let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING_INTERVAL, PING_INTERVAL);
+    let mut unanswered_pings = 0;
     let shutdown = api.tasks.spawner.shutdown();
     let lease = listener.lease.clone();
-    let withdrawn = lease.ended();
-    tokio::pin!(withdrawn);
+    let lease_ended = lease.wait_until_ended();
+    tokio::pin!(lease_ended);
     loop {
         // Every arm is cancel-safe: a channel, an interval, and a stream of whole messages.
         let sent = tokio::select! {
             () = shutdown.cancelled() => break,
-            () = &mut withdrawn => break,
+            () = &mut lease_ended => break,
             event = events.recv() => match event {
-                Ok(event) if interest.covers(&api.latest(), &event) => listener.notify(&api, &event).await,
+                Ok(event) if interest.accepts(&api.latest_view(), &event) => listener.notify(&api, &event).await,
                 Ok(_) => continue,
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "disconnecting an event listener that is too slow");
@@ -195,8 +198,8 @@ async fn stream(
                 Err(RecvError::Closed) => break,
             },
             _ = ping.tick() => {
-                silent += 1;
-                if silent > MAX_SILENT_PINGS {
+                unanswered_pings += 1;
+                if unanswered_pings > MAX_SILENT_PINGS {
                     break;
                 }
                 listener.socket.send(Message::Ping(bytes::Bytes::new())).await
@@ -204,7 +207,7 @@ async fn stream(
             message = listener.socket.recv() => match message {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => break,
                 Some(Ok(_)) => {
-                    silent = 0;
+                    unanswered_pings = 0;
                     continue;
                 }
             },

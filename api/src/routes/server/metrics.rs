@@ -4,17 +4,17 @@ use basalt_service::server::warning;
 
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::metrics::{Daemon, Names, Sample, page, protection};
+use crate::metrics::{DaemonSample, InstanceSample, NamingScheme, protection, render_page};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/metrics", Access::Metrics, Need::View, get, "Metrics of this member, for Prometheus.")
-            .without_cluster()
+            .served_without_cluster()
             .in_project()
-            .at_member()
-            .with(&[Parameter::Format])
+            .with_target()
+            .with_parameters(&[Parameter::Format])
             .returns_raw("text/plain; version=0.0.4; charset=utf-8"),
     ]
 }
@@ -23,22 +23,26 @@ pub(crate) fn routes() -> Vec<Route> {
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 async fn get(call: HttpCall) -> Reply {
-    call.on_target()?;
-    let names = match call.query("format") {
-        None => call.dialect.metrics(),
-        Some(word) => Names::parse(word).ok_or_else(|| Error::invalid("format", "is not lxd, incus or basalt"))?,
+    call.forward_to_target()?;
+    let naming = match call.query("format") {
+        None => call.dialect.metric_naming(),
+        Some(word) => {
+            NamingScheme::parse(word).ok_or_else(|| Error::invalid("format", "is not lxd, incus or basalt"))?
+        }
     };
-    let me = call.me();
-    let wanted = call.query("project").map(|_| call.project()).transpose()?;
-    let restriction = call.who.restriction(&call.view);
-    let visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
-    let live = call.ports.telemetry.here();
-    let own = call.view.assigned_to(me);
-    let own: Vec<_> = own.filter(|i| visible(&i.project) && wanted.as_ref().is_none_or(|p| *p == i.project)).collect();
-    let samples: Vec<Sample> = own
+    let me = call.local_member_id();
+    let requested_project = call.query("project").map(|_| call.project()).transpose()?;
+    let restriction = call.caller.metrics_projects(&call.view);
+    let is_visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
+    let live = call.ports.telemetry.local_live_states();
+    let local_instances = call.view.assigned_to(me);
+    let local_instances: Vec<_> = local_instances
+        .filter(|i| is_visible(&i.project) && requested_project.as_ref().is_none_or(|p| *p == i.project))
+        .collect();
+    let samples: Vec<InstanceSample> = local_instances
         .iter()
         .filter_map(|i| {
-            Some(Sample {
+            Some(InstanceSample {
                 name: i.name.to_string(),
                 project: i.project.to_string(),
                 kind: i.spec.kind.as_str(),
@@ -47,20 +51,20 @@ async fn get(call: HttpCall) -> Reply {
         })
         .collect();
     // Metrics of the program are not for callers that see only some projects.
-    let all = restriction.is_none();
-    let daemon = all.then(|| Daemon {
-        uptime_secs: call.api.started.elapsed().as_secs_f64(),
+    let is_unrestricted = restriction.is_none();
+    let daemon = is_unrestricted.then(|| DaemonSample {
+        uptime_secs: call.api.started_at.elapsed().as_secs_f64(),
         operations: call.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
-        warnings: warning::open(&call),
+        warnings: warning::count_unresolved(&call),
     });
-    let registry = all.then_some(&call.api.registry);
-    let mut text = protection::of_instances(&call, &call.api.known_copies, &own);
-    if names == Names::Basalt {
-        text.push_str(&protection::running(&own));
+    let registry = is_unrestricted.then_some(&call.api.registry);
+    let mut text = protection::render_instance_verdicts(&call, &call.api.standby_copy_cache, &local_instances);
+    if naming == NamingScheme::Basalt {
+        text.push_str(&protection::render_running(&local_instances));
     }
-    if all {
-        text.push_str(&protection::of_targets(&call));
+    if is_unrestricted {
+        text.push_str(&protection::render_target_verdicts(&call));
     }
-    text.push_str(&page(names, &samples, daemon, registry));
+    text.push_str(&render_page(naming, &samples, daemon, registry));
     Ok(reply::raw(CONTENT_TYPE, text))
 }

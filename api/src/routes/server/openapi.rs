@@ -10,7 +10,7 @@ pub(crate) const DOCUMENT: &str = include_str!("../../../openapi.json");
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/openapi.json", Access::Public, Need::Nothing, get, "This document.")
-            .without_cluster()
+            .served_without_cluster()
             .returns_raw("application/json"),
     ]
 }

@@ -9,16 +9,16 @@ use crate::route::{Access, Need, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/resources", Access::Admin, Need::Inspect, get, "Hardware of the host.")
-            .while_joining()
-            .at_member()
+            .served_while_joining()
+            .with_target()
             .returns::<Resources>(),
     ]
 }
 
 async fn get(call: HttpCall) -> Reply {
-    call.on_target()?;
-    let host = call.ports.membership.host();
-    let load = call.ports.telemetry.load(call.me()).unwrap_or_default();
+    call.forward_to_target()?;
+    let host = call.ports.membership.host_facts();
+    let load = call.ports.telemetry.load(call.local_member_id()).unwrap_or_default();
     let cores = (0..u64::from(host.cpus)).map(|number| Core {
         core: number,
         die: 0,

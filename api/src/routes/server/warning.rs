@@ -9,7 +9,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/warnings", Access::Admin, Need::Inspect, list, "Warnings.")
             .in_project()
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Warning>(),
         Route::get("/1.0/warnings/{id}", Access::Admin, Need::Inspect, get, "A warning.")
             .returns_editable::<wire::Warning>(),

@@ -24,48 +24,58 @@ const MAX_STREAMS: usize = 64;
 pub(crate) struct Recordings(Mutex<VecDeque<(InstanceId, String, Bytes)>>);
 
 impl Recordings {
-    fn keep(&self, id: InstanceId, name: String, bytes: Bytes) {
-        let mut kept = self.0.lock();
-        if kept.len() >= MAX_STREAMS {
-            kept.pop_front();
+    fn store_stream(&self, id: InstanceId, name: String, bytes: Bytes) {
+        let mut streams = self.0.lock();
+        if streams.len() >= MAX_STREAMS {
+            streams.pop_front();
         }
-        kept.push_back((id, name, bytes));
+        streams.push_back((id, name, bytes));
     }
 
     /// Stores the output of a program if recording is requested, and returns the names of both streams.
-    fn record(&self, id: InstanceId, record: Option<String>, out: Bytes, err: Bytes) -> Option<[String; 2]> {
-        let name = record?;
+    fn store_output(
+        &self,
+        id: InstanceId,
+        recording_name: Option<String>,
+        out: Bytes,
+        err: Bytes,
+    ) -> Option<[String; 2]> {
+        let name = recording_name?;
         let names = [format!("exec_{name}.stdout"), format!("exec_{name}.stderr")];
-        self.keep(id, names[0].clone(), out);
-        self.keep(id, names[1].clone(), err);
+        self.store_stream(id, names[0].clone(), out);
+        self.store_stream(id, names[1].clone(), err);
         Some(names)
     }
 
     /// Returns the names of an instance's recordings.
     pub(crate) fn list(&self, id: InstanceId) -> Vec<String> {
-        self.0.lock().iter().filter(|(owner, ..)| *owner == id).map(|(_, name, _)| name.clone()).collect()
+        self.0.lock().iter().filter(|(instance_id, ..)| *instance_id == id).map(|(_, name, _)| name.clone()).collect()
     }
 
     pub(crate) fn get(&self, id: InstanceId, name: &str) -> Option<Bytes> {
-        self.0.lock().iter().find(|(owner, n, _)| *owner == id && n == name).map(|(.., bytes)| bytes.clone())
+        self.0
+            .lock()
+            .iter()
+            .find(|(instance_id, n, _)| *instance_id == id && n == name)
+            .map(|(.., bytes)| bytes.clone())
     }
 
     pub(crate) fn remove(&self, id: InstanceId, name: &str) -> bool {
-        let mut kept = self.0.lock();
-        let before = kept.len();
-        kept.retain(|(owner, n, _)| *owner != id || n != name);
-        kept.len() < before
+        let mut streams = self.0.lock();
+        let before = streams.len();
+        streams.retain(|(instance_id, n, _)| *instance_id != id || n != name);
+        streams.len() < before
     }
 }
 
-/// Runs a program without websockets. Returns its exit code and, with `record`, the names of the recordings of stdout
+/// Runs a program without websockets. Returns its exit code and, with `recording_name`, the names of the recordings of stdout
 /// and stderr.
 pub(crate) async fn run_recorded(
     guests: &dyn Guests,
     recordings: &Recordings,
     id: InstanceId,
     request: ExecRequest,
-    record: Option<String>,
+    recording_name: Option<String>,
 ) -> Result<(i32, Option<[String; 2]>), Error> {
     let (io, mut process) = guests.exec(id, ExecRequest { terminal: None, ..request }).await?;
     let GuestIo::Pipes { stdin, stdout, stderr } = io else {
@@ -87,7 +97,7 @@ pub(crate) async fn run_recorded(
         }
     };
     let (code, out, err) = tokio::try_join!(exit, read(stdout), read(stderr))?;
-    Ok((code, recordings.record(id, record, out, err)))
+    Ok((code, recordings.store_output(id, recording_name, out, err)))
 }
 
 async fn read_bounded(mut output: Output) -> Bytes {

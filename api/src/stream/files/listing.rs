@@ -24,15 +24,25 @@ pub(crate) struct Entry {
     modified: i64,
 }
 
-/// Returns the names in a directory. Fails if they take more than `most` bytes.
-pub(super) async fn names(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Result<Vec<String>, FileError> {
-    let mut names = read(files, tree, path, most, |name, _| name).await?;
+/// Returns the names in a directory. Fails if they take more than `max_bytes` bytes.
+pub(super) async fn list_names(
+    files: &dyn Files,
+    tree: Tree,
+    path: &Path,
+    max_bytes: usize,
+) -> Result<Vec<String>, FileError> {
+    let mut names = read(files, tree, path, max_bytes, |name, _| name).await?;
     names.sort_unstable();
     Ok(names)
 }
 
-/// Like [`names`], with the attributes.
-pub(super) async fn entries(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Result<Vec<Entry>, FileError> {
+/// Like [`list_names`], with the attributes.
+pub(super) async fn list_entries(
+    files: &dyn Files,
+    tree: Tree,
+    path: &Path,
+    max_bytes: usize,
+) -> Result<Vec<Entry>, FileError> {
     let entry = |name, FileEntry { attributes: found, .. }| {
         let kind = match found.kind {
             FileKind::File => "file",
@@ -43,7 +53,7 @@ pub(super) async fn entries(files: &dyn Files, tree: Tree, path: &Path, most: us
         let mode = format!("{:04o}", found.mode);
         Entry { name, kind, size: found.size, mode, uid: found.uid, gid: found.gid, modified: found.modified }
     };
-    let mut entries = read(files, tree, path, most, entry).await?;
+    let mut entries = read(files, tree, path, max_bytes, entry).await?;
     entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     Ok(entries)
 }
@@ -52,23 +62,23 @@ async fn read<T>(
     files: &dyn Files,
     tree: Tree,
     path: &Path,
-    most: usize,
-    keep: fn(String, FileEntry) -> T,
+    max_bytes: usize,
+    convert: fn(String, FileEntry) -> T,
 ) -> Result<Vec<T>, FileError> {
     let mut dir = files.open_dir(tree, path).await?;
-    let mut kept = Vec::new();
+    let mut items = Vec::new();
     let mut bytes = 0;
     loop {
         let entries = dir.next(1024).await?;
         if entries.is_empty() {
-            return Ok(kept);
+            return Ok(items);
         }
         for entry in entries {
             let name = file_name::encode(entry.name.as_bytes());
             bytes += name.len() + size_of::<T>();
-            kept.push(keep(name, entry));
+            items.push(convert(name, entry));
         }
-        if bytes > most {
+        if bytes > max_bytes {
             return Err(FileError::Other("the directory has too many entries for one response; use SFTP".into()));
         }
     }

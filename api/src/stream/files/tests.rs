@@ -27,7 +27,7 @@ async fn a_file_goes_there_and_back() {
     let given = [("x-lxd-uid", "5"), ("x-incus-gid", "6"), ("x-lxd-mode", "0640")];
     assert_eq!(put(&files, "/a", &given, "hello").await.unwrap().status(), StatusCode::OK);
     put(&files, "/a", &[("x-lxd-write", "append")], " world").await.unwrap();
-    let answer = get(files.clone(), tree(), "/a", Links::Keep, &Method::GET).await.unwrap();
+    let answer = get(files.clone(), tree(), "/a", LinkMode::Keep, &Method::GET).await.unwrap();
     for family in ["x-lxd", "x-incus"] {
         let header = |name: &str| answer.headers()[format!("{family}-{name}")].to_str().unwrap().to_owned();
         let said = ["uid", "gid", "mode", "type", "modified"].map(header);
@@ -35,12 +35,12 @@ async fn a_file_goes_there_and_back() {
     }
     assert_eq!(answer.headers()[CONTENT_LENGTH], "11");
     assert_eq!(bytes(answer).await, b"hello world");
-    let head = get(files.clone(), tree(), "/a", Links::Keep, &Method::HEAD).await.unwrap();
+    let head = get(files.clone(), tree(), "/a", LinkMode::Keep, &Method::HEAD).await.unwrap();
     assert_eq!(head.headers()[CONTENT_LENGTH], "11");
     assert!(bytes(head).await.is_empty());
     // Without headers, attributes stay and the content is replaced.
     put(&files, "/a", &[], "x").await.unwrap();
-    let again = get(files.clone(), tree(), "/a", Links::Keep, &Method::GET).await.unwrap();
+    let again = get(files.clone(), tree(), "/a", LinkMode::Keep, &Method::GET).await.unwrap();
     assert_eq!(again.headers()["x-lxd-mode"], "0640");
     assert_eq!(bytes(again).await, b"x");
 }
@@ -59,9 +59,9 @@ async fn an_aborted_upload_changes_nothing() {
             let request = post(&spawner, files.clone(), tree(), path, &given, Body::from_stream(pieces));
             let answer = request.now_or_never();
             assert_eq!(answer.map(|answer| answer.is_err()), (!is_dropped).then_some(true));
-            spawner.drained().await;
+            spawner.wait_for_tasks().await;
             assert_eq!(files.content("/old").unwrap(), b"old content");
-            assert_eq!(names(files.as_ref(), tree(), Path::new("/"), 1000).await.unwrap(), ["old"]);
+            assert_eq!(list_names(files.as_ref(), tree(), Path::new("/"), 1000).await.unwrap(), ["old"]);
         }
     }
 }
@@ -69,9 +69,9 @@ async fn an_aborted_upload_changes_nothing() {
 #[tokio::test]
 async fn large_files_stream_whole() {
     let files = Arc::new(MemoryFiles::default());
-    let large = "0123456789abcdef".repeat(CHUNK / 8);
+    let large = "0123456789abcdef".repeat(CHUNK_BYTES / 8);
     put(&files, "/large", &[], &large).await.unwrap();
-    let answer = get(files, tree(), "/large", Links::Keep, &Method::GET).await.unwrap();
+    let answer = get(files, tree(), "/large", LinkMode::Keep, &Method::GET).await.unwrap();
     assert_eq!(bytes(answer).await, large.as_bytes());
 }
 
@@ -82,7 +82,7 @@ async fn directories_and_links() {
     put(&files, "/d", &[("x-incus-type", "directory"), ("x-incus-uid", "3")], "").await.unwrap();
     put(&files, "/d/l", &[("x-lxd-type", "symlink")], "/target").await.unwrap();
     put(&files, "/d/f", &[], "").await.unwrap();
-    let dir = get(files.clone(), tree(), "/d", Links::Keep, &Method::GET).await.unwrap();
+    let dir = get(files.clone(), tree(), "/d", LinkMode::Keep, &Method::GET).await.unwrap();
     assert_eq!(
         [&dir.headers()["x-lxd-type"], &dir.headers()["x-lxd-mode"], &dir.headers()["x-lxd-uid"]],
         ["directory", "0750", "3"]
@@ -96,14 +96,14 @@ async fn directories_and_links() {
         ["file", "0644", "l", "symlink"]
     );
     assert!(list(files.clone(), tree(), "/d/missing").await.is_err());
-    let link = get(files.clone(), tree(), "/d/l", Links::Keep, &Method::GET).await.unwrap();
+    let link = get(files.clone(), tree(), "/d/l", LinkMode::Keep, &Method::GET).await.unwrap();
     assert_eq!(link.headers()["x-incus-type"], "symlink");
     assert_eq!(bytes(link).await, b"/target");
-    assert_eq!(delete(files.clone(), tree(), "/d").await.unwrap_err().code(), StatusCode::BAD_REQUEST);
+    assert_eq!(delete(files.clone(), tree(), "/d").await.unwrap_err().status_code(), StatusCode::BAD_REQUEST);
     for path in ["/d/l", "/d/f", "/d"] {
         delete(files.clone(), tree(), path).await.unwrap();
     }
-    assert_eq!(delete(files, tree(), "/d").await.unwrap_err().code(), StatusCode::NOT_FOUND);
+    assert_eq!(delete(files, tree(), "/d").await.unwrap_err().status_code(), StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
@@ -117,7 +117,7 @@ async fn a_link_replaces_only_links() {
     put(&files, "/f", &[], "kept").await.unwrap();
     put(&files, "/d", &[("x-lxd-type", "directory")], "").await.unwrap();
     for path in ["/f", "/d"] {
-        assert_eq!(link(path, "/one").await.unwrap_err().code(), StatusCode::CONFLICT);
+        assert_eq!(link(path, "/one").await.unwrap_err().status_code(), StatusCode::CONFLICT);
     }
     assert_eq!(files.content("/f").as_deref(), Some(&b"kept"[..]));
 }
@@ -128,7 +128,7 @@ async fn short_names_take_memory_too() {
     for name in ["/a", "/b", "/c", "/d"] {
         put(&files, name, &[], "").await.unwrap();
     }
-    let listed = async |most| names(files.as_ref(), tree(), Path::new("/"), most).await;
+    let listed = async |most| list_names(files.as_ref(), tree(), Path::new("/"), most).await;
     assert_eq!(listed(1000).await.unwrap(), ["a", "b", "c", "d"]);
     assert!(listed(50).await.is_err());
 }
@@ -143,17 +143,17 @@ async fn what_makes_no_sense_is_refused() {
         ("x-lxd-mode", "777777"),
         ("x-lxd-uid", "-5"),
     ] {
-        let code = put(&files, "/a", &[given], "").await.unwrap_err().code();
+        let code = put(&files, "/a", &[given], "").await.unwrap_err().status_code();
         assert_eq!(code, StatusCode::BAD_REQUEST, "{given:?}");
     }
     // The whole mode from `stat` is accepted; the file type in it is ignored.
     put(&files, "/whole", &[("x-lxd-mode", "0100640")], "").await.unwrap();
-    let whole = get(files.clone(), tree(), "/whole", Links::Keep, &Method::GET).await.unwrap();
+    let whole = get(files.clone(), tree(), "/whole", LinkMode::Keep, &Method::GET).await.unwrap();
     assert_eq!(whole.headers()["x-lxd-mode"], "0640");
-    assert_eq!(put(&files, "", &[], "").await.unwrap_err().code(), StatusCode::BAD_REQUEST);
-    assert_eq!(put(&files, "/none/a", &[], "").await.unwrap_err().code(), StatusCode::NOT_FOUND);
+    assert_eq!(put(&files, "", &[], "").await.unwrap_err().status_code(), StatusCode::BAD_REQUEST);
+    assert_eq!(put(&files, "/none/a", &[], "").await.unwrap_err().status_code(), StatusCode::NOT_FOUND);
     let link = put(&files, "/a", &[("x-lxd-type", "symlink")], &"x".repeat(5000)).await;
-    assert_eq!(link.unwrap_err().code(), StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(link.unwrap_err().status_code(), StatusCode::PAYLOAD_TOO_LARGE);
     assert_eq!(files.content("/a"), None);
 }
 

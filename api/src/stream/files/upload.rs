@@ -10,7 +10,7 @@ use basalt_service::Spawner;
 use futures_util::StreamExt;
 use tokio::sync::oneshot;
 
-use super::refusal;
+use super::file_error;
 use crate::error::Error;
 
 /// Writes the body and commits it, or else discards the upload.
@@ -18,7 +18,7 @@ pub(super) async fn receive(
     spawner: &Spawner,
     upload: Upload,
     path: &Path,
-    set: SetAttributes,
+    new_attributes: SetAttributes,
     body: Body,
 ) -> Result<(), Error> {
     let content = Arc::clone(upload.content());
@@ -29,27 +29,27 @@ pub(super) async fn receive(
     let shutdown = spawner.shutdown().clone();
     spawner.spawn_to_end("api upload", async move {
         match shutdown.run_until_cancelled(completed).await {
-            Some(Ok(())) => drop(report.send(upload.commit(set).await.map(drop))),
+            Some(Ok(())) => drop(report.send(upload.commit(new_attributes).await.map(drop))),
             Some(Err(_)) | None => upload.discard().await,
         }
     });
-    let refused = |error| match error {
+    let to_api_error = |error| match error {
         FileError::NoSpace(_) | FileError::VolumeFull if is_overwriting => Error::NoSpace(format!(
             "{}: {error}. The file is unchanged: free space for the new content beside it, or delete it first",
             path.display()
         )),
-        other => refusal(path, other),
+        other => file_error(path, other),
     };
-    let mut pieces = body.into_data_stream();
+    let mut chunks = body.into_data_stream();
     let mut offset = 0;
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|_| Error::invalid("body", "ended early: the file is unchanged"))?;
-        let length = piece.len() as u64;
-        content.write_at(offset, piece).await.map_err(refused)?;
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|_| Error::invalid("body", "ended early: the file is unchanged"))?;
+        let length = chunk.len() as u64;
+        content.write_at(offset, chunk).await.map_err(to_api_error)?;
         offset += length;
     }
     // If the task has already ended, awaiting `outcome` reports that.
     let _ = complete.send(());
-    let stopped = |_| Error::Unavailable("the member is stopping, and the file is unchanged: try again".into());
-    outcome.await.map_err(stopped)?.map_err(refused)
+    let stopping_error = |_| Error::Unavailable("the member is stopping, and the file is unchanged: try again".into());
+    outcome.await.map_err(stopping_error)?.map_err(to_api_error)
 }

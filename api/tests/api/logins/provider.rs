@@ -9,7 +9,7 @@ use basalt_model::Command;
 use basalt_model::access::identity::Oidc;
 use basalt_model::access::{AccessCommand, IdentityId, Method, Need};
 use basalt_port::clock;
-use basalt_service::identity::lease::Lease;
+use basalt_service::identity::lease::RightsLease;
 use basalt_service::identity::{Identity, PeerCertificate};
 use http::Request;
 use serde_json::json;
@@ -42,7 +42,7 @@ async fn user(world: &World) -> IdentityId {
 async fn an_access_token_makes_no_other_credential() {
     let world = World::of(1).await;
     let who = Identity::authenticated(&user(&world).await, None, "127.0.0.1:1".into());
-    let forwarded = who.admitted(Need::Nothing, &world.state()).encode();
+    let forwarded = who.with_rights_for(Need::Nothing, &world.state()).to_header_value();
     // The caller, as a member forwards it after checking its access token.
     let send = async |request: http::request::Builder| {
         let certificate = Arc::new(PeerCertificate { fingerprint: member(1).certificate, der: Vec::new() });
@@ -62,7 +62,7 @@ async fn users_of_a_former_provider_lose_their_logins_tokens_and_streams() {
     for issuer in ["https://127.0.0.1:1/second", ""] {
         let world = World::of(1).await;
         let stranger = Caller::stranger(&world, 0).await;
-        let link = basalt_auth::link::for_provider(&world.nodes[0].api, user(&world).await).await.unwrap();
+        let link = basalt_auth::link::create_for_provider_user(&world.nodes[0].api, user(&world).await).await.unwrap();
         let browser = stranger.log_in(json!({"link": link})).await;
         let token = bearer(&stranger, &browser.post(TOKENS, json!({"name": "ci"})).await.ok());
         let mut events = token.websocket("/1.0/events").await.unwrap();
@@ -79,7 +79,7 @@ async fn tokens_work_only_while_their_user_is_logged_in() {
     let stranger = Caller::stranger(&world, 0).await;
     let user = user(&world).await;
     let log_in = async || {
-        let link = basalt_auth::link::for_provider(&world.nodes[0].api, user.clone()).await.unwrap();
+        let link = basalt_auth::link::create_for_provider_user(&world.nodes[0].api, user.clone()).await.unwrap();
         stranger.log_in(json!({"link": link})).await
     };
     let browser = log_in().await;
@@ -115,7 +115,8 @@ async fn a_stream_of_an_access_token_lasts_as_long_as_a_login() {
     let who = Identity::authenticated(&user(&world).await, None, "127.0.0.1:1".into());
     world.client().patch("/1.0", json!({"config": {"auth.login_expiry": "1S"}})).await.ok();
     let opened_at = Instant::now();
-    let lease = Lease::new(Arc::new(world.nodes[0].cluster.clone()), &who.admitted(Need::Guest, &world.state()));
-    tokio::time::timeout(Duration::from_secs(10), lease.ended()).await.expect("the stream ends");
+    let lease =
+        RightsLease::new(Arc::new(world.nodes[0].cluster.clone()), &who.with_rights_for(Need::Guest, &world.state()));
+    tokio::time::timeout(Duration::from_secs(10), lease.wait_until_ended()).await.expect("the stream ends");
     assert!(opened_at.elapsed() >= Duration::from_secs(1));
 }

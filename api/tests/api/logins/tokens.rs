@@ -65,7 +65,7 @@ async fn subnets_and_the_expiry_bind_a_token_and_what_it_makes() {
     let child = near.post(TOKENS, json!({"name": "child"})).await.ok();
     bearer(&stranger, &child).get(ME).await.ok();
     let text = child["token"].as_str().unwrap();
-    let id = basalt_auth::token::subject(text).unwrap();
+    let id = basalt_auth::token::unverified_subject(text).unwrap();
     let elsewhere = "192.0.2.1:1".parse().unwrap();
     let refused = basalt_auth::token::identify(&world.nodes[0].api, &id, text, elsewhere).await;
     assert!(refused.unwrap_err().to_string().contains("192.0.2.1"));

@@ -10,14 +10,14 @@ use std::path::Path;
 use super::ring::{Point, Ring};
 
 /// Seconds per point of the finest ring.
-pub(super) const STEP: u64 = 300;
+pub(super) const STEP_SECS: u64 = 300;
 /// Seconds per point, and number of points.
-const SHAPES: [(u64, usize); 3] = [(STEP, 576), (3600, 840), (86_400, 400)];
+const RING_SHAPES: [(u64, usize); 3] = [(STEP_SECS, 576), (3600, 840), (86_400, 400)];
 const MAGIC: &[u8; 8] = b"BASALTH1";
 /// Size of the pages in which the file is compared and written. Only changed pages are written.
 const PAGE_SIZE: usize = 4096;
 /// Limit for reading a file, larger than any valid archive.
-const MAX_SIZE: u64 = 1 << 16;
+const MAX_FILE_BYTES: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct Archive {
@@ -26,22 +26,22 @@ pub(super) struct Archive {
 
 impl Archive {
     fn empty() -> Self {
-        Archive { rings: SHAPES.map(|(step, slots)| Ring::new(step, slots)) }
+        Archive { rings: RING_SHAPES.map(|(step, slots)| Ring::new(step, slots)) }
     }
 
     /// Reads a file. One that is missing or damaged has no points.
     pub(super) fn read(path: &Path) -> Self {
-        Archive::of(&content(path))
+        Archive::decode_or_empty(&read_or_empty(path))
     }
 
-    fn of(bytes: &[u8]) -> Self {
+    fn decode_or_empty(bytes: &[u8]) -> Self {
         Archive::decode(bytes).filter(|(_, rest)| rest.is_empty()).map_or_else(Archive::empty, |(archive, _)| archive)
     }
 
     /// Changes a file, which is created if it is missing.
     pub(super) fn update(path: &Path, change: impl FnOnce(&mut Archive)) -> io::Result<()> {
-        let old = content(path);
-        let mut archive = Archive::of(&old);
+        let old = read_or_empty(path);
+        let mut archive = Archive::decode_or_empty(&old);
         change(&mut archive);
         let new = archive.encode();
         if old.is_empty()
@@ -49,10 +49,10 @@ impl Archive {
         {
             DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
-        let is_whole = old.len() == new.len();
-        let file = OpenOptions::new().write(true).create(true).truncate(!is_whole).open(path)?;
+        let has_same_size = old.len() == new.len();
+        let file = OpenOptions::new().write(true).create(true).truncate(!has_same_size).open(path)?;
         for (number, page) in new.chunks(PAGE_SIZE).enumerate() {
-            if !is_whole || old.chunks(PAGE_SIZE).nth(number) != Some(page) {
+            if !has_same_size || old.chunks(PAGE_SIZE).nth(number) != Some(page) {
                 file.write_all_at(page, (number * PAGE_SIZE) as u64)?;
             }
         }
@@ -63,8 +63,8 @@ impl Archive {
     pub(super) fn put(&mut self, time: u64, point: Point) {
         let [minutes, hours, days] = &mut self.rings;
         minutes.put(time, point);
-        hours.put(time, minutes.fold(time, hours.step));
-        days.put(time, hours.fold(time, days.step));
+        hours.put(time, minutes.fold(time, hours.step_secs));
+        days.put(time, hours.fold(time, days.step_secs));
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -81,8 +81,8 @@ impl Archive {
     }
 }
 
-fn content(path: &Path) -> Vec<u8> {
+fn read_or_empty(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_SIZE).read_to_end(&mut bytes));
+    let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     if read.is_ok() { bytes } else { Vec::new() }
 }

@@ -14,8 +14,8 @@ use basalt_service::Service;
 use futures_util::future::join_all;
 
 use super::ring::Point;
-use super::store::{Object, STEP, Store};
-use super::{blocking, seconds};
+use super::store::{Object, SAMPLE_STEP_SECS, Store};
+use super::{now_secs, run_blocking};
 
 /// Seconds for which a previous owner keeps the history of an instance, so that the new one can fetch it.
 const RETENTION_SECS: u64 = 3600;
@@ -34,8 +34,8 @@ pub trait PreviousOwners: Send + Sync + std::fmt::Debug {
 pub struct Recorder {
     service: Arc<Service>,
     store: Arc<Store>,
-    others: Arc<dyn PreviousOwners>,
-    host: Option<(Instant, Counters)>,
+    previous_owners: Arc<dyn PreviousOwners>,
+    last_host_counters: Option<(Instant, Counters)>,
     /// Instances whose history was fetched, each with its epoch at that time.
     fetched: BTreeMap<InstanceId, Epoch>,
     /// Instances that have a history here but another owner, each with the time at which that was first seen.
@@ -43,77 +43,85 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn new(service: Arc<Service>, store: Arc<Store>, others: Arc<dyn PreviousOwners>) -> Self {
-        Recorder { service, store, others, host: None, fetched: BTreeMap::new(), departed: BTreeMap::new() }
+    pub fn new(service: Arc<Service>, store: Arc<Store>, previous_owners: Arc<dyn PreviousOwners>) -> Self {
+        Recorder {
+            service,
+            store,
+            previous_owners,
+            last_host_counters: None,
+            fetched: BTreeMap::new(),
+            departed: BTreeMap::new(),
+        }
     }
 
     /// Makes a pass shortly after the beginning of each slot, so that none is skipped.
     pub async fn run(mut self) {
         loop {
-            self.pass(seconds()).await;
-            let step = STEP * 1_000_000;
+            self.run_pass(now_secs()).await;
+            let step = SAMPLE_STEP_SECS * 1_000_000;
             tokio::time::sleep(Duration::from_micros(step - clock::now().0 % step + 100_000)).await;
         }
     }
 
     /// Does all work for the time `now`, in seconds since 1970.
-    pub async fn pass(&mut self, now: u64) {
-        let view = self.service.latest();
-        let me = self.service.tasks.cluster.standing().me;
+    pub async fn run_pass(&mut self, now: u64) {
+        let view = self.service.latest_view();
+        let me = self.service.tasks.cluster.raft_status().me;
         let Some(member) = view.members.get(&me) else { return };
-        let samples = self.samples(me, member.announced.memory);
-        report(blocking(&self.store, move |store| store.record(now, samples)).await);
-        self.fetch(&view, me, now).await;
+        let samples = self.take_samples(me, member.announced.memory);
+        log_failure(run_blocking(&self.store, move |store| store.record(now, samples)).await);
+        self.fetch_moved_histories(&view, me, now).await;
         self.clean_up(&view, me, now).await;
     }
 
-    fn samples(&mut self, me: NodeId, memory: u64) -> Vec<(Object, Point)> {
+    fn take_samples(&mut self, me: NodeId, memory: u64) -> Vec<(Object, Point)> {
         let telemetry = &self.service.ports.telemetry;
-        let measured = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
-        let guests = telemetry.here().into_iter();
+        let nonzero = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
+        let guests = telemetry.local_live_states().into_iter();
         let mut samples: Vec<_> = guests
             .map(|(id, live)| {
-                (Object::Instance(id), point(live.rates, measured(live.memory), measured(live.disk_used)))
+                (Object::Instance(id), build_point(live.rates, nonzero(live.memory), nonzero(live.disk_used)))
             })
             .collect();
-        let mut in_pools = None;
-        let disks = telemetry.pool_disks();
-        let mut counted = std::collections::BTreeSet::new();
+        let mut used_in_pools = None;
+        let disks = telemetry.pool_device_numbers();
+        let mut counted_disks = std::collections::BTreeSet::new();
         for (name, (free, total)) in telemetry.pool_space() {
             let used = total.saturating_sub(free);
-            if disks.get(&name).is_none_or(|disk| counted.insert(*disk)) {
-                *in_pools.get_or_insert(0) += used;
+            if disks.get(&name).is_none_or(|disk| counted_disks.insert(*disk)) {
+                *used_in_pools.get_or_insert(0) += used;
             }
-            samples.extend(PoolName::new(name).ok().map(|name| (Object::Pool(name), point(None, None, Some(used)))));
+            samples
+                .extend(PoolName::new(name).ok().map(|name| (Object::Pool(name), build_point(None, None, Some(used)))));
         }
         let counters = telemetry.host_counters();
-        let before = self.host.replace((Instant::now(), counters));
-        let rates = before.and_then(|(at, earlier)| counters.since(earlier, at.elapsed()));
+        let before = self.last_host_counters.replace((Instant::now(), counters));
+        let rates = before.and_then(|(at, earlier)| counters.rates_since(earlier, at.elapsed()));
         let used = telemetry.load(me).map(|load| memory.saturating_sub(load.memory_available + load.memory_cached));
-        samples.push((Object::Member, point(rates, used, in_pools)));
+        samples.push((Object::Member, build_point(rates, used, used_in_pools)));
         samples
     }
 
     /// Fetches what previous owners have recorded. One that is offline is asked when it is back.
-    async fn fetch(&mut self, view: &ClusterState, me: NodeId, now: u64) {
+    async fn fetch_moved_histories(&mut self, view: &ClusterState, me: NodeId, now: u64) {
         self.fetched.retain(|id, _| view.instances.contains_key(id));
-        let mut asked = BTreeMap::<NodeId, usize>::new();
+        let mut requests_per_member = BTreeMap::<NodeId, usize>::new();
         let missing = |instance: &Instance| {
             let from = instance.pending.placed.as_ref()?.from?;
             let (_, epoch) = instance.placement.owner()?;
-            if !view.online(from) || self.fetched.get(&instance.id) == Some(&epoch) {
+            if !view.is_online(from) || self.fetched.get(&instance.id) == Some(&epoch) {
                 return None;
             }
-            let count = asked.entry(from).or_default();
+            let count = requests_per_member.entry(from).or_default();
             *count += 1;
             (*count <= MAX_FETCHES_PER_PASS).then_some((instance.id, epoch, from))
         };
-        let wanted: Vec<_> = view.assigned_to(me).filter_map(missing).collect();
-        let answers = join_all(wanted.iter().map(|(id, _, from)| self.others.history(*from, *id))).await;
-        for ((id, epoch, from), answer) in wanted.into_iter().zip(answers) {
-            match answer {
+        let to_fetch: Vec<_> = view.assigned_to(me).filter_map(missing).collect();
+        let responses = join_all(to_fetch.iter().map(|(id, _, from)| self.previous_owners.history(*from, *id))).await;
+        for ((id, epoch, from), response) in to_fetch.into_iter().zip(responses) {
+            match response {
                 Ok(bytes) => {
-                    report(blocking(&self.store, move |store| store.import(id, &bytes, now)).await);
+                    log_failure(run_blocking(&self.store, move |store| store.import(id, &bytes, now)).await);
                     self.fetched.insert(id, epoch);
                 }
                 Err(error) => tracing::debug!(instance = %id, %from, %error, "cannot fetch its history; trying again"),
@@ -122,7 +130,7 @@ impl Recorder {
     }
 
     async fn clean_up(&mut self, view: &ClusterState, me: NodeId, now: u64) {
-        let mut objects = blocking(&self.store, Store::objects).await.unwrap_or_default();
+        let mut objects = run_blocking(&self.store, Store::objects).await.unwrap_or_default();
         let earlier = std::mem::take(&mut self.departed);
         for object in &objects {
             if let Object::Instance(id) = object
@@ -140,25 +148,25 @@ impl Recorder {
             }),
         };
         objects.retain(|object| is_obsolete(view, object));
-        if objects.is_empty() || self.service.tasks.cluster.standing().stale {
+        if objects.is_empty() || self.service.tasks.cluster.raft_status().stale {
             return;
         }
         // After a restart, the local state may be older than the files.
-        let Ok(confirmed) = self.service.confirmed().await else { return };
+        let Ok(confirmed) = self.service.confirmed_view().await else { return };
         objects.retain(|object| is_obsolete(&confirmed, object));
         let remove = move |store: &Store| objects.iter().try_for_each(|object| store.remove(object));
-        report(blocking(&self.store, remove).await);
+        log_failure(run_blocking(&self.store, remove).await);
     }
 }
 
-fn point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
+fn build_point(rates: Option<Rates>, memory: Option<u64>, disk: Option<u64>) -> Point {
     let [memory, disk] = [memory, disk].map(|bytes| bytes.map_or(f32::NAN, |bytes| bytes as f32));
     let [cpu, read, written, received, sent] =
         rates.map_or([f32::NAN; 5], |rates| [rates.cpu, rates.read, rates.written, rates.received, rates.sent]);
     [cpu, cpu, memory, disk, read, written, received, sent]
 }
 
-fn report(outcome: std::io::Result<std::io::Result<()>>) {
+fn log_failure(outcome: std::io::Result<std::io::Result<()>>) {
     if let Ok(Err(error)) | Err(error) = outcome {
         tracing::warn!(%error, "cannot update the history of resource usage");
     }

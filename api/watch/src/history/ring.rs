@@ -7,11 +7,11 @@ pub(super) type Point = [f32; 8];
 
 const GAP: Point = [f32::NAN; 8];
 /// The column that is folded to its maximum. The others are folded to their means.
-const PEAK: usize = 1;
+const PEAK_COLUMN: usize = 1;
 
 #[derive(Debug, Clone)]
 pub(super) struct Ring {
-    pub(super) step: u64,
+    pub(super) step_secs: u64,
     /// The newest slot.
     head: u64,
     points: Vec<Point>,
@@ -19,35 +19,35 @@ pub(super) struct Ring {
 
 impl Ring {
     pub(super) fn new(step: u64, slots: usize) -> Self {
-        Ring { step, head: 0, points: vec![GAP; slots] }
+        Ring { step_secs: step, head: 0, points: vec![GAP; slots] }
     }
 
-    fn slots(&self) -> u64 {
+    fn slot_count(&self) -> u64 {
         self.points.len() as u64
     }
 
     fn index(&self, slot: u64) -> usize {
-        usize::try_from(slot % self.slots()).unwrap_or_default()
+        usize::try_from(slot % self.slot_count()).unwrap_or_default()
     }
 
-    fn kept(&self) -> RangeInclusive<u64> {
-        self.head.saturating_sub(self.slots() - 1)..=self.head
+    fn stored_slots(&self) -> RangeInclusive<u64> {
+        self.head.saturating_sub(self.slot_count() - 1)..=self.head
     }
 
     /// Whether all points are too old for a ring that ends at `now`.
     pub(super) fn has_expired(&self, now: u64) -> bool {
-        self.head.saturating_add(self.slots()) <= now / self.step
+        self.head.saturating_add(self.slot_count()) <= now / self.step_secs
     }
 
     pub(super) fn get(&self, slot: u64) -> Point {
-        if self.kept().contains(&slot) { self.points[self.index(slot)] } else { GAP }
+        if self.stored_slots().contains(&slot) { self.points[self.index(slot)] } else { GAP }
     }
 
     /// Sets the point that covers `time`. Slots that were skipped become gaps.
     pub(super) fn put(&mut self, time: u64, point: Point) {
-        let slot = time / self.step;
+        let slot = time / self.step_secs;
         // A ring that was written while the clock was far ahead would otherwise take no more points.
-        if slot < *self.kept().start() || self.has_expired(time) {
+        if slot < *self.stored_slots().start() || self.has_expired(time) {
             self.points.fill(GAP);
             self.head = slot;
         }
@@ -62,11 +62,12 @@ impl Ring {
 
     /// Folds the points of the interval of `step` seconds that covers `time` into one.
     pub(super) fn fold(&self, time: u64, step: u64) -> Point {
-        let first = time / step * step / self.step;
+        let first = time / step * step / self.step_secs;
         std::array::from_fn(|column| {
-            let values = (first..first + step / self.step).map(|slot| self.get(slot)[column]).filter(|v| v.is_finite());
+            let values =
+                (first..first + step / self.step_secs).map(|slot| self.get(slot)[column]).filter(|v| v.is_finite());
             match column {
-                PEAK => values.fold(f32::NAN, f32::max),
+                PEAK_COLUMN => values.fold(f32::NAN, f32::max),
                 _ => {
                     let (sum, count) = values.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
                     if count > 0.0 { sum / count } else { f32::NAN }
@@ -76,11 +77,11 @@ impl Ring {
     }
 
     /// Fills the gaps up to `now` with the points of another ring of the same shape.
-    pub(super) fn fill(&mut self, other: &Ring, now: u64) {
+    pub(super) fn fill_gaps_from(&mut self, other: &Ring, now: u64) {
         let is_gap = |point: Point| point.iter().all(|value| value.is_nan());
-        for slot in other.kept().take_while(|slot| *slot <= now / other.step) {
-            if slot >= *self.kept().start() && is_gap(self.get(slot)) && !is_gap(other.get(slot)) {
-                self.put(slot * self.step, other.get(slot));
+        for slot in other.stored_slots().take_while(|slot| *slot <= now / other.step_secs) {
+            if slot >= *self.stored_slots().start() && is_gap(self.get(slot)) && !is_gap(other.get(slot)) {
+                self.put(slot * self.step_secs, other.get(slot));
             }
         }
     }

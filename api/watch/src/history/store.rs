@@ -15,8 +15,8 @@ use super::archive::{self, Archive};
 use super::ring::{Point, Ring};
 
 /// Seconds between two samples, and number of them in memory.
-pub(super) const STEP: u64 = 10;
-const SAMPLES: usize = 360;
+pub(super) const SAMPLE_STEP_SECS: u64 = 10;
+const SAMPLES_IN_MEMORY: usize = 360;
 
 /// What has a history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ impl Object {
         }
     }
 
-    fn of_file(name: &str) -> Option<Self> {
+    fn from_file_name(name: &str) -> Option<Self> {
         match name.split_once('-') {
             Some(("instance", id)) => id.parse().ok().map(Object::Instance),
             Some(("pool", name)) => PoolName::new(name).ok().map(Object::Pool),
@@ -45,15 +45,15 @@ impl Object {
 }
 
 #[derive(Debug, Clone)]
-struct Recent {
+struct RecentSamples {
     ring: Ring,
     /// Time of the last sample, if the file does not have it yet.
-    unsaved: Option<u64>,
+    unsaved_sample_time: Option<u64>,
 }
 
-impl Default for Recent {
+impl Default for RecentSamples {
     fn default() -> Self {
-        Recent { ring: Ring::new(STEP, SAMPLES), unsaved: None }
+        RecentSamples { ring: Ring::new(SAMPLE_STEP_SECS, SAMPLES_IN_MEMORY), unsaved_sample_time: None }
     }
 }
 
@@ -61,7 +61,7 @@ impl Default for Recent {
 #[derive(Debug)]
 pub struct Store {
     directory: PathBuf,
-    recent: Mutex<BTreeMap<Object, Recent>>,
+    recent: Mutex<BTreeMap<Object, RecentSamples>>,
 }
 
 impl Store {
@@ -79,15 +79,17 @@ impl Store {
         let mut due = Vec::new();
         let mut all = self.recent.lock();
         all.retain(|object, recent| {
-            if let Some(time) = recent.unsaved.take_if(|time| *time / archive::STEP != now / archive::STEP) {
-                due.push((self.path(object), time, recent.ring.fold(time, archive::STEP)));
+            if let Some(time) =
+                recent.unsaved_sample_time.take_if(|time| *time / archive::STEP_SECS != now / archive::STEP_SECS)
+            {
+                due.push((self.path(object), time, recent.ring.fold(time, archive::STEP_SECS)));
             }
             !recent.ring.has_expired(now)
         });
         for (object, point) in samples {
             let recent = all.entry(object).or_default();
             recent.ring.put(now, point);
-            recent.unsaved = Some(now);
+            recent.unsaved_sample_time = Some(now);
         }
         drop(all);
         let mut outcome = Ok(());
@@ -99,10 +101,11 @@ impl Store {
 
     /// Returns the rings of an object, with the samples that are not saved yet.
     fn load(&self, object: &Object) -> (Ring, Archive) {
-        let Recent { ring, unsaved } = self.recent.lock().get(object).cloned().unwrap_or_default();
+        let RecentSamples { ring, unsaved_sample_time: unsaved } =
+            self.recent.lock().get(object).cloned().unwrap_or_default();
         let mut archive = Archive::read(&self.path(object));
         if let Some(time) = unsaved {
-            archive.put(time, ring.fold(time, archive::STEP));
+            archive.put(time, ring.fold(time, archive::STEP_SECS));
         }
         (ring, archive)
     }
@@ -115,15 +118,15 @@ impl Store {
             Range::Month => (hours, 720),
             Range::Year => (days, 365),
         };
-        let first = (now / ring.step + 1).saturating_sub(count);
+        let first = (now / ring.step_secs + 1).saturating_sub(count);
         let column = |column: usize| {
             let values = (first..first + count).map(|slot| ring.get(slot)[column]);
             values.map(|value| (value.is_finite() && value >= 0.0).then_some(value)).collect()
         };
         let [cpu, cpu_peak, memory, disk, read, written, received, sent] = std::array::from_fn(column);
         History {
-            start: first * ring.step,
-            step: ring.step,
+            start: first * ring.step_secs,
+            step: ring.step_secs,
             cpu,
             cpu_peak,
             memory,
@@ -151,19 +154,21 @@ impl Store {
     /// Fills the gaps of an instance with what [`Store::export`] has returned on another member. Can be repeated.
     pub(super) fn import(&self, id: InstanceId, bytes: &[u8], now: u64) -> io::Result<()> {
         let object = Object::Instance(id);
-        let mut samples = Recent::default().ring;
+        let mut samples = RecentSamples::default().ring;
         let Some((theirs, rest)) = Archive::decode(bytes) else { return Ok(()) };
         if samples.decode(rest).is_some() {
-            self.recent.lock().entry(object.clone()).or_default().ring.fill(&samples, now);
+            self.recent.lock().entry(object.clone()).or_default().ring.fill_gaps_from(&samples, now);
         }
-        let fill = |ours: &mut Archive| ours.rings.iter_mut().zip(&theirs.rings).for_each(|(a, b)| a.fill(b, now));
+        let fill =
+            |ours: &mut Archive| ours.rings.iter_mut().zip(&theirs.rings).for_each(|(a, b)| a.fill_gaps_from(b, now));
         Archive::update(&self.path(&object), fill)
     }
 
     /// Returns the objects that have a file or samples.
     pub(super) fn objects(&self) -> BTreeSet<Object> {
         let files = std::fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let mut all: BTreeSet<_> = files.filter_map(|file| Object::of_file(file.file_name().to_str()?)).collect();
+        let mut all: BTreeSet<_> =
+            files.filter_map(|file| Object::from_file_name(file.file_name().to_str()?)).collect();
         all.extend(self.recent.lock().keys().cloned());
         all
     }

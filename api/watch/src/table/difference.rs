@@ -2,11 +2,11 @@
 
 use basalt_model::Table;
 
-/// Returns the keys that only one of the tables has, and those whose values are not the `same`.
-pub(super) fn keys<'a, K: Ord + Clone, V: Clone>(
+/// Returns the keys that only one of the tables has, and those whose values are not the `is_same`.
+pub(super) fn changed_keys<'a, K: Ord + Clone, V: Clone>(
     old: &'a Table<K, V>,
     new: &'a Table<K, V>,
-    same: impl Fn(&V, &V) -> bool,
+    is_same: impl Fn(&V, &V) -> bool,
 ) -> Vec<&'a K> {
     let mut old = old.iter().peekable();
     let mut changed = Vec::new();
@@ -14,7 +14,7 @@ pub(super) fn keys<'a, K: Ord + Clone, V: Clone>(
         while let Some((removed, _)) = old.next_if(|(earlier, _)| *earlier < key) {
             changed.push(removed);
         }
-        if !old.next_if(|(earlier, _)| *earlier == key).is_some_and(|(_, earlier)| same(earlier, value)) {
+        if !old.next_if(|(earlier, _)| *earlier == key).is_some_and(|(_, earlier)| is_same(earlier, value)) {
             changed.push(key);
         }
     }
@@ -30,7 +30,7 @@ mod tests {
     fn added_changed_and_removed_keys_are_found() {
         let old = Table::from_iter([(1, 'a'), (2, 'b'), (4, 'd'), (6, 'f')]);
         let new = Table::from_iter([(2, 'b'), (3, 'c'), (4, 'x')]);
-        assert_eq!(keys(&old, &new, char::eq), [&1, &3, &4, &6]);
-        assert!(keys(&old, &old, char::eq).is_empty());
+        assert_eq!(changed_keys(&old, &new, char::eq), [&1, &3, &4, &6]);
+        assert!(changed_keys(&old, &old, char::eq).is_empty());
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::member::Member;
-use basalt_model::port::Standing;
+use basalt_model::port::RaftStatus;
 use basalt_model::{InstanceId, ProjectName, StateView, Table};
 use basalt_port::clock;
 use basalt_service::Service;
-use basalt_service::protection::{Assessor, Copies, is_cut_off, standby_age};
-use basalt_service::render::Live;
+use basalt_service::protection::{ProtectionAssessor, StandbyCopyAges, is_cut_off, standby_age};
+use basalt_service::render::LiveStates;
 use basalt_types::protection::Level;
 use basalt_types::watch::{Row, Usage};
 use futures_util::future::{BoxFuture, OptionFuture};
@@ -41,33 +41,33 @@ pub(super) struct Frame {
 
 /// What the members have reported.
 struct Samples {
-    live: Live,
-    copies: Copies,
-    took: Duration,
+    live: LiveStates,
+    copies: StandbyCopyAges,
+    gather_time: Duration,
 }
 
-async fn gather(service: &Service) -> Samples {
+async fn gather_samples(service: &Service) -> Samples {
     let telemetry = &service.ports.telemetry;
     let begun = Instant::now();
-    let (live, copies) = tokio::join!(telemetry.live(), telemetry.standby_copies());
-    Samples { live, copies, took: begun.elapsed() }
+    let (live, copies) = tokio::join!(telemetry.live_states(), telemetry.standby_copies());
+    Samples { live, copies, gather_time: begun.elapsed() }
 }
 
 /// Publishes frames until nobody receives them.
 pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Frame>>) {
-    let samples = gather(&service).await;
-    let mut feed = Feed::new(service.latest(), &service.tasks.cluster.standing(), &samples);
+    let samples = gather_samples(&service).await;
+    let mut feed = Feed::new(service.latest_view(), &service.tasks.cluster.raft_status(), &samples);
     drop(samples);
     frames.send_replace(Some(feed.frame.clone()));
-    let mut earliest = Instant::now() + MIN_FRAME_INTERVAL;
+    let mut next_frame_at = Instant::now() + MIN_FRAME_INTERVAL;
     let mut gathering: Option<BoxFuture<'_, Samples>> = None;
     let mut contact = tokio::time::interval(CONTACT_CHECK_INTERVAL);
     contact.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let version = feed.view.version;
-        let has_news = feed.has_news;
+        let has_news = feed.has_unsent_samples;
         let changed = async {
-            sleep_until(earliest).await;
+            sleep_until(next_frame_at).await;
             if !has_news {
                 service.tasks.cluster.changed_since(version).await;
             }
@@ -75,16 +75,16 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
         // Every arm is cancel-safe. A member that is slow to report does not delay the changes of the state.
         tokio::select! {
             () = frames.closed() => return,
-            () = sleep_until(feed.samples_due()), if gathering.is_none() => gathering = Some(Box::pin(gather(&service))),
+            () = sleep_until(feed.samples_due()), if gathering.is_none() => gathering = Some(Box::pin(gather_samples(&service))),
             Some(samples) = OptionFuture::from(gathering.as_mut()) => {
                 gathering = None;
-                feed.take(&samples);
+                feed.apply_samples(&samples);
             }
-            _ = contact.tick() => feed.has_news |= is_cut_off(&service.tasks.cluster.standing()) != feed.is_cut_off,
+            _ = contact.tick() => feed.has_unsent_samples |= is_cut_off(&service.tasks.cluster.raft_status()) != feed.is_cut_off,
             () = changed => {
-                feed.follow(service.latest(), &service.tasks.cluster.standing());
+                feed.update_rows(service.latest_view(), &service.tasks.cluster.raft_status());
                 frames.send_replace(Some(feed.frame.clone()));
-                earliest = Instant::now() + MIN_FRAME_INTERVAL;
+                next_frame_at = Instant::now() + MIN_FRAME_INTERVAL;
             }
         }
     }
@@ -96,85 +96,85 @@ struct Feed {
     frame: Frame,
     /// Addresses of all guests that have a sample.
     addresses: BTreeMap<InstanceId, Vec<String>>,
-    copies: Copies,
+    copies: StandbyCopyAges,
     /// Whether `frame` was rendered while this member had no quorum.
     is_cut_off: bool,
     /// Rows whose addresses have changed, or whose verdicts may have.
     outdated: BTreeSet<InstanceId>,
     /// Whether there are samples that the listeners have not seen.
-    has_news: bool,
+    has_unsent_samples: bool,
     /// Guests without an address, and when they were seen to start.
     starting: BTreeMap<InstanceId, Instant>,
     usage_due: Instant,
-    early_due: Instant,
+    startup_sample_due: Instant,
 }
 
 impl Feed {
-    fn new(view: StateView, standing: &Standing, samples: &Samples) -> Self {
+    fn new(view: StateView, standing: &RaftStatus, samples: &Samples) -> Self {
         let mut feed = Feed {
             view: view.clone(),
             frame: Frame::default(),
             addresses: BTreeMap::new(),
-            copies: Copies::new(),
+            copies: StandbyCopyAges::new(),
             is_cut_off: false,
             outdated: BTreeSet::new(),
-            has_news: false,
+            has_unsent_samples: false,
             starting: BTreeMap::new(),
             usage_due: Instant::now(),
-            early_due: Instant::now(),
+            startup_sample_due: Instant::now(),
         };
-        feed.take(samples);
+        feed.apply_samples(samples);
         feed.outdated.extend(view.instances.keys());
-        feed.follow(view, standing);
+        feed.update_rows(view, standing);
         feed.starting.clear();
         feed
     }
 
     fn samples_due(&self) -> Instant {
-        if self.starting.is_empty() { self.usage_due } else { self.usage_due.min(self.early_due) }
+        if self.starting.is_empty() { self.usage_due } else { self.usage_due.min(self.startup_sample_due) }
     }
 
-    fn take(&mut self, Samples { live, copies, took }: &Samples) {
-        let addresses: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, row::addresses(live))).collect();
+    fn apply_samples(&mut self, Samples { live, copies, gather_time: took }: &Samples) {
+        let addresses: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, row::global_addresses(live))).collect();
         let both = addresses.keys().chain(self.addresses.keys());
         self.outdated.extend(both.filter(|id| addresses.get(id) != self.addresses.get(id)));
         self.starting
             .retain(|id, since| since.elapsed() < STARTUP_PERIOD && addresses.get(id).is_none_or(Vec::is_empty));
         self.addresses = addresses;
         let now = Instant::now();
-        self.early_due = now + STARTUP_SAMPLE_INTERVAL.max(took.saturating_mul(STARTUP_BACKOFF_FACTOR));
+        self.startup_sample_due = now + STARTUP_SAMPLE_INTERVAL.max(took.saturating_mul(STARTUP_BACKOFF_FACTOR));
         if now >= self.usage_due {
             // Verdicts also change with the time, and with the ages of copies.
             let is_protected = |row: &Row| row.protection.verdicts().iter().any(|(_, found)| found.level != Level::Off);
-            self.outdated.extend(self.frame.rows.iter().filter(|(_, held)| is_protected(&held.1)).map(|(id, _)| *id));
+            self.outdated.extend(self.frame.rows.iter().filter(|(_, entry)| is_protected(&entry.1)).map(|(id, _)| *id));
             self.copies.clone_from(copies);
             let ids: BTreeSet<&InstanceId> = live.keys().chain(copies.keys()).collect();
             let usage = ids.into_iter().map(|id| (*id, row::usage(*id, live.get(id), standby_age(copies, *id))));
             self.frame.usage = Arc::new(usage.collect());
             self.usage_due = now + SAMPLE_INTERVAL;
         }
-        self.has_news = true;
+        self.has_unsent_samples = true;
     }
 
     /// Renders the rows that may differ in `view`.
-    fn follow(&mut self, view: StateView, standing: &Standing) {
+    fn update_rows(&mut self, view: StateView, standing: &RaftStatus) {
         let mut ids = std::mem::take(&mut self.outdated);
-        ids.extend(affected(&self.view, &view));
+        ids.extend(affected_instances(&self.view, &view));
         if self.is_cut_off != is_cut_off(standing) {
             self.is_cut_off = !self.is_cut_off;
             ids.extend(view.instances.keys());
         }
-        let mut assessor = Assessor::new(&view, standing, Some(&self.copies), clock::now());
+        let mut assessor = ProtectionAssessor::new(&view, standing, Some(&self.copies), clock::now());
         for id in ids {
             let Some(instance) = view.instances.get(&id) else {
                 self.frame.rows.remove(&id);
                 continue;
             };
-            let mut row = row::row(&view, instance, self.addresses.get(&id), assessor.assess(instance));
+            let mut row = row::build_row(&view, instance, self.addresses.get(&id), assessor.assess(instance));
             if self.is_cut_off {
                 row = row::without_quorum(row, instance, standing.me);
             }
-            let before = self.frame.rows.get(&id).map(|held| &held.1);
+            let before = self.frame.rows.get(&id).map(|entry| &entry.1);
             if before == Some(&row) {
                 continue;
             }
@@ -185,21 +185,21 @@ impl Feed {
             self.frame.rows.insert(id, Arc::new((instance.project.clone(), row)));
         }
         self.view = view;
-        self.has_news = false;
+        self.has_unsent_samples = false;
     }
 }
 
 /// Returns the instances whose rows may differ between two versions of the state.
-fn affected(old: &StateView, new: &StateView) -> BTreeSet<InstanceId> {
+fn affected_instances(old: &StateView, new: &StateView) -> BTreeSet<InstanceId> {
     let same_member = |a: &Member, b: &Member| (&a.name, a.health) == (&b.name, b.health);
-    let same_members = difference::keys(&old.members, &new.members, same_member).is_empty();
+    let same_members = difference::changed_keys(&old.members, &new.members, same_member).is_empty();
     let changed = if same_members { new.instances.changed_since(&old.instances) } else { None };
     let Some(mut ids) = changed else {
         return old.instances.keys().chain(new.instances.keys()).copied().collect();
     };
     // The list of changed instances does not cover these tables.
-    ids.extend(difference::keys(&old.standbys, &new.standbys, PartialEq::eq));
-    let series = difference::keys(&old.series, &new.series, PartialEq::eq);
+    ids.extend(difference::changed_keys(&old.standbys, &new.standbys, PartialEq::eq));
+    let series = difference::changed_keys(&old.series, &new.series, PartialEq::eq);
     ids.extend(series.into_iter().map(|(volume, _)| InstanceId(volume.0)));
     ids
 }
@@ -224,8 +224,8 @@ mod tests {
         state.instances.remove(&a);
         state.standbys.insert(b, [NodeId(1)].into());
         state.series.insert((c.into(), testing::backup_target("nas").name), Series::new(c.into()));
-        assert_eq!(affected(&old, &view(&state)), [a, b, c].into());
+        assert_eq!(affected_instances(&old, &view(&state)), [a, b, c].into());
         state.members.get_mut(&NodeId(1)).unwrap().health = Health::Offline { since: Timestamp(1) };
-        assert_eq!(affected(&old, &view(&state)).len(), 50);
+        assert_eq!(affected_instances(&old, &view(&state)).len(), 50);
     }
 }

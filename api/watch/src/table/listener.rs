@@ -30,21 +30,21 @@ pub struct Listener {
     /// Lets later listeners find the feed.
     _shared: Arc<Frames>,
     /// The frame that the caller has received; `None` before the snapshot.
-    known: Option<Frame>,
+    sent_frame: Option<Frame>,
     /// When the last message was made, and its `stale` and `quorum`.
-    last: (Instant, [bool; 2]),
+    last_message: (Instant, [bool; 2]),
 }
 
 impl Listener {
     pub(super) fn new(call: &Call, project: Option<ProjectName>, frames: Arc<Frames>) -> Self {
         Listener {
             cluster: call.tasks.cluster.clone(),
-            who: call.who.clone(),
+            who: call.caller.clone(),
             project,
             frames: Frames::clone(&frames),
             _shared: frames,
-            known: None,
-            last: (Instant::now(), [false; 2]),
+            sent_frame: None,
+            last_message: (Instant::now(), [false; 2]),
         }
     }
 
@@ -53,12 +53,15 @@ impl Listener {
         self.frames.wait_for(Option::is_some).await.ok()?;
         loop {
             let frame = self.frames.borrow_and_update().clone()?;
-            let message = self.message(&frame);
-            self.known = Some(frame);
+            let message = self.build_message(&frame);
+            self.sent_frame = Some(frame);
             let contact = [message.stale, message.quorum];
             // Changes in other projects must not cause a message.
-            if message.kind != "heartbeat" || contact != self.last.1 || self.last.0.elapsed() >= HEARTBEAT_INTERVAL {
-                self.last = (Instant::now(), contact);
+            if message.kind != "heartbeat"
+                || contact != self.last_message.1
+                || self.last_message.0.elapsed() >= HEARTBEAT_INTERVAL
+            {
+                self.last_message = (Instant::now(), contact);
                 return Some(message);
             }
             if let Ok(Err(_)) = timeout(CONTACT_CHECK_INTERVAL, self.frames.changed()).await {
@@ -67,33 +70,33 @@ impl Listener {
         }
     }
 
-    fn visible<'a>(&self, frame: &'a Frame, id: &InstanceId) -> Option<&'a Row> {
+    fn visible_row<'a>(&self, frame: &'a Frame, id: &InstanceId) -> Option<&'a Row> {
         let (project, row) = &**frame.rows.get(id)?;
-        (self.project.as_ref().is_none_or(|only| only == project) && self.who.sees(project)).then_some(row)
+        (self.project.as_ref().is_none_or(|only| only == project) && self.who.is_allowed_in(project)).then_some(row)
     }
 
     /// Returns the message with the differences between `frame` and the frame that the caller has received.
-    fn message(&self, frame: &Frame) -> Message {
-        let known = self.known.clone().unwrap_or_default();
+    fn build_message(&self, frame: &Frame) -> Message {
+        let sent = self.sent_frame.clone().unwrap_or_default();
         let mut rows = Vec::new();
         let mut removed = Vec::new();
-        for id in difference::keys(&known.rows, &frame.rows, Arc::ptr_eq) {
-            match (self.visible(frame, id), self.visible(&known, id)) {
-                (Some(row), _) => rows.push(self.shown(row.clone())),
+        for id in difference::changed_keys(&sent.rows, &frame.rows, Arc::ptr_eq) {
+            match (self.visible_row(frame, id), self.visible_row(&sent, id)) {
+                (Some(row), _) => rows.push(self.redact_backup_errors(row.clone())),
                 (None, Some(row)) => removed.push(row.id.clone()),
                 (None, None) => {}
             }
         }
-        let usage = (!Arc::ptr_eq(&known.usage, &frame.usage)).then(|| {
-            let own = frame.usage.iter().filter(|(id, _)| self.visible(frame, id).is_some());
+        let usage = (!Arc::ptr_eq(&sent.usage, &frame.usage)).then(|| {
+            let own = frame.usage.iter().filter(|(id, _)| self.visible_row(frame, id).is_some());
             own.map(|(_, usage)| usage.clone()).collect()
         });
-        let kind = match self.known {
+        let kind = match self.sent_frame {
             None => "snapshot",
             Some(_) if rows.is_empty() && removed.is_empty() && usage.is_none() => "heartbeat",
             Some(_) => "changes",
         };
-        let standing = self.cluster.standing();
+        let standing = self.cluster.raft_status();
         Message {
             kind: kind.into(),
             time: clock::now_text(),
@@ -107,7 +110,7 @@ impl Listener {
     }
 
     /// Hides from tenants why a backup has failed: the reason may name paths and servers of the provider.
-    fn shown(&self, mut row: Row) -> Row {
+    fn redact_backup_errors(&self, mut row: Row) -> Row {
         let backup = if self.who.has_full_access() { None } else { row.backup.as_mut() };
         let errors = backup.into_iter().flat_map(|backup| [&mut backup.error, &mut backup.trial_error]);
         for error in errors.filter(|error| !error.is_empty()) {

@@ -13,7 +13,7 @@ use basalt_types::watch::{Backup, Row, Usage};
 const MAX_ADDRESSES: usize = 16;
 
 /// Renders an instance. `addresses` is `None` if there is no sample of its guest.
-pub(super) fn row(
+pub(super) fn build_row(
     view: &StateView,
     instance: &Instance,
     addresses: Option<&Vec<String>>,
@@ -22,8 +22,8 @@ pub(super) fn row(
     let spec = &instance.spec;
     let value = |key: &str| view.config_value(&instance.project, spec, key).unwrap_or_default();
     let status = render::status(view, instance);
-    let runs = matches!(status, Status::Running | Status::Frozen);
-    let tags = value(&keys::USER.with("tags")).split(|c: char| c == ',' || c.is_whitespace());
+    let is_running = matches!(status, Status::Running | Status::Frozen);
+    let tags = value(&keys::USER.key_for("tags")).split(|c: char| c == ',' || c.is_whitespace());
     Row {
         id: instance.id.to_string(),
         project: instance.project.to_string(),
@@ -33,27 +33,27 @@ pub(super) fn row(
         status: status.as_str().into(),
         activity: activity(instance).into(),
         location: render::location(view, instance),
-        moving_to: instance.placement.moving().and_then(|moving| member(view, moving.to?)).unwrap_or_default(),
+        moving_to: instance.placement.moving().and_then(|moving| member_name(view, moving.to?)).unwrap_or_default(),
         description: spec.description.clone(),
         ephemeral: spec.ephemeral,
         created_at: clock::text(instance.created_at),
-        addresses: if runs { addresses.cloned().unwrap_or_default() } else { Vec::new() },
+        addresses: if is_running { addresses.cloned().unwrap_or_default() } else { Vec::new() },
         tags: tags.filter(|tag| !tag.is_empty()).map(str::to_owned).collect(),
         limits_cpu: value(keys::LIMITS_CPU.name()).into(),
         limits_memory: value(keys::LIMITS_MEMORY.name()).into(),
-        image: value(&keys::IMAGE.with("description")).into(),
+        image: value(&keys::IMAGE.key_for("description")).into(),
         snapshots: view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).count(),
-        standbys: view.standbys_of(instance.id).filter_map(|node| member(view, node)).collect(),
+        standbys: view.standbys_of(instance.id).filter_map(|node| member_name(view, node)).collect(),
         wanted_standbys: keys::REPLICATION_TARGETS.read(view.config_value(
             &instance.project,
             spec,
             keys::REPLICATION_TARGETS.name(),
         )),
         failover: view.wants_failover(instance),
-        backup: backup(view, instance),
+        backup: backup_status(view, instance),
         protection,
         taken_over_from: taken_over_from(view, instance).unwrap_or_default(),
-        error: error(view, instance),
+        error: error_text(view, instance),
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn row(
 pub(super) fn without_quorum(row: Row, instance: &Instance, me: NodeId) -> Row {
     let Some((owner, _)) = instance.placement.owner() else { return row };
     if owner == me {
-        if instance.runs() || !instance.is_to_run() {
+        if instance.runs() || !instance.should_run() {
             return row;
         }
         let error = "it stays stopped while its member has no contact with a majority, as another one may take over";
@@ -73,10 +73,10 @@ pub(super) fn without_quorum(row: Row, instance: &Instance, me: NodeId) -> Row {
 
 fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
     let placed = instance.pending.placed.as_ref().filter(|placed| placed.cause == Cause::Failover)?;
-    member(view, placed.from?)
+    member_name(view, placed.from?)
 }
 
-fn member(view: &StateView, node: NodeId) -> Option<String> {
+fn member_name(view: &StateView, node: NodeId) -> Option<String> {
     view.members.get(&node).map(|member| member.name.to_string())
 }
 
@@ -85,7 +85,7 @@ fn activity(instance: &Instance) -> &'static str {
         (Intent::Deleted, _) => "deleting",
         (_, Placement::Moving(_)) => "moving",
         (_, Placement::Unplaced { refused: Some(_) }) => "",
-        _ if instance.settled() => "",
+        _ if instance.is_settled() => "",
         _ if !instance.has_root_volume() => "creating",
         (Intent::Running, _) if instance.phase() == Some(Phase::Running) => "restarting",
         (Intent::Running, _) => "starting",
@@ -95,9 +95,9 @@ fn activity(instance: &Instance) -> &'static str {
     }
 }
 
-fn error(view: &StateView, instance: &Instance) -> String {
-    let offline = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| !view.online(*owner));
-    match (offline.and_then(|owner| member(view, owner)), &instance.placement) {
+fn error_text(view: &StateView, instance: &Instance) -> String {
+    let offline = instance.placement.owner().map(|(owner, _)| owner).filter(|owner| !view.is_online(*owner));
+    match (offline.and_then(|owner| member_name(view, owner)), &instance.placement) {
         (Some(owner), _) => format!("member {owner} is offline"),
         // The refusal has the load of members, and tenants see this row too.
         (None, Placement::Unplaced { refused: Some(_) }) => "no member can take the instance".into(),
@@ -107,7 +107,7 @@ fn error(view: &StateView, instance: &Instance) -> String {
     }
 }
 
-fn backup(view: &StateView, instance: &Instance) -> Option<Backup> {
+fn backup_status(view: &StateView, instance: &Instance) -> Option<Backup> {
     let key = keys::BACKUPS_TARGET;
     let target = key.read(view.config_value(&instance.project, &instance.spec, key.name()))?;
     let plain = Backup { target: target.to_string(), ..Backup::default() };
@@ -122,7 +122,7 @@ fn backup(view: &StateView, instance: &Instance) -> Option<Backup> {
 }
 
 /// Returns the global addresses of a guest, IPv4 first.
-pub(super) fn addresses(live: &LiveState) -> Vec<String> {
+pub(super) fn global_addresses(live: &LiveState) -> Vec<String> {
     let mut interfaces: Vec<_> = live.interfaces.iter().collect();
     // Interfaces of configured devices come before those that the guest has created, such as a bridge for its own
     // containers.

@@ -1,7 +1,7 @@
 //! Starts to build a volume whose snapshots and current content arrive in sequence.
 
 use basalt_model::SnapshotId;
-use basalt_storage::{Build, Built};
+use basalt_storage::{Build, BuildStart};
 use basalt_transfer::{Error, Target};
 
 /// A volume that is being created or refreshed.
@@ -10,8 +10,8 @@ pub struct StartedBuild {
     /// Its first state begins empty, or with the present content if it is a refresh.
     pub build: Box<dyn Build>,
     /// A temporary snapshot to remove afterwards, on success or failure: see
-    /// [`Scratch::end`](basalt_transfer::Scratch::end).
-    pub temporary: Option<SnapshotId>,
+    /// [`Scratch::remove_snapshot`](basalt_transfer::Scratch::remove_snapshot).
+    pub temporary_snapshot: Option<SnapshotId>,
 }
 
 /// Starts the build. Returns `None` if the volume is already complete.
@@ -19,26 +19,26 @@ pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
     let Target { store, to, scratch, .. } = target;
     if !target.refresh {
         return Ok(match store.streams.build(to, None).await? {
-            Built::Already(_) => None,
-            Built::New(build) => Some(StartedBuild { build, temporary: None }),
+            BuildStart::Already(_) => None,
+            BuildStart::New(build) => Some(StartedBuild { build, temporary_snapshot: None }),
         });
     }
-    if let Some(build) = store.streams.renew(to).await? {
-        return Ok(Some(StartedBuild { build, temporary: None }));
+    if let Some(build) = store.streams.begin_refresh(to).await? {
+        return Ok(Some(StartedBuild { build, temporary_snapshot: None }));
     }
-    let present = scratch.begin(to.id).await?;
+    let base_snapshot = scratch.record_new(to.id).await?;
     let built = async {
-        store.snapshots.take(to.id, present).await?;
-        store.streams.build(to, Some(present)).await
+        store.snapshots.take(to.id, base_snapshot).await?;
+        store.streams.build(to, Some(base_snapshot)).await
     };
     match built.await {
-        Ok(Built::New(build)) => Ok(Some(StartedBuild { build, temporary: Some(present) })),
-        Ok(Built::Already(_)) => {
-            scratch.end(store, to.id, present).await;
+        Ok(BuildStart::New(build)) => Ok(Some(StartedBuild { build, temporary_snapshot: Some(base_snapshot) })),
+        Ok(BuildStart::Already(_)) => {
+            scratch.remove_snapshot(store, to.id, base_snapshot).await;
             Ok(None)
         }
         Err(error) => {
-            scratch.end(store, to.id, present).await;
+            scratch.remove_snapshot(store, to.id, base_snapshot).await;
             Err(error.into())
         }
     }

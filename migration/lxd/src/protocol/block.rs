@@ -2,19 +2,19 @@
 
 use std::io::{self, SeekFrom};
 
-use basalt_transfer::frame::bad;
+use basalt_transfer::frame::invalid_frame_error;
 use futures_util::StreamExt;
 use tokio::fs::File;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-use super::socket::{Message, Socket, closed, pass_out};
+use super::socket::{Message, Socket, closed_error, send_stream};
 
 /// Granularity of holes, in bytes.
 const HOLE_SIZE: usize = 4096;
 
 /// Sends a whole disk. `notify` counts the bytes.
 pub async fn send(socket: &mut Socket, disk: File, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
-    pass_out(disk, &mut socket.out, notify).await
+    send_stream(disk, &mut socket.out, notify).await
 }
 
 /// Writes what the other side sends to an empty disk, and leaves holes for zeros. Returns the number of bytes; more than
@@ -27,12 +27,12 @@ pub async fn receive(
 ) -> io::Result<u64> {
     let mut length = 0;
     loop {
-        let piece = match socket.input.next().await.transpose()?.ok_or_else(closed)? {
+        let piece = match socket.input.next().await.transpose()?.ok_or_else(closed_error)? {
             Message::End => break,
             Message::Bytes(piece) => piece,
         };
         if max_size.saturating_sub(length) < piece.len() as u64 {
-            return Err(bad("is larger than the disk"));
+            return Err(invalid_frame_error("is larger than the disk"));
         }
         for part in piece.chunks(HOLE_SIZE) {
             if part.iter().any(|byte| *byte != 0) {

@@ -4,7 +4,7 @@
 //!  source  rsync SRC/ host:/ -e PROGRAM                    target  rsync --server . DST/
 //!            PROGRAM's input and output <--- fs socket ---> input and output
 //! ```
-//! rsync uses [`CONNECT`] as its remote shell. Both sides must pass the same options. The target's rsync obeys the
+//! rsync uses [`REMOTE_SHELL`] as its remote shell. Both sides must pass the same options. The target's rsync obeys the
 //! source, so its caller must confine it.
 
 use std::io;
@@ -12,7 +12,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::header::Features;
-use super::socket::{Socket, pass_in, pass_out};
+use super::socket::{Socket, receive_stream, send_stream};
 
 /// Name of the rsync executable.
 pub const PROGRAM: &str = "rsync";
@@ -26,7 +26,7 @@ const SERVER_OPTIONS: [&str; 7] =
 const CLIENT_OPTIONS: [&str; 5] = ["-ar", "--devices", "--numeric-ids", "--partial", "--sparse"];
 /// The remote shell that relays between the sending rsync and the socket, whose two directions are descriptors 3 and 4.
 /// It exits when the stream from the target ends: rsync waits for that before it closes the other direction.
-pub const CONNECT: &str = "sh -c 'exec 9<&0; cat <&9 >&4 & exec cat <&3' sh";
+pub const REMOTE_SHELL: &str = "sh -c 'exec 9<&0; cat <&9 >&4 & exec cat <&3' sh";
 /// Exit code of rsync if source files vanished during the transfer.
 const EXIT_FILES_VANISHED: i32 = 24;
 
@@ -42,26 +42,26 @@ fn negotiated_options(features: Features) -> Vec<String> {
 }
 
 /// Returns the arguments for sending the directory.
-pub fn sender(features: Features, directory: &str) -> Vec<String> {
+pub fn sender_arguments(features: Features, directory: &str) -> Vec<String> {
     let options = CLIENT_OPTIONS.map(str::to_owned).into_iter().chain(negotiated_options(features));
     // The destination is a placeholder: the target chooses the real path.
-    options.chain([directory, "localhost:/tmp/foo", "-e", CONNECT].map(str::to_owned)).collect()
+    options.chain([directory, "localhost:/tmp/foo", "-e", REMOTE_SHELL].map(str::to_owned)).collect()
 }
 
 /// Returns the arguments for receiving into the directory.
-pub fn receiver(features: Features, directory: &str) -> Vec<String> {
+pub fn receiver_arguments(features: Features, directory: &str) -> Vec<String> {
     let options = SERVER_OPTIONS.map(str::to_owned).into_iter().chain(negotiated_options(features));
     options.chain([".".to_owned(), directory.to_owned()]).collect()
 }
 
 /// Whether an exit code of rsync means success. A running guest may delete files while they are sent.
-pub fn is_success(code: Option<i32>, runs: bool) -> bool {
-    code == Some(0) || runs && code == Some(EXIT_FILES_VANISHED)
+pub fn is_success(code: Option<i32>, is_guest_running: bool) -> bool {
+    code == Some(0) || is_guest_running && code == Some(EXIT_FILES_VANISHED)
 }
 
 /// Relays a program's output and input over the socket until both streams end. `notify` counts the bytes that flow to
 /// the target.
-pub async fn connect(
+pub async fn relay(
     socket: &mut Socket,
     output: impl AsyncRead + Unpin,
     input: impl AsyncWrite + Unpin,
@@ -71,7 +71,7 @@ pub async fn connect(
     let silent: &(dyn Fn(u64) + Sync) = &|_| ();
     let (sent, received) = if is_source { (notify, silent) } else { (silent, notify) };
     let Socket { out, input: messages } = socket;
-    tokio::try_join!(pass_out(output, out, sent), pass_in(messages, input, received)).map(drop)
+    tokio::try_join!(send_stream(output, out, sent), receive_stream(messages, input, received)).map(drop)
 }
 
 #[cfg(test)]
@@ -86,12 +86,12 @@ mod tests {
     #[test]
     fn arguments_are_those_of_the_other_servers() {
         assert_eq!(
-            receiver(ALL, "/volume/").join(" "),
+            receiver_arguments(ALL, "/volume/").join(" "),
             "--server -vlogDtpre.iLsfx --numeric-ids --devices --partial --sparse --modify-window=-1 --xattrs \
              --filter=-x security.selinux --delete . /volume/"
         );
         assert_eq!(
-            sender(Features { xattrs: None, ..ALL }, "/volume/")[..9].join(" "),
+            sender_arguments(Features { xattrs: None, ..ALL }, "/volume/")[..9].join(" "),
             "-ar --devices --numeric-ids --partial --sparse --delete /volume/ localhost:/tmp/foo -e"
         );
     }
@@ -110,8 +110,8 @@ mod tests {
         let mut heard = Vec::new();
         let mut reported = Vec::new();
         let (sent, received) = tokio::join!(
-            connect(&mut near, &question[..], &mut reported, true, &|_| ()),
-            connect(&mut far, &answer[..], &mut heard, false, &|_| ()),
+            relay(&mut near, &question[..], &mut reported, true, &|_| ()),
+            relay(&mut far, &answer[..], &mut heard, false, &|_| ()),
         );
         sent.and(received).unwrap();
         assert!(heard == question && reported == answer);

@@ -6,10 +6,10 @@
 use std::io;
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
-use basalt_transfer::frame::{VERSION, bad};
+use basalt_transfer::frame::{VERSION, invalid_frame_error};
 use prost::Message as _;
 
-use super::socket::{Message, Socket, closed};
+use super::socket::{Message, Socket, closed_error};
 
 /// Value of [`Header::memory`] for a running container that is copied without its memory: its files are sent twice.
 const CONTAINER_RUNNING: i32 = 2;
@@ -46,7 +46,7 @@ pub struct Header {
     pub memory: Option<i32>,
     /// The ID mapping by which file owners are shifted on the source's disk.
     #[prost(message, repeated, tag = "3")]
-    pub owners: Vec<Shift>,
+    pub owners: Vec<IdMapRange>,
     /// Names of the snapshots that can be sent, or that are wanted, oldest first.
     #[prost(string, repeated, tag = "4")]
     pub names: Vec<String>,
@@ -70,12 +70,12 @@ pub struct Header {
     pub index: Option<u32>,
     /// Basalt only: the source offers a session, or the target opens one.
     #[prost(message, optional, tag = "1000")]
-    pub session: Option<Offer>,
+    pub session: Option<SessionOffer>,
 }
 
 /// A range of owner ids.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Shift {
+pub struct IdMapRange {
     /// Whether the range maps user ids.
     #[prost(bool, required, tag = "1")]
     pub users: bool,
@@ -101,7 +101,7 @@ pub struct Snapshot {
     pub name: String,
     /// Configuration of the instance, without its profiles, or of the volume.
     #[prost(message, repeated, tag = "2")]
-    pub config: Vec<Pair>,
+    pub config: Vec<ConfigEntry>,
     /// Names of profiles.
     #[prost(string, repeated, tag = "3")]
     pub profiles: Vec<String>,
@@ -134,7 +134,7 @@ pub struct Snapshot {
 
 /// A key with its value.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Pair {
+pub struct ConfigEntry {
     #[prost(string, required, tag = "1")]
     pub key: String,
     #[prost(string, required, tag = "2")]
@@ -147,7 +147,7 @@ pub struct Device {
     #[prost(string, required, tag = "1")]
     pub name: String,
     #[prost(message, repeated, tag = "2")]
-    pub config: Vec<Pair>,
+    pub config: Vec<ConfigEntry>,
 }
 
 /// Optional rsync features. Both sides must pass the same options, or the two rsync processes cannot communicate.
@@ -169,7 +169,7 @@ pub struct Features {
 
 /// A session of Basalt for the volume: see [`basalt_transfer::Sessions`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Offer {
+pub struct SessionOffer {
     /// Version of its frames.
     #[prost(uint32, required, tag = "1")]
     pub version: u32,
@@ -213,7 +213,7 @@ impl Features {
     const NONE: Features =
         Features { xattrs: Some(false), delete: Some(false), compress: Some(false), answers: Some(false) };
 
-    fn of(form: Form) -> Self {
+    fn for_form(form: Form) -> Self {
         match form {
             Form::Files => Self::FILES,
             Form::Disk => Self::NONE,
@@ -233,10 +233,10 @@ impl Features {
     }
 }
 
-impl Offer {
+impl SessionOffer {
     /// Offers a session for a volume in its present state, or in that of a snapshot.
     pub fn new(volume: VolumeId, epoch: Epoch, point: Option<SnapshotId>, snapshots: &[SnapshotId]) -> Self {
-        Offer {
+        SessionOffer {
             version: VERSION.into(),
             volume: volume.to_string(),
             epoch: epoch.0,
@@ -254,7 +254,7 @@ impl Header {
             names: snapshots.iter().map(|snapshot| snapshot.name.clone()).collect(),
             snapshots,
             memory_ahead: Some(false),
-            rsync: Some(Features::of(form)),
+            rsync: Some(Features::for_form(form)),
             index: Some(INDEX_VERSION),
             ..Header::default()
         }
@@ -275,7 +275,7 @@ impl Header {
             names: all.clone().map(|(_, name)| name.clone()).collect(),
             snapshots: if known { all.map(|(at, _)| self.snapshots[at].clone()).collect() } else { Vec::new() },
             memory_ahead: Some(false),
-            rsync: Some(Features::of(form).common(self.rsync)),
+            rsync: Some(Features::for_form(form).common(self.rsync)),
             refresh: Some(refresh),
             size: self.size,
             index: Some(self.index.unwrap_or_default().min(INDEX_VERSION)),
@@ -295,21 +295,22 @@ impl Header {
 
     /// Returns the negotiated rsync features. `self` is the answer to an offer for `form`.
     pub fn features(&self, form: Form) -> Features {
-        Features::of(form).common(self.rsync)
+        Features::for_form(form).common(self.rsync)
     }
 
     /// Returns the session that the source offers, if this program understands it.
-    pub fn session(&self) -> Option<&Offer> {
-        let known = |offer: &&Offer| offer.version == u32::from(VERSION) && offer.snapshots.len() == self.names.len();
+    pub fn session(&self) -> Option<&SessionOffer> {
+        let known =
+            |offer: &&SessionOffer| offer.version == u32::from(VERSION) && offer.snapshots.len() == self.names.len();
         self.session.as_ref().filter(known)
     }
 
     /// Checks that this answer requests only the form and the snapshots that were offered.
-    pub fn check(&self, offer: &Header, form: Form) -> io::Result<()> {
+    pub fn check_answer(&self, offer: &Header, form: Form) -> io::Result<()> {
         if self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
             Ok(())
         } else {
-            Err(bad("requests something that was not offered"))
+            Err(invalid_frame_error("requests something that was not offered"))
         }
     }
 }
@@ -324,22 +325,26 @@ pub async fn send(control: &mut Socket, message: &impl prost::Message) -> io::Re
 /// # Errors
 /// The connection is lost, or the other side reports why it cannot continue.
 pub async fn receive(control: &mut Socket) -> io::Result<Header> {
-    let Message::Bytes(bytes) = control.receive().await?.ok_or_else(closed)? else { return Err(bad("is no header")) };
+    let Message::Bytes(bytes) = control.receive().await?.ok_or_else(closed_error)? else {
+        return Err(invalid_frame_error("is no header"));
+    };
     match Header::decode(bytes.clone()) {
         Ok(header) => Ok(header),
         Err(_) => match Verdict::decode(bytes) {
             Ok(verdict) => Err(io::Error::other(verdict.why.unwrap_or_default())),
-            Err(_) => Err(bad("is no header")),
+            Err(_) => Err(invalid_frame_error("is no header")),
         },
     }
 }
 
 /// Waits for the other side's verdict. Returns `None` if it only closes the connection, as LXD does.
-pub async fn verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
+pub async fn receive_verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
     match control.receive().await? {
         None => Ok(None),
-        Some(Message::Bytes(bytes)) => Verdict::decode(bytes).map(Some).map_err(|_| bad("is no verdict")),
-        Some(Message::End) => Err(bad("is no verdict")),
+        Some(Message::Bytes(bytes)) => {
+            Verdict::decode(bytes).map(Some).map_err(|_| invalid_frame_error("is no verdict"))
+        }
+        Some(Message::End) => Err(invalid_frame_error("is no verdict")),
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt::{self, Debug};
 use std::io;
 use std::pin::Pin;
 
-use basalt_transfer::frame::bad;
+use basalt_transfer::frame::invalid_frame_error;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Sink, SinkExt, Stream, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -22,16 +22,16 @@ pub enum Message {
 }
 
 /// The sending half of a socket.
-pub type Out = Pin<Box<dyn Sink<Message, Error = io::Error> + Send>>;
+pub type MessageSink = Pin<Box<dyn Sink<Message, Error = io::Error> + Send>>;
 /// The receiving half of a socket. It ends when the socket is closed, and may be polled again after that.
-pub type In = Pin<Box<dyn Stream<Item = io::Result<Message>> + Send>>;
+pub type MessageStream = Pin<Box<dyn Stream<Item = io::Result<Message>> + Send>>;
 
 /// Both directions of a socket.
 pub struct Socket {
     /// To the other side.
-    pub out: Out,
+    pub out: MessageSink,
     /// From the other side.
-    pub input: In,
+    pub input: MessageStream,
 }
 
 impl Debug for Socket {
@@ -61,9 +61,11 @@ impl Socket {
     pub async fn receive_text(&mut self, max_size: usize) -> io::Result<Bytes> {
         let mut text = BytesMut::new();
         loop {
-            match self.receive().await?.ok_or_else(closed)? {
+            match self.receive().await?.ok_or_else(closed_error)? {
                 Message::End => return Ok(text.freeze()),
-                Message::Bytes(piece) if text.len() + piece.len() > max_size => return Err(bad("is too long")),
+                Message::Bytes(piece) if text.len() + piece.len() > max_size => {
+                    return Err(invalid_frame_error("is too long"));
+                }
                 Message::Bytes(piece) => text.extend_from_slice(&piece),
             }
         }
@@ -77,14 +79,14 @@ impl Socket {
 }
 
 /// The error for a socket that was closed too early.
-pub(super) fn closed() -> io::Error {
+pub(super) fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the other server closed the connection")
 }
 
 /// Sends the whole content of `from` as one stream. `notify` counts the bytes.
-pub async fn pass_out(
+pub async fn send_stream(
     mut from: impl AsyncRead + Unpin,
-    out: &mut Out,
+    out: &mut MessageSink,
     notify: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
     let mut piece = BytesMut::new();
@@ -100,10 +102,14 @@ pub async fn pass_out(
 
 /// Writes one stream to `to`, then shuts `to` down. The stream is drained even after a write fails. `notify` counts the
 /// bytes.
-pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+pub async fn receive_stream(
+    input: &mut MessageStream,
+    mut to: impl AsyncWrite + Unpin,
+    notify: &(dyn Fn(u64) + Sync),
+) -> io::Result<()> {
     let mut is_open = true;
     loop {
-        match input.next().await.transpose()?.ok_or_else(closed)? {
+        match input.next().await.transpose()?.ok_or_else(closed_error)? {
             Message::End => break,
             Message::Bytes(piece) => {
                 notify(piece.len() as u64);
@@ -148,7 +154,7 @@ mod tests {
         let data: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
         let send = async {
             for part in [&data[..], b"", &data[..7]] {
-                pass_out(part, &mut near.out, &|_| ()).await.unwrap();
+                send_stream(part, &mut near.out, &|_| ()).await.unwrap();
             }
             near.send_text(b"{}".to_vec()).await.unwrap();
             near.close().await;
@@ -156,7 +162,7 @@ mod tests {
         let receive = async {
             for part in [&data[..], b"", &data[..7]] {
                 let mut got = Vec::new();
-                pass_in(&mut far.input, &mut got, &|_| ()).await.unwrap();
+                receive_stream(&mut far.input, &mut got, &|_| ()).await.unwrap();
                 assert_eq!(got, part);
             }
             assert_eq!(far.receive_text(2).await.unwrap(), "{}");

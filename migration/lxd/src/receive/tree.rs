@@ -10,18 +10,18 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use basalt_model::instance::{VM_TPM, is_tpm_directory, is_uefi_variables};
+use basalt_model::instance::{VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables};
 use basalt_port::migration::PayloadKind;
 use basalt_runtime::spawn_blocking;
 use basalt_step::StepError;
 use basalt_storage::Attached;
 use basalt_storage::confined::{NodeKind, Tree};
-use basalt_storage::disk::STATE;
+use basalt_storage::disk::STATE_DIRECTORY;
 
-use crate::confined::{Job, Rsync, VOLUME};
+use crate::confined::{Job, Rsync, VOLUME_PATH};
 use crate::protocol::header::Features;
 use crate::protocol::{Socket, files};
-use crate::rsync_failed;
+use crate::rsync_error_text;
 
 const STAGING_DIRECTORY: &str = ".arriving";
 const METADATA: &str = "metadata.yaml";
@@ -48,39 +48,39 @@ pub(super) async fn receive(
     let parts = match (payload_kind, root) {
         (PayloadKind::Files | PayloadKind::Disk, Some(root)) => vec![(String::new(), root)],
         (_, root) => {
-            in_directory(&volume, remove_staging).await?;
-            tokio::fs::create_dir(&staging).await.map_err(|error| failed(&error))?;
+            with_volume_tree(&volume, remove_staging).await?;
+            tokio::fs::create_dir(&staging).await.map_err(|error| store_error(&error))?;
             let root = root.map(|root| ("rootfs".to_owned(), root));
             std::iter::once((String::new(), staging.clone())).chain(root).collect()
         }
     };
     let is_instance = parts.first().is_some_and(|(_, path)| *path == staging);
-    let job = Job { parts, sends: false, arguments: files::receiver(features, VOLUME) };
-    let mut running = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_failed(&error)))?;
+    let job = Job { parts, sends: false, arguments: files::receiver_arguments(features, VOLUME_PATH) };
+    let mut running = rsync.start(&job).await.map_err(|error| StepError::Host(rsync_error_text(&error)))?;
     let (stdout, stdin) = running.stdout.take().zip(running.stdin.take()).ok_or("rsync has no input or output")?;
-    let joined = files::connect(socket, stdout, stdin, false, count).await;
-    let ended = running.wait().await;
-    joined.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
-    if let Err(error) = ended {
-        let why = rsync_failed(&error);
+    let relay_result = files::relay(socket, stdout, stdin, false, count).await;
+    let exit_result = running.wait().await;
+    relay_result.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
+    if let Err(error) = exit_result {
+        let why = rsync_error_text(&error);
         return Err(if why.contains("No space left") { StepError::NoSpace(why) } else { StepError::Host(why) });
     }
     if payload_kind == PayloadKind::Vm {
-        in_directory(&volume, keep_firmware_state).await?;
+        with_volume_tree(&volume, keep_firmware_state).await?;
     }
-    if is_instance { in_directory(&volume, keep_image_metadata).await } else { Ok(()) }
+    if is_instance { with_volume_tree(&volume, keep_image_metadata).await } else { Ok(()) }
 }
 
-async fn in_directory(
+async fn with_volume_tree(
     volume: &Path,
     work: impl FnOnce(&Tree) -> io::Result<()> + Send + 'static,
 ) -> Result<(), StepError> {
     let volume = volume.to_owned();
     let done = spawn_blocking("files beside a root", move || work(&Tree::open(&volume)?)).await;
-    done.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| failed(&error))
+    done.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| store_error(&error))
 }
 
-fn failed(error: &io::Error) -> StepError {
+fn store_error(error: &io::Error) -> StepError {
     StepError::Host(format!("cannot store data that belongs to the instance: {error}"))
 }
 
@@ -106,14 +106,14 @@ fn keep_image_metadata(volume: &Tree) -> io::Result<()> {
 /// Keeps the UEFI variables and the TPM state of a virtual machine.
 fn keep_firmware_state(volume: &Tree) -> io::Result<()> {
     let staging = volume.subtree(STAGING_DIRECTORY)?;
-    let state = Path::new(STATE);
+    let state = Path::new(STATE_DIRECTORY);
     for entry in volume.read_dir(STAGING_DIRECTORY)?.into_iter().take(MAX_FILES) {
         let path = Path::new(&entry.name);
         if is_uefi_variables(entry.name.as_bytes()) {
             make_directory(volume, state)?;
             copy_as(&staging, path, volume, &state.join(path))?;
         } else if is_tpm_directory(entry.name.as_bytes()) && staging.stat(path)?.kind == NodeKind::Dir {
-            let tpm = state.join(VM_TPM);
+            let tpm = state.join(VM_TPM_DIRECTORY);
             make_directory(volume, state)?;
             make_directory(volume, &tpm)?;
             for file in staging.read_dir(path)?.into_iter().take(MAX_FILES) {
@@ -176,7 +176,7 @@ mod tests {
         std::fs::write(staging.join("OVMF_VARS.4MB.ms.fd"), "boot order").unwrap();
         symlink("OVMF_VARS.4MB.ms.fd", staging.join("qemu.nvram")).unwrap();
         keep_firmware_state(&Tree::open(directory.path()).unwrap()).unwrap();
-        let read = |path: &str| std::fs::read_to_string(directory.path().join(STATE).join(path)).ok();
+        let read = |path: &str| std::fs::read_to_string(directory.path().join(STATE_DIRECTORY).join(path)).ok();
         assert_eq!(read("tpm/tpm2-00.permall").as_deref(), Some("keys"));
         assert_eq!(read("OVMF_VARS.4MB.ms.fd").as_deref(), Some("boot order"));
         assert_eq!(read("qemu.nvram"), None);

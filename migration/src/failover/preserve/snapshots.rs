@@ -6,25 +6,25 @@ use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, SnapshotId, SnapshotName, Timestamp, VolumeId};
 use basalt_step::StepError;
-use basalt_storage::{RECORD, Store};
+use basalt_storage::{RECORD_FILE, Store};
 use serde::Deserialize;
 use uuid::{Uuid, Version};
 
 /// The recovery record that this member stored next to the volume. The cluster has dropped the snapshots that the
 /// standby copy lacked, so only this record has their names.
 #[derive(Debug, Deserialize)]
-struct Record {
+struct RecoveryRecord {
     /// Keyed by the kind of the volume.
-    of: BTreeMap<String, Recorded>,
+    of: BTreeMap<String, RecordedVolume>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Recorded {
-    snapshots: Vec<Named>,
+struct RecordedVolume {
+    snapshots: Vec<RecordedSnapshot>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Named {
+struct RecordedSnapshot {
     id: SnapshotId,
     name: SnapshotName,
     created_at: Timestamp,
@@ -32,25 +32,25 @@ struct Named {
 
 /// Maps a snapshot id of the original volume to its id in the preserved volume, or back. The leading timestamp of the
 /// id is unchanged.
-fn translated(snapshot: SnapshotId, preserved: VolumeId) -> SnapshotId {
+fn translate_id(snapshot: SnapshotId, preserved: VolumeId) -> SnapshotId {
     let (high, low) = snapshot.0.as_u64_pair();
     SnapshotId(Uuid::from_u64_pair(high, low ^ ((preserved.0.as_u64_pair().1 >> 8) | 1)))
 }
 
 /// Returns the snapshots to keep, each with its new id: all except the temporary snapshots of transfers.
-pub(super) async fn selected(
+pub(super) async fn select_to_keep(
     view: &ClusterState,
     store: &Store,
     original: VolumeId,
     preserved: VolumeId,
 ) -> Result<Vec<(SnapshotId, SnapshotId)>, StepError> {
-    let recorded = recorded(store, original).await?;
+    let recorded = read_recorded_snapshots(store, original).await?;
     let mut all = store.snapshots.list(original).await?;
     all.retain(|id| {
         let is_named = recorded.contains_key(id) || view.snapshot((original, *id)).is_some();
         is_named || id.0.get_version() == Some(Version::SortRand)
     });
-    Ok(all.into_iter().map(|id| (id, translated(id, preserved))).collect())
+    Ok(all.into_iter().map(|id| (id, translate_id(id, preserved))).collect())
 }
 
 /// Returns the records for the snapshots that a preserved volume has. They never expire.
@@ -60,11 +60,11 @@ pub(super) async fn records(
     original: VolumeId,
     volume: &CustomVolume,
 ) -> Result<Vec<Snapshot<VolumeSpec>>, StepError> {
-    let recorded = recorded(store, volume.id).await?;
+    let recorded = read_recorded_snapshots(store, volume.id).await?;
     let mut names = BTreeSet::new();
     let mut records = Vec::new();
     for id in store.snapshots.list(volume.id).await? {
-        let old = translated(id, volume.id);
+        let old = translate_id(id, volume.id);
         let known = view.snapshot((original, old)).map(|found| (found.name.clone(), found.created_at));
         let known = known.or_else(|| recorded.get(&old).map(|found| (found.name.clone(), found.created_at)));
         let begun = old.0.get_timestamp().map(|time| Timestamp(time.to_unix().0 * 1_000_000));
@@ -87,9 +87,12 @@ pub(super) async fn records(
 }
 
 /// Reads the record beside a volume. If that is missing or damaged, the snapshots only lose their names.
-async fn recorded(store: &Store, id: VolumeId) -> Result<BTreeMap<SnapshotId, Named>, StepError> {
+async fn read_recorded_snapshots(
+    store: &Store,
+    id: VolumeId,
+) -> Result<BTreeMap<SnapshotId, RecordedSnapshot>, StepError> {
     let Some(attached) = store.volumes.open(id).await? else { return Ok(BTreeMap::new()) };
-    let text = tokio::fs::read(attached.volume().join(RECORD)).await.unwrap_or_default();
-    let Ok(Record { of }) = serde_json::from_slice(&text) else { return Ok(BTreeMap::new()) };
+    let text = tokio::fs::read(attached.volume().join(RECORD_FILE)).await.unwrap_or_default();
+    let Ok(RecoveryRecord { of }) = serde_json::from_slice(&text) else { return Ok(BTreeMap::new()) };
     Ok(of.into_values().flat_map(|recorded| recorded.snapshots).map(|named| (named.id, named)).collect())
 }

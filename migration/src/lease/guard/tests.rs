@@ -83,7 +83,7 @@ impl InstanceDriver for Silent {
         pending().await
     }
 
-    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+    fn take_events(&self) -> Option<mpsc::Receiver<Event>> {
         None
     }
 
@@ -99,7 +99,7 @@ async fn guests_die_although_the_engine_answers_nothing() {
     let drivers = Drivers::new([driver]);
     let [web, db] = [2, 3].map(|id| InstanceId(Uuid::from_u128(id)));
     for _ in 0..2 {
-        timeout(TIMEOUT, kill(&drivers, &[STUCK, web, db].into(), LIMIT))
+        timeout(ORDER_TIMEOUT, kill(&drivers, &[STUCK, web, db].into(), LIMIT))
             .await
             .expect("the stuck one is left for later");
         assert_eq!(engine.killed(), [web, db].into());
@@ -112,11 +112,11 @@ async fn the_guard_of_an_earlier_agent_ends_if_nobody_takes_over() {
     let null = || OwnedFd::from(File::open("/dev/null").unwrap());
     let former = HostRunner.attach(Invocation::new("sleep").arg("60"), [null(), null(), null()]).await.unwrap();
     let process = Process::find(u32::try_from(former.pid()).unwrap()).unwrap();
-    std::fs::write(dir.path().join(RECORD), serde_json::to_vec(&process).unwrap()).unwrap();
+    std::fs::write(dir.path().join(PROCESS_RECORD_FILE), serde_json::to_vec(&process).unwrap()).unwrap();
     let settings = Settings { state_dir: dir.path().to_owned(), cgroup_prefix: String::new(), engine: "fake".into() };
     let guard = Guard::new(settings, Arc::new(HostRunner));
     assert_eq!(guard.presence().await, Presence::Alive);
-    guard.notify(Duration::MAX, &BTreeSet::new(), &Locked::new()).await.unwrap();
-    timeout(TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
+    guard.send_order(Duration::MAX, &BTreeSet::new(), &LockedSharedVolumes::new()).await.unwrap();
+    timeout(ORDER_TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
     assert_eq!(guard.presence().await, Presence::Dismissed);
 }

@@ -25,11 +25,11 @@ pub(super) struct Plan {
     /// `None` for changes between trees, which every pool can apply.
     pub(super) native: Option<Arc<dyn Native>>,
     /// The base snapshot, whose state the receiver also has.
-    pub(super) known: Option<(SnapshotId, Guid)>,
+    pub(super) base_snapshot: Option<(SnapshotId, Guid)>,
     /// The files of the base snapshot, if trees are compared.
-    pub(super) before: Option<State>,
+    pub(super) base_tree: Option<State>,
     /// Whether the receiver describes what it has.
-    pub(super) describes: bool,
+    pub(super) is_described: bool,
     /// Oldest first.
     pub(super) states: Vec<StateToSend>,
     bytes: u64,
@@ -44,45 +44,47 @@ impl Plan {
         describes: bool,
     ) -> Result<Self, Error> {
         let volume = request.source;
-        let taken = store.snapshots.guids(volume).await?;
+        let snapshots = store.snapshots.guids(volume).await?;
         let mut states = Vec::new();
         for (old, new) in &request.snapshots {
-            states.push(wanted(&taken, *old, Some(*new))?);
+            states.push(state_of_snapshot(&snapshots, *old, Some(*new))?);
         }
         states.push(match request.point.or(frozen) {
-            Some(point) => wanted(&taken, point, None)?,
+            Some(point) => state_of_snapshot(&snapshots, point, None)?,
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
         });
         let have: BTreeSet<Guid> = request.have.iter().copied().collect();
-        let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&taken, state.point)).collect();
-        let first = positions[0].unwrap_or(taken.len());
+        let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
+        let first = positions[0].unwrap_or(snapshots.len());
         let is_common = |(_, guid): &(SnapshotId, Guid)| have.contains(guid);
         // The nearest state before the first one that is wanted, or else any.
-        let older = taken[..first].iter().rfind(|state| is_common(state));
+        let older = snapshots[..first].iter().rfind(|state| is_common(state));
         let known =
-            if describes { None } else { older.or_else(|| taken.iter().rfind(|state| is_common(state))).copied() };
+            if describes { None } else { older.or_else(|| snapshots.iter().rfind(|state| is_common(state))).copied() };
         // A native stream can only lead from an older state to a newer one.
         let is_forward = positions.windows(2).all(|pair| pair[0] < pair[1]) && positions.iter().all(Option::is_some);
         let can_stream = is_forward && !describes && (older.is_some() || have.is_empty());
-        let native = if can_stream { readable(store, request) } else { None };
+        let native = if can_stream { common_native_format(store, request) } else { None };
         let before = match known {
-            Some((snapshot, _)) if native.is_none() => Some(state(store, volume, Point::Snapshot(snapshot)).await?),
+            Some((snapshot, _)) if native.is_none() => {
+                Some(open_state(store, volume, Point::Snapshot(snapshot)).await?)
+            }
             Some(_) | None => None,
         };
         let bytes = match (&native, &known) {
             (None, _) => {
                 let last = states.last().map_or(Point::Now, |state| state.point);
-                delta::measure(state(store, volume, last).await?).await?.0 * states.len() as u64
+                delta::measure(open_state(store, volume, last).await?).await?.0 * states.len() as u64
             }
             // The size of an incremental stream is unknown until it is sent.
             (Some(_), Some(_)) => 0,
             (Some(_), None) => store.volumes.find(volume).await?.and_then(|found| found.bytes_used).unwrap_or_default(),
         };
-        Ok(Plan { native, known, before, describes, states, bytes })
+        Ok(Plan { native, base_snapshot: known, base_tree: before, is_described: describes, states, bytes })
     }
 
     pub(super) fn offer(&self, source: VolumeId, keeps: bool) -> Offer {
-        let base = match (self.known, self.describes) {
+        let base = match (self.base_snapshot, self.is_described) {
             (Some((_, guid)), _) => Base::Known(guid),
             (None, true) => Base::Described,
             (None, false) => Base::Nothing,
@@ -93,10 +95,10 @@ impl Plan {
 }
 
 /// The best native format of a pool that the receiver can read.
-pub(crate) fn readable(store: &Store, request: &Request) -> Option<Arc<dyn Native>> {
+pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<Arc<dyn Native>> {
     let native = store.native.clone()?;
     native
-        .newer()
+        .with_newer_format()
         .into_iter()
         .chain([native])
         .find(|native| request.formats.iter().any(|format| format == native.format()))
@@ -114,36 +116,40 @@ pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Re
 }
 
 /// Keeps the checksums of a volume, so that the next comparison only reads what has changed.
-pub(crate) async fn remember(store: &Store, volume: VolumeId) {
-    match state(store, volume, Point::Now).await {
-        Ok(state) => keep_checksums(state).await,
+pub(crate) async fn update_checksums(store: &Store, volume: VolumeId) {
+    match open_state(store, volume, Point::Now).await {
+        Ok(state) => store_checksums(state).await,
         // The next operation on the volume reports the error.
         Err(error) => tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume"),
     }
 }
 
 /// Keeps the checksums of a present state beside its files.
-pub(crate) async fn keep_checksums(state: State) {
-    if let Err(error) = delta::remember(state).await {
+pub(crate) async fn store_checksums(state: State) {
+    if let Err(error) = delta::cache_checksums(state).await {
         tracing::info!(error = chain(&error), "cannot store the checksums of a volume: reading it in full");
     }
 }
 
 /// A state of a volume, for reading.
-pub(crate) async fn state(store: &Store, volume: VolumeId, point: Point) -> Result<State, Error> {
+pub(crate) async fn open_state(store: &Store, volume: VolumeId, point: Point) -> Result<State, Error> {
     let view = store.snapshots.view(volume, point).await?;
-    Ok(State { view: Arc::new(view), live: point == Point::Now })
+    Ok(State { view: Arc::new(view), is_live: point == Point::Now })
 }
 
-fn wanted(taken: &[(SnapshotId, Guid)], from: SnapshotId, to: Option<SnapshotId>) -> Result<StateToSend, Error> {
-    let found = taken.iter().find(|(snapshot, _)| *snapshot == from);
+fn state_of_snapshot(
+    snapshots: &[(SnapshotId, Guid)],
+    from: SnapshotId,
+    to: Option<SnapshotId>,
+) -> Result<StateToSend, Error> {
+    let found = snapshots.iter().find(|(snapshot, _)| *snapshot == from);
     let (_, guid) = found.ok_or_else(|| Error::NotFound { what: format!("snapshot {from}") })?;
     Ok(StateToSend { point: Point::Snapshot(from), snapshot: to, guid: *guid })
 }
 
-fn position_of(taken: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
+fn position_of(snapshots: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
     match point {
         Point::Now => None,
-        Point::Snapshot(snapshot) => taken.iter().position(|(found, _)| *found == snapshot),
+        Point::Snapshot(snapshot) => snapshots.iter().position(|(found, _)| *found == snapshot),
     }
 }

@@ -7,7 +7,7 @@ use crate::error::Error;
 fn kind(error: &Error) -> Option<ErrorKind> {
     match error {
         Error::Store(error) => Some(error.kind()),
-        Error::Refused(_) | Error::Gone(_) | Error::Unfit | Error::Broken(_) => None,
+        Error::Refused(_) | Error::PeerUnreachable(_) | Error::IncompatibleStream | Error::Protocol(_) => None,
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
             let error = Error::Store(error);
             assert_eq!((is_pool_failure(&error), is_busy(&error), may_be_incompatible(&error)), expect, "{shown}");
         }
-        let gone = Error::Gone(text());
+        let gone = Error::PeerUnreachable(text());
         assert!(!is_pool_failure(&gone) && !is_busy(&gone) && !may_be_incompatible(&gone));
     }
 }

@@ -4,17 +4,17 @@ mod check;
 mod describe;
 
 use basalt_model::SnapshotId;
-use basalt_storage::{Attached, Build, Built, Guid, NativeBuild, NewVolume, Point, Progress, delta};
+use basalt_storage::{Attached, Build, BuildStart, Guid, NativeBuild, NewVolume, Point, Progress, delta};
 use uuid::Uuid;
 
 use super::{StreamFormat, Target};
 use crate::error::Error;
-use crate::export::{remember, state};
-use crate::frame::bad;
+use crate::export::{open_state, update_checksums};
+use crate::frame::invalid_frame_error;
 use crate::pipe::{Input, Output};
-use crate::request::{Answer, Base, FetchOptions, Head, Offer, Request};
+use crate::request::{Base, FetchOptions, Offer, Request, Response, StateHeader};
 use check::check;
-use describe::{Described, describe};
+use describe::{ContentToDescribe, describe};
 
 /// The build that receives the volume.
 enum Builder {
@@ -39,30 +39,30 @@ pub(super) struct IncomingVolume<'a> {
     options: &'a FetchOptions,
     /// Expected snapshots, and how many have been received.
     snapshots: Vec<(SnapshotId, SnapshotId)>,
-    arrived: usize,
+    received_count: usize,
     /// Snapshots of the volume that is refreshed.
-    taken: Vec<(SnapshotId, Guid)>,
+    existing_snapshots: Vec<(SnapshotId, Guid)>,
     /// States of the existing copy that this volume replaces.
-    replaces: Vec<Guid>,
+    replaced_states: Vec<Guid>,
     builder: Builder,
-    begin: Option<RefreshBase>,
+    refresh_base: Option<RefreshBase>,
     /// Whether the received content differs from the base.
     is_changed: bool,
-    takes_native: bool,
+    accepts_native: bool,
     /// Whether the present session uses native streams.
     is_native: bool,
     /// Whether the checksums of the volume that is refreshed are up to date.
     has_fresh_checksums: bool,
     /// Temporary snapshots of the volume, which are removed at the end.
-    temporary: Vec<SnapshotId>,
+    temporary_snapshots: Vec<SnapshotId>,
     /// The snapshot of the last state, if it stays for the next round of a move.
-    kept: Option<SnapshotId>,
+    round_snapshot: Option<SnapshotId>,
 }
 
 impl<'a> IncomingVolume<'a> {
     pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
         let taken = if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
-        let replaces = replaced(target).await?;
+        let replaces = states_to_replace(target).await?;
         // An earlier run may have received some of the snapshots before it crashed.
         let is_missing = |(_, new): &&(SnapshotId, SnapshotId)| !taken.iter().any(|(taken, _)| taken == new);
         let snapshots = options.selection.snapshots.iter().filter(is_missing).copied().collect();
@@ -70,17 +70,17 @@ impl<'a> IncomingVolume<'a> {
             target,
             options,
             snapshots,
-            arrived: 0,
-            taken,
-            replaces,
+            received_count: 0,
+            existing_snapshots: taken,
+            replaced_states: replaces,
             builder: Builder::Nothing,
-            begin: None,
+            refresh_base: None,
             is_changed: false,
-            takes_native: target.store.native.is_some() && target.way != StreamFormat::Changes,
+            accepts_native: target.store.native.is_some() && target.format != StreamFormat::Changes,
             is_native: false,
             has_fresh_checksums: false,
-            temporary: Vec::new(),
-            kept: None,
+            temporary_snapshots: Vec::new(),
+            round_snapshot: None,
         })
     }
 
@@ -92,21 +92,22 @@ impl<'a> IncomingVolume<'a> {
         progress: &Progress,
     ) -> Result<(), Error> {
         let resumed = self.resume().await?;
-        let request = self.request(resumed.is_some()).await?;
-        output.message(&request).await?;
+        let request = self.build_request(resumed.is_some()).await?;
+        output.write_message(&request).await?;
         if request.describes && resumed.is_none() && request.have.is_empty() {
             // The sender will ask for a description. Both ends update their checksums in parallel.
-            self.remember().await;
+            self.refresh_checksums().await;
         }
-        let offer = match input.message().await? {
-            Answer::Offer(offer) => offer,
-            Answer::Refused(refusal) => return Err(Error::Refused(refusal)),
+        let offer = match input.read_message().await? {
+            Response::Offer(offer) => offer,
+            Response::Refused(refusal) => return Err(Error::Refused(refusal)),
         };
         check(&offer, &request)?;
-        self.kept = (offer.keeps && self.is_move() && self.options.target_epoch.is_none()).then_some(request.last);
+        self.round_snapshot =
+            (offer.keeps && self.is_move() && self.options.target_epoch.is_none()).then_some(request.last);
         self.is_native = offer.format.is_some();
-        if !self.is_native && self.target.way == StreamFormat::Native {
-            return Err(Error::Unfit);
+        if !self.is_native && self.target.format == StreamFormat::Native {
+            return Err(Error::IncompatibleStream);
         }
         let described = match resumed {
             Some(resumed) => resumed,
@@ -115,7 +116,7 @@ impl<'a> IncomingVolume<'a> {
         if let Builder::Complete(_) = self.builder {
             return Ok(());
         }
-        progress.set_total(progress.get().0 + offer.bytes);
+        progress.set_total(progress.done_and_total().0 + offer.bytes);
         let describe = async {
             let described = describe(described, output).await;
             if described.is_err() {
@@ -123,17 +124,17 @@ impl<'a> IncomingVolume<'a> {
             }
             described
         };
-        let (described, received) = tokio::join!(describe, self.states(&offer, request.last, input, progress));
+        let (described, received) = tokio::join!(describe, self.receive_states(&offer, request.last, input, progress));
         described.and(received)
     }
 
     /// Describes the content that an earlier session has received, if the transfer can resume from it.
-    async fn resume(&mut self) -> Result<Option<Described>, Error> {
+    async fn resume(&mut self) -> Result<Option<ContentToDescribe>, Error> {
         match &mut self.builder {
             Builder::Files(build) => {
                 self.is_changed = true;
-                let into = build.state(true, None).await?;
-                Ok(Some(Described::before_it_changes(&into, self.target.scratch).await?))
+                let into = build.begin_state(true, None).await?;
+                Ok(Some(ContentToDescribe::describe_to_file(&into, self.target.scratch).await?))
             }
             Builder::Nothing | Builder::Native(_) | Builder::Complete(_) => {
                 self.start_over();
@@ -145,16 +146,16 @@ impl<'a> IncomingVolume<'a> {
     /// Discards everything received so far, so that it is requested again.
     pub(super) fn start_over(&mut self) {
         self.builder = Builder::Nothing;
-        self.arrived = 0;
-        self.begin = None;
+        self.received_count = 0;
+        self.refresh_base = None;
         self.is_changed = false;
         self.is_native = false;
     }
 
     /// Brings the checksums of the volume that is refreshed up to date.
-    async fn remember(&mut self) {
+    async fn refresh_checksums(&mut self) {
         if !std::mem::replace(&mut self.has_fresh_checksums, true) {
-            remember(self.target.store, self.target.to.id).await;
+            update_checksums(self.target.store, self.target.to.id).await;
         }
     }
 
@@ -169,16 +170,21 @@ impl<'a> IncomingVolume<'a> {
         self.is_move() && !self.options.selection.snapshots.iter().any(|(_, wanted)| *wanted == snapshot)
     }
 
-    async fn request(&mut self, is_resumed: bool) -> Result<Request, Error> {
-        let native = if self.takes_native && !is_resumed { self.target.store.native.as_ref() } else { None };
-        let formats = native.into_iter().flat_map(|native| native.newer().into_iter().chain([native.clone()]));
+    async fn build_request(&mut self, is_resumed: bool) -> Result<Request, Error> {
+        let native = if self.accepts_native && !is_resumed { self.target.store.native.as_ref() } else { None };
+        let formats =
+            native.into_iter().flat_map(|native| native.with_newer_format().into_iter().chain([native.clone()]));
         let formats: Vec<String> = formats.map(|native| native.format().to_owned()).collect();
-        let last =
-            if formats.is_empty() || self.is_move() { SnapshotId(Uuid::new_v4()) } else { self.temporary().await? };
+        let last = if formats.is_empty() || self.is_move() {
+            SnapshotId(Uuid::new_v4())
+        } else {
+            self.new_temporary_snapshot().await?
+        };
         let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
         // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
         let is_base = |snapshot| !is_resumed && (!self.is_move() || self.is_round_snapshot(snapshot));
-        let have = self.taken.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
+        let have =
+            self.existing_snapshots.iter().filter(|(snapshot, _)| is_base(*snapshot)).map(|(_, guid)| *guid).collect();
         Ok(Request {
             source: *source,
             epoch: *epoch,
@@ -188,10 +194,10 @@ impl<'a> IncomingVolume<'a> {
                 Point::Now => None,
                 Point::Snapshot(snapshot) => Some(snapshot),
             },
-            snapshots: self.snapshots[self.arrived..].to_vec(),
+            snapshots: self.snapshots[self.received_count..].to_vec(),
             have,
-            replaces: self.replaces.clone(),
-            describes: is_resumed || self.target.refresh && self.target.way != StreamFormat::Native,
+            replaces: self.replaced_states.clone(),
+            describes: is_resumed || self.target.refresh && self.target.format != StreamFormat::Native,
             formats,
             last,
             rate: *rate,
@@ -199,26 +205,32 @@ impl<'a> IncomingVolume<'a> {
     }
 
     /// Records a temporary snapshot of the volume, and returns its id.
-    async fn temporary(&mut self) -> Result<SnapshotId, Error> {
-        let snapshot = self.target.scratch.begin(self.target.to.id).await?;
-        self.temporary.push(snapshot);
+    async fn new_temporary_snapshot(&mut self) -> Result<SnapshotId, Error> {
+        let snapshot = self.target.scratch.record_new(self.target.to.id).await?;
+        self.temporary_snapshots.push(snapshot);
         Ok(snapshot)
     }
 
     /// Starts the build, and returns the content that must be described to the sender.
-    async fn prepare(&mut self, offer: &Offer) -> Result<Described, Error> {
+    async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
         let Target { store, to, .. } = self.target;
         // An interrupted change in place would leave snapshots without their volume.
-        let to = &NewVolume { idle: to.idle && self.taken.is_empty() && self.kept.is_none(), ..*to };
-        self.begin = match offer.base {
+        let to = &NewVolume {
+            is_idle: to.is_idle && self.existing_snapshots.is_empty() && self.round_snapshot.is_none(),
+            ..*to
+        };
+        self.refresh_base = match offer.base {
             Base::Nothing => None,
             Base::Described => Some(RefreshBase::Present),
             Base::Known(guid) => {
-                let known = self.taken.iter().rfind(|(_, taken)| *taken == guid).map(|(snapshot, _)| *snapshot);
-                Some(RefreshBase::Snapshot(known.ok_or_else(|| bad("is based on a state that does not exist here"))?))
+                let known =
+                    self.existing_snapshots.iter().rfind(|(_, taken)| *taken == guid).map(|(snapshot, _)| *snapshot);
+                Some(RefreshBase::Snapshot(
+                    known.ok_or_else(|| invalid_frame_error("is based on a state that does not exist here"))?,
+                ))
             }
         };
-        let mut base = match self.begin {
+        let mut base = match self.refresh_base {
             Some(RefreshBase::Snapshot(snapshot)) => Some(snapshot),
             Some(RefreshBase::Present) | None => None,
         };
@@ -226,33 +238,33 @@ impl<'a> IncomingVolume<'a> {
             && let Some(native) = &store.native
         {
             self.builder = Builder::Native(native.build(to, base).await?);
-            return Ok(Described::Nothing);
+            return Ok(ContentToDescribe::Nothing);
         }
-        let mut described = Described::Nothing;
-        if let Some(RefreshBase::Present) = self.begin {
-            self.remember().await;
-            if let Some(mut build) = store.streams.renew(to).await? {
-                if to.idle {
-                    let present = build.state(true, None).await?;
+        let mut described = ContentToDescribe::Nothing;
+        if let Some(RefreshBase::Present) = self.refresh_base {
+            self.refresh_checksums().await;
+            if let Some(mut build) = store.streams.begin_refresh(to).await? {
+                if to.is_idle {
+                    let present = build.begin_state(true, None).await?;
                     self.builder = Builder::Files(build);
-                    return Described::before_it_changes(&present, self.target.scratch).await;
+                    return ContentToDescribe::describe_to_file(&present, self.target.scratch).await;
                 }
                 self.builder = Builder::Files(build);
-                return Ok(Described::State(state(store, to.id, Point::Now).await?));
+                return Ok(ContentToDescribe::State(open_state(store, to.id, Point::Now).await?));
             }
-            let present = self.temporary().await?;
+            let present = self.new_temporary_snapshot().await?;
             store.snapshots.take(to.id, present).await?;
-            described = Described::State(state(store, to.id, Point::Snapshot(present)).await?);
+            described = ContentToDescribe::State(open_state(store, to.id, Point::Snapshot(present)).await?);
             base = Some(present);
         }
         self.builder = match store.streams.build(to, base).await? {
-            Built::Already(attached) => Builder::Complete(attached),
-            Built::New(build) => Builder::Files(build),
+            BuildStart::Already(attached) => Builder::Complete(attached),
+            BuildStart::New(build) => Builder::Files(build),
         };
         Ok(described)
     }
 
-    async fn states(
+    async fn receive_states(
         &mut self,
         offer: &Offer,
         last: SnapshotId,
@@ -260,37 +272,37 @@ impl<'a> IncomingVolume<'a> {
         progress: &Progress,
     ) -> Result<(), Error> {
         for number in 0..offer.states {
-            let head: Head = input.message().await?;
-            let wanted = self.snapshots.get(self.arrived).map(|(_, new)| *new);
+            let head: StateHeader = input.read_message().await?;
+            let wanted = self.snapshots.get(self.received_count).map(|(_, new)| *new);
             let mut section = input.section();
             match &mut self.builder {
                 Builder::Native(build) => {
                     let snapshot = wanted.unwrap_or(last);
                     if head.snapshot != Some(snapshot) {
-                        return Err(bad("contains a state that was not requested").into());
+                        return Err(invalid_frame_error("contains a state that was not requested").into());
                     }
                     build.receive(snapshot, head.guid, &mut section, progress).await?;
                     section.finish().await?;
                 }
                 Builder::Files(build) => {
                     if head.snapshot != wanted {
-                        return Err(bad("contains a state that was not requested").into());
+                        return Err(invalid_frame_error("contains a state that was not requested").into());
                     }
                     if !section.is_empty().await? {
                         let is_first = number == 0 && offer.base == Base::Nothing;
-                        let into = build.state(!is_first, head.disk).await?;
-                        delta::receive_changes(self.target.place, &into, &mut section, progress).await?;
+                        let into = build.begin_state(!is_first, head.disk).await?;
+                        delta::receive_changes(self.target.error_context, &into, &mut section, progress).await?;
                         self.is_changed = true;
                     }
                     // Finish the section first: if the session is lost here, the snapshot is requested again.
                     section.finish().await?;
-                    if let Some(snapshot) = wanted.or(self.kept) {
+                    if let Some(snapshot) = wanted.or(self.round_snapshot) {
                         build.snapshot(snapshot, head.guid).await?;
                     }
                 }
-                Builder::Nothing | Builder::Complete(_) => return Err(bad("comes too early").into()),
+                Builder::Nothing | Builder::Complete(_) => return Err(invalid_frame_error("comes too early").into()),
             }
-            self.arrived += usize::from(wanted.is_some());
+            self.received_count += usize::from(wanted.is_some());
         }
         Ok(())
     }
@@ -301,11 +313,11 @@ impl<'a> IncomingVolume<'a> {
     }
 
     /// Falls back from native streams to changes between trees, if the caller accepts those.
-    pub(super) fn compare_instead(&mut self) -> Result<(), Error> {
-        if self.target.way == StreamFormat::Native {
-            return Err(Error::Unfit);
+    pub(super) fn fall_back_to_changes(&mut self) -> Result<(), Error> {
+        if self.target.format == StreamFormat::Native {
+            return Err(Error::IncompatibleStream);
         }
-        self.takes_native = false;
+        self.accepts_native = false;
         self.start_over();
         Ok(())
     }
@@ -316,7 +328,7 @@ impl<'a> IncomingVolume<'a> {
         let Target { store, to, .. } = self.target;
         if self.is_move() && store.native.is_some() {
             for snapshot in store.snapshots.list(to.id).await? {
-                if self.is_round_snapshot(snapshot) && self.kept != Some(snapshot) {
+                if self.is_round_snapshot(snapshot) && self.round_snapshot != Some(snapshot) {
                     store.snapshots.remove(to.id, snapshot).await?;
                 }
             }
@@ -330,46 +342,46 @@ impl<'a> IncomingVolume<'a> {
             Builder::Complete(attached) => Ok(attached),
             Builder::Native(build) => Ok(build.finish().await?),
             Builder::Files(build) => {
-                let is_unchanged = !self.is_changed && self.snapshots.is_empty() && self.kept.is_none();
+                let is_unchanged = !self.is_changed && self.snapshots.is_empty() && self.round_snapshot.is_none();
                 if is_unchanged
-                    && is_present(self.target, self.begin).await.unwrap_or(false)
+                    && equals_refresh_base(self.target, self.refresh_base).await.unwrap_or(false)
                     && let Some(attached) = store.volumes.open(to.id).await?
                 {
                     return Ok(attached);
                 }
                 Ok(build.finish().await?)
             }
-            Builder::Nothing => Err(bad("has brought nothing").into()),
+            Builder::Nothing => Err(invalid_frame_error("has brought nothing").into()),
         }
     }
 
     /// Drops the build and the temporary snapshots, after success or failure.
     pub(super) async fn clean_up(&mut self) {
         self.builder = Builder::Nothing;
-        for snapshot in std::mem::take(&mut self.temporary) {
-            self.target.scratch.end(self.target.store, self.target.to.id, snapshot).await;
+        for snapshot in std::mem::take(&mut self.temporary_snapshots) {
+            self.target.scratch.remove_snapshot(self.target.store, self.target.to.id, snapshot).await;
         }
     }
 }
 
 /// Returns the states of the existing copy, if all of it will be resent.
-async fn replaced(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
+async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
     let Target { store, to, refresh, .. } = target;
-    if refresh || !to.follows || store.volumes.find(to.id).await?.is_none_or(|found| !found.complete) {
+    if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|found| !found.complete) {
         return Ok(Vec::new());
     }
     Ok(store.snapshots.guids(to.id).await?.into_iter().map(|(_, guid)| guid).collect())
 }
 
 /// Whether the volume's current content still equals the base of its refresh.
-async fn is_present(target: Target<'_>, begin: Option<RefreshBase>) -> Result<bool, basalt_storage::Error> {
+async fn equals_refresh_base(target: Target<'_>, base: Option<RefreshBase>) -> Result<bool, basalt_storage::Error> {
     let Target { store, to, .. } = target;
-    match begin {
+    match base {
         None => Ok(false),
         Some(RefreshBase::Present) => Ok(true),
         Some(RefreshBase::Snapshot(snapshot)) => {
-            let before = state(store, to.id, Point::Snapshot(snapshot)).await?;
-            delta::is_same(before, state(store, to.id, Point::Now).await?).await
+            let before = open_state(store, to.id, Point::Snapshot(snapshot)).await?;
+            delta::is_same(before, open_state(store, to.id, Point::Now).await?).await
         }
     }
 }

@@ -12,8 +12,8 @@ use basalt_storage::Point;
 use basalt_storage::delta::{self, Baseline};
 use serde::{Deserialize, Serialize};
 
-use super::{VolumeSender, snapshots};
-use crate::export::state;
+use super::{VolumeSender, snapshots_to_copy};
+use crate::export::open_state;
 
 /// What the target of a move already has of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,10 +47,10 @@ impl VolumeSender {
     /// operation needs the whole volume, so the caller must set a time limit.
     pub async fn estimate(&self, id: VolumeId, pool: &PoolName, copy: Option<StandbyCopy>) -> Result<u64, StepError> {
         loop {
-            let held = Arc::new(self.pools.lock(id).estimate().await);
+            let held = Arc::new(self.pools.lock(id).lock_for_estimate().await);
             tokio::select! {
                 biased;
-                () = self.pools.lock(id).recalled() => {}
+                () = self.pools.lock(id).wait_for_recall() => {}
                 bytes = self.estimate_states(id, pool, copy.as_ref(), held) => return bytes,
             }
         }
@@ -64,27 +64,28 @@ impl VolumeSender {
         held: Arc<VolumeGuard>,
     ) -> Result<u64, StepError> {
         let copied_at = copy.and_then(|copy| SystemTime::now().checked_sub(copy.age));
-        let had = copy.map(|copy| copy.snapshots.as_slice()).unwrap_or_default();
+        let copied_snapshots = copy.map(|copy| copy.snapshots.as_slice()).unwrap_or_default();
         let view = self.cluster.view();
         let volume = view.volume(id).ok_or("the volume no longer exists")?;
-        let own = volume.pool().ok_or("the volume has no storage pool")?;
-        let store = self.pools.get(&own.name)?;
-        let is_alike = view.pools.get(pool).is_some_and(|to| to.kind == own.kind);
+        let source_pool = volume.pool().ok_or("the volume has no storage pool")?;
+        let store = self.pools.get(&source_pool.name)?;
+        let is_alike = view.pools.get(pool).is_some_and(|to| to.kind == source_pool.kind);
         // A move that begins with a standby copy compares trees.
         let is_native = is_alike && store.native.is_some() && copied_at.is_none();
-        let taken = store.snapshots.list(id).await?;
+        let source_snapshots = store.snapshots.list(id).await?;
         // In a `dir` pool, the copy of files is newer than its last snapshot.
-        let is_snapshot = own.kind.copies_at_once() || volume.content() == Content::Block;
-        let mut baseline = match had.last().filter(|last| is_snapshot && taken.contains(last)) {
-            Some(last) => Baseline::Compared(state(&store, id, Point::Snapshot(*last)).await?),
+        let is_snapshot = source_pool.kind.has_instant_clones() || volume.content() == Content::Block;
+        let mut baseline = match copied_snapshots.last().filter(|last| is_snapshot && source_snapshots.contains(last)) {
+            Some(last) => Baseline::Compared(open_state(&store, id, Point::Snapshot(*last)).await?),
             None if is_native => Baseline::Native(None),
             None => copied_at.map_or(Baseline::Nothing, Baseline::Copied),
         };
-        let missing = snapshots(&view, id).into_iter().filter(|(snapshot, _)| !had.contains(snapshot));
+        let missing =
+            snapshots_to_copy(&view, id).into_iter().filter(|(snapshot, _)| !copied_snapshots.contains(snapshot));
         let points: Vec<Point> = missing.map(|(snapshot, _)| Point::Snapshot(snapshot)).chain([Point::Now]).collect();
         let mut bytes = 0u64;
         for point in points {
-            let next = state(&store, id, point).await?;
+            let next = open_state(&store, id, point).await?;
             bytes = bytes.saturating_add(delta::estimate(baseline, next.clone(), held.clone()).await?);
             baseline = if is_native { Baseline::Native(Some(next)) } else { Baseline::Compared(next) };
         }

@@ -2,36 +2,36 @@
 
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, SnapshotId, VolumeId};
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::{OnPanic, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, Draft, NewVolume, Point, Progress, Recurrence, Selection, Store};
 
 use super::sender::VolumeSender;
-use crate::{Request, Scratch};
+use crate::{Request, TemporarySnapshots};
 
 /// A temporary snapshot for a transfer. It is removed when this is dropped, or else by the next agent.
 #[derive(Debug)]
-pub struct Moment {
+pub struct TransferSnapshot {
     pub snapshot: SnapshotId,
     volume: VolumeId,
     store: Store,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
     supervisor: Supervisor,
 }
 
-impl Drop for Moment {
+impl Drop for TransferSnapshot {
     fn drop(&mut self) {
-        let Moment { snapshot, volume, .. } = *self;
+        let TransferSnapshot { snapshot, volume, .. } = *self;
         let store = self.store.clone();
         let scratch = self.scratch.clone();
-        let remove = async move { scratch.end(&store, volume, snapshot).await };
-        self.supervisor.spawn("snapshot of a transfer", OnExit::Log, remove);
+        let remove = async move { scratch.remove_snapshot(&store, volume, snapshot).await };
+        self.supervisor.spawn("snapshot of a transfer", OnPanic::Log, remove);
     }
 }
 
 /// Whether a volume's files can change while they are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum WriteRisk {
     /// The pool has instant snapshots, or the volume is a disk, which is locked while it is read.
     Harmless,
     /// No guest runs with it, but one can start at any time.
@@ -39,30 +39,31 @@ enum Use {
     Written,
 }
 
-fn use_of(view: &ClusterState, id: VolumeId) -> Use {
-    let Some(volume) = view.volume(id) else { return Use::Harmless };
-    if volume.content() != Content::Files || volume.pool().is_none_or(|pool| pool.kind.copies_at_once()) {
-        return Use::Harmless;
+fn write_risk(view: &ClusterState, id: VolumeId) -> WriteRisk {
+    let Some(volume) = view.volume(id) else { return WriteRisk::Harmless };
+    if volume.content() != Content::Files || volume.pool().is_none_or(|pool| pool.kind.has_instant_clones()) {
+        return WriteRisk::Harmless;
     }
-    if volume.users().iter().any(|user| user.may_run()) { Use::Written } else { Use::Idle }
+    if volume.users().iter().any(|user| user.may_run()) { WriteRisk::Written } else { WriteRisk::Idle }
 }
 
 impl VolumeSender {
     /// Takes a snapshot of a locked volume, if its files would change while they are read. Without one, the caller has to
     /// give up when a guest is [started](Self::until_inconsistent).
-    pub async fn take_moment(
+    pub async fn snapshot_if_written(
         &self,
         store: &Store,
         volume: VolumeId,
         recurrence: Recurrence,
-    ) -> Result<Option<Moment>, StepError> {
-        if use_of(&self.cluster.view(), volume) != Use::Written {
+    ) -> Result<Option<TransferSnapshot>, StepError> {
+        if write_risk(&self.cluster.view(), volume) != WriteRisk::Written {
             return Ok(None);
         }
         let scratch = self.scratch();
-        let snapshot = scratch.begin(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
-        let moment = Moment { snapshot, volume, store: store.clone(), scratch, supervisor: self.supervisor.clone() };
-        match self.draft(store, volume, recurrence, &Progress::new()).await? {
+        let snapshot = scratch.record_new(volume).await.map_err(|error| format!("cannot note a snapshot: {error}"))?;
+        let moment =
+            TransferSnapshot { snapshot, volume, store: store.clone(), scratch, supervisor: self.supervisor.clone() };
+        match self.consistent_draft(store, volume, recurrence, &Progress::new()).await? {
             Some(draft) => draft.into_snapshot(snapshot).await?,
             None => store.snapshots.take(volume, snapshot).await?,
         }
@@ -80,10 +81,10 @@ impl VolumeSender {
     /// Waits until a guest is about to start with a volume that is read without a snapshot, because it is idle now.
     async fn until_guest_starts(&self, volume: VolumeId) {
         let mut view = self.cluster.view();
-        if use_of(&view, volume) != Use::Idle {
+        if write_risk(&view, volume) != WriteRisk::Idle {
             return std::future::pending().await;
         }
-        while use_of(&view, volume) != Use::Written {
+        while write_risk(&view, volume) != WriteRisk::Written {
             view = self.cluster.changed_since(view.version).await;
         }
     }
@@ -102,28 +103,30 @@ impl VolumeSender {
         if selection.point != Point::Now || view.is_shared_volume(from) {
             return Ok(store.streams.copy(from, selection, to, progress).await?);
         }
-        if use_of(&view, from) != Use::Written {
+        if write_risk(&view, from) != WriteRisk::Written {
             tokio::select! {
                 biased;
                 () = self.until_guest_starts(from) => {}
                 copied = store.streams.copy(from, selection, to, progress) => return Ok(copied?),
             }
         }
-        Ok(match self.draft(store, from, Recurrence::Once, progress).await? {
+        Ok(match self.consistent_draft(store, from, Recurrence::Once, progress).await? {
             Some(draft) => draft.into_volume(selection, to, progress).await?,
             None => store.streams.copy(from, selection, to, progress).await?,
         })
     }
 
     /// Returns a consistent draft of the volume, if the pool needs a draft for a point-in-time copy.
-    async fn draft(
+    async fn consistent_draft(
         &self,
         store: &Store,
         volume: VolumeId,
         recurrence: Recurrence,
         progress: &Progress,
     ) -> Result<Option<Box<dyn Draft>>, StepError> {
-        let Some(draft) = store.snapshots.draft(volume, recurrence, progress).await? else { return Ok(None) };
+        let Some(draft) = store.snapshots.begin_draft_copy(volume, recurrence, progress).await? else {
+            return Ok(None);
+        };
         let freezer = self.freezer.get().and_then(std::sync::Weak::upgrade);
         let freezer =
             freezer.ok_or_else(|| StepError::Busy("this member is starting or stopping: try again".into()))?;

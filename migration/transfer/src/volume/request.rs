@@ -28,7 +28,7 @@ impl VolumeRequest {
                 Point::Now => None,
                 Point::Snapshot(snapshot) => Some(snapshot),
             },
-            target_epoch: (to.id == source.volume && !source.runs).then_some(to.epoch),
+            target_epoch: (to.id == source.volume && !source.is_guest_running).then_some(to.epoch),
         }
     }
 }

@@ -14,13 +14,13 @@ use basalt_model::volume::{Content, Stage, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
 use basalt_pools::layout::attached_volumes;
 use basalt_pools::{Pools, VolumeGuard};
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::{OnPanic, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, Draft, Point, Recurrence, Store, has_protected_files};
 
 use super::VolumeRequest;
-use crate::export::readable;
-use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
+use crate::export::common_native_format;
+use crate::{Freeze, Refusal, Request, TemporarySnapshots, VolumeExport, VolumeProvider};
 
 /// How long the pools of this host may take to open.
 const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,57 +53,57 @@ fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepEr
 }
 
 #[async_trait]
-impl Library for VolumeSender {
+impl VolumeProvider for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
         let volume_request = VolumeRequest { source, epoch, point, target_epoch };
         let refused = |why: StepError| Refusal { passes: why.is_transient(), why: why.to_string() };
-        let (pool, mut store) = self.find(&volume_request).await.map_err(refused)?;
+        let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(refused)?;
         let view = self.cluster.view();
         if streams_lose_flags(&view, &store, request).await {
             store.native = None;
         }
         let pool = view.pools.get(&pool);
-        let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
+        let at_once = pool.is_some_and(|pool| pool.kind.has_instant_clones());
         // Wait for earlier readers: a slow one would keep the guest down during the cutover. See `check_not_moving`.
         while is_precopy_round(request) && self.pools.lock(source).try_write().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         if is_precopy_round(request) {
-            self.track(&store, source).await.map_err(refused)?;
+            self.track_disk_changes(&store, source).await.map_err(refused)?;
             self.remove_earlier_rounds(&store, request).await.map_err(refused)?;
         }
         let has_layers = !at_once && store.has_layers(source).await;
-        let (held, freeze) = match self.hold(&volume_request, false).await {
+        let (held, freeze) = match self.lock_for_reading(&volume_request, false).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if at_once || has_layers => {
-                (self.hold(&volume_request, true).await.map_err(refused)?, Freeze::Always)
+                (self.lock_for_reading(&volume_request, true).await.map_err(refused)?, Freeze::Always)
             }
             // Data that changes during this round is sent again in the next.
             Err(StepError::Refused(_)) if is_precopy_round(request) => {
-                (self.hold(&volume_request, true).await.map_err(refused)?, Freeze::Never)
+                (self.lock_for_reading(&volume_request, true).await.map_err(refused)?, Freeze::Never)
             }
             held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
         };
         let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
-        let has_more_rounds = is_precopy_round(request) && has_files && readable(&store, request).is_some();
+        let has_more_rounds = is_precopy_round(request) && has_files && common_native_format(&store, request).is_some();
         let freeze = if has_more_rounds { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { freeze };
         // Only the target of a move keeps the id.
         let mut moment = None;
         if request.to != request.source {
             self.check_not_moving(source).map_err(refused)?;
             if point.is_none() {
-                moment = self.take_moment(&store, source, Recurrence::Once).await.map_err(refused)?;
+                moment = self.snapshot_if_written(&store, source, Recurrence::Once).await.map_err(refused)?;
             }
         }
         let freeze = moment.as_ref().map_or(freeze, |moment| Freeze::Taken(moment.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((moment, held)) })
+        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((moment, held)) })
     }
 
     /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
-    async fn recalled(&self, request: &Request) {
+    async fn until_recalled(&self, request: &Request) {
         if request.target_epoch.is_none() && !is_precopy_round(request) {
             return self.until_inconsistent(request).await;
         }
@@ -126,8 +126,8 @@ impl Library for VolumeSender {
 
 impl VolumeSender {
     /// Returns the records of the temporary snapshots of transfers.
-    pub fn scratch(&self) -> Scratch {
-        Scratch::new(self.pools.host().state_dir.join("transfers"))
+    pub fn scratch(&self) -> TemporarySnapshots {
+        TemporarySnapshots::new(self.pools.host().state_dir.join("transfers"))
     }
 
     /// Returns how many bytes a volume of this host uses.
@@ -146,8 +146,8 @@ impl VolumeSender {
         let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
         let volume_request = VolumeRequest { source: id, epoch, point, target_epoch: None };
-        let (_, store) = self.find(&volume_request).await?;
-        let held = self.hold(&volume_request, false).await?;
+        let (_, store) = self.check_and_find_pool(&volume_request).await?;
+        let held = self.lock_for_reading(&volume_request, false).await?;
         self.check_not_moving(id)?;
         Ok((epoch, store, held))
     }
@@ -160,7 +160,7 @@ impl VolumeSender {
         let pools = self.pools.clone();
         let scratch = self.scratch();
         let store = store.clone();
-        self.supervisor.spawn("snapshot of a round", OnExit::Log, async move {
+        self.supervisor.spawn("snapshot of a round", OnPanic::Log, async move {
             let moved = async {
                 loop {
                     let mut view = cluster.view();
@@ -168,7 +168,7 @@ impl VolumeSender {
                         view = cluster.changed_since(view.version).await;
                     }
                     // Queueing for the lock would keep the guest from starting.
-                    let held = pools.lock(volume).snapshot_when_idle().await;
+                    let held = pools.lock(volume).lock_for_snapshot_when_idle().await;
                     if moving_instance(&cluster.view(), volume).is_none() {
                         return held;
                     }
@@ -177,7 +177,7 @@ impl VolumeSender {
             tokio::select! {
                 // The next agent finds the snapshot's record.
                 () = shutdown.cancelled() => {}
-                _held = moved => scratch.remove(volume, snapshot, &[store], true).await,
+                _held = moved => scratch.remove_leftover(volume, snapshot, &[store], true).await,
             }
         });
         snapshot
@@ -189,19 +189,19 @@ impl VolumeSender {
         for (snapshot, guid) in store.snapshots.guids(request.source).await? {
             if !request.have.contains(&guid) {
                 // Only snapshots that a transfer has recorded are removed.
-                self.scratch().remove(request.source, snapshot, std::slice::from_ref(store), false).await;
+                self.scratch().remove_leftover(request.source, snapshot, std::slice::from_ref(store), false).await;
             }
         }
         Ok(())
     }
 
     /// Starts tracking a running VM's changes to a disk, which is copied next for its migration.
-    async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
+    async fn track_disk_changes(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = moving_instance(&view, id) else { return Ok(()) };
-        let engine = self.drivers.of(instance).and_then(|driver| driver.migratable());
+        let engine = self.drivers.for_instance(instance).and_then(|driver| driver.migratable());
         let Some(engine) = engine else { return Ok(()) };
-        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
+        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track_writes(instance.id, None).await?) };
         // A VM with a file system volume is stopped for the final changes.
         let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
         for (device, wanted, _) in
@@ -209,7 +209,7 @@ impl VolumeSender {
         {
             let readonly = wanted.readonly || volume.content == Content::Iso;
             let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
-            engine.track(instance.id, Some(&disk)).await?;
+            engine.track_writes(instance.id, Some(&disk)).await?;
         }
         Ok(())
     }
@@ -227,23 +227,26 @@ impl VolumeSender {
     }
 
     /// Checks a request, and returns the pool that has the volume.
-    pub(crate) async fn find(&self, volume_request: &VolumeRequest) -> Result<(PoolName, Store), StepError> {
+    pub(crate) async fn check_and_find_pool(
+        &self,
+        volume_request: &VolumeRequest,
+    ) -> Result<(PoolName, Store), StepError> {
         // The requester has seen the source volume placed on this member; this replica may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
-        let me = self.cluster.standing().me;
+        let me = self.cluster.raft_status().me;
         let source = source_volume(&view, volume_request.source)?;
         if source.owner() != Some((me, volume_request.epoch)) {
             let why = format!("{source} is not placed on this member with epoch {}", volume_request.epoch);
             return Err(StepError::Refused(why));
         }
         let pool = source.pool_name().ok_or("the instance has no root disk")?;
-        self.opened(view.pools.get(&pool)).await;
+        self.wait_for_pool(view.pools.get(&pool)).await;
         let store = self.pools.get(&pool)?;
         Ok((pool, store))
     }
 
     /// Waits until this host has tried to open a pool: it may just have been started, in the middle of a transfer.
-    async fn opened(&self, pool: Option<&Pool>) {
+    async fn wait_for_pool(&self, pool: Option<&Pool>) {
         let opened = async {
             while pool.is_some_and(|pool| !self.pools.has_tried_to_open(pool)) {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -257,7 +260,11 @@ impl VolumeSender {
     /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its VMs
     /// must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the current
     /// state if the pool copies it `at_once`.
-    pub(crate) async fn hold(&self, volume_request: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
+    pub(crate) async fn lock_for_reading(
+        &self,
+        volume_request: &VolumeRequest,
+        at_once: bool,
+    ) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = volume_request.target_epoch {
             let held = self.pools.lock(volume_request.source).write().await;
             self.check_stopped_for_move(volume_request.source, epoch).await?;
@@ -277,7 +284,7 @@ impl VolumeSender {
         }
         let held = self.pools.lock(volume_request.source).write().await;
         for vm in vms {
-            if self.runs(vm.id).await? {
+            if self.is_running(vm.id).await? {
                 let why = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
                 return Err(StepError::Refused(why));
             }
@@ -288,7 +295,7 @@ impl VolumeSender {
 
     /// Returns the running VMs that can write to a storage volume, even if it was detached: a SATA disk stays until the VM
     /// stops, and others until the guest releases them.
-    pub async fn holders<'a>(&self, view: &'a ClusterState, id: VolumeId) -> Result<Vec<&'a Instance>, StepError> {
+    pub async fn writing_vms<'a>(&self, view: &'a ClusterState, id: VolumeId) -> Result<Vec<&'a Instance>, StepError> {
         let Some(volume) = view.volumes.get(&id) else { return Ok(Vec::new()) };
         let vms: Vec<&Instance> =
             view.undeleted_instances_on(volume.owner).filter(|one| one.spec.kind == Kind::VirtualMachine).collect();
@@ -302,17 +309,19 @@ impl VolumeSender {
         };
         let mut holders = Vec::new();
         for vm in vms {
-            if self.drivers.of(vm).is_some_and(|driver| driver.writes_to(vm.id, &source)) && self.runs(vm.id).await? {
+            if self.drivers.for_instance(vm).is_some_and(|driver| driver.writes_to(vm.id, &source))
+                && self.is_running(vm.id).await?
+            {
                 holders.push(vm);
             }
         }
         Ok(holders)
     }
 
-    /// Returns a message that names one of the volume's [holders](Self::holders), and how to release the volume.
-    pub async fn unreleased(&self, id: VolumeId) -> Result<Option<String>, StepError> {
+    /// Returns a message that names one of the volume's [holders](Self::writing_vms), and how to release the volume.
+    pub async fn in_use_reason(&self, id: VolumeId) -> Result<Option<String>, StepError> {
         let view = self.cluster.view();
-        let holders = self.holders(&view, id).await?;
+        let holders = self.writing_vms(&view, id).await?;
         Ok(holders.first().zip(view.volumes.get(&id)).map(|(vm, volume)| {
             format!(
                 "virtual machine {} has not released storage volume {}: restart or stop it first",
@@ -323,7 +332,7 @@ impl VolumeSender {
 
     /// Refuses a storage volume that a running VM can still write to.
     pub async fn check_released(&self, id: VolumeId) -> Result<(), StepError> {
-        self.unreleased(id).await?.map_or(Ok(()), |why| Err(StepError::Refused(why)))
+        self.in_use_reason(id).await?.map_or(Ok(()), |why| Err(StepError::Refused(why)))
     }
 
     /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
@@ -331,7 +340,7 @@ impl VolumeSender {
         let held = self.pools.lock(id).write().await;
         let view = self.cluster.view();
         for user in source_volume(&view, id)?.users() {
-            if self.runs(user.id).await? {
+            if self.is_running(user.id).await? {
                 let why = format!("instance {} was started meanwhile: retry the backup", user.name);
                 return Err(StepError::Refused(why));
             }
@@ -343,20 +352,20 @@ impl VolumeSender {
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
     async fn check_stopped_for_move(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let source = view.moving_with(id).or_else(|| view.instances.get(&InstanceId(id.0)));
+        let source = view.instance_moving_volume(id).or_else(|| view.instances.get(&InstanceId(id.0)));
         let source = source.ok_or("the instance no longer exists, or is not being moved")?;
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
         }
         for user in view.moving_group(source).instances {
-            if self.runs(user.id).await? {
+            if self.is_running(user.id).await? {
                 return Err(StepError::Refused(format!("instance {} is running", user.name)));
             }
         }
         Ok(())
     }
 
-    async fn runs(&self, id: InstanceId) -> Result<bool, StepError> {
+    async fn is_running(&self, id: InstanceId) -> Result<bool, StepError> {
         for driver in self.drivers.all() {
             if driver.inspect(id).await?.is_some_and(|guest| guest.state != State::Stopped) {
                 return Ok(true);
@@ -371,7 +380,7 @@ impl VolumeSender {
 async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Request) -> bool {
     let Some(volume) = view.volume(request.source) else { return false };
     let is_privileged = |user: &&Instance| SECURITY_PRIVILEGED.of(&view.expanded_config(&user.project, &user.spec));
-    let moves_alone = view.volumes.get(&request.to).and_then(|new| new.copies()).is_some_and(|copy| copy.moves);
+    let moves_alone = view.volumes.get(&request.to).and_then(|new| new.copy_source()).is_some_and(|copy| copy.moves);
     let loses_flags = volume.pool().is_some_and(|pool| pool.kind.streams_lose_file_flags());
     if !loses_flags || volume.content() != Content::Files || !(moves_alone || volume.users().iter().any(is_privileged))
     {
@@ -387,7 +396,7 @@ async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Reques
 /// Returns the instance that is being moved with this volume, as its root volume or another one.
 fn moving_instance(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
     let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
-    root.or_else(|| view.moving_with(id))
+    root.or_else(|| view.instance_moving_volume(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.

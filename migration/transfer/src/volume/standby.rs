@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
-use crate::export::{keep_checksums, state};
+use crate::export::{open_state, store_checksums};
 use crate::volume::{VolumeRequest, VolumeSender};
-use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
+use crate::{Freeze, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider};
 
 pub use round::{RoundRequest, RoundState};
 
@@ -56,7 +56,7 @@ impl VolumeSender {
 }
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         match self.keeper(request) {
             Some(keeper) => {
@@ -67,12 +67,12 @@ impl Library for Exporter {
         }
     }
 
-    fn stalled(&self, request: &Request) {
+    fn report_stall(&self, request: &Request) {
         self.slots.release(request.to);
     }
 
-    async fn recalled(&self, request: &Request) {
-        let Some(keeper) = self.keeper(request) else { return self.sender.recalled(request).await };
+    async fn until_recalled(&self, request: &Request) {
+        let Some(keeper) = self.keeper(request) else { return self.sender.until_recalled(request).await };
         tokio::select! {
             () = self.sender.until_inconsistent(request) => {}
             () = self.until_unwanted(keeper, request) => {}
@@ -92,7 +92,7 @@ impl Exporter {
             let view = cluster.view();
             let is_wanted = match view.volumes.get(&request.source) {
                 Some(volume) => view.is_copied_to(keeper, volume.id) && view.volume_change_blocker(volume).is_none(),
-                None => original(&view, keeper, InstanceId(request.source.0)).is_some(),
+                None => copyable_instance(&view, keeper, InstanceId(request.source.0)).is_some(),
             };
             if !is_wanted || pools.lock(request.source).is_recalled() {
                 return;
@@ -103,7 +103,7 @@ impl Exporter {
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
     fn with_member_name(&self, why: &StepError) -> String {
         let view = self.sender.cluster.view();
-        let me = self.sender.cluster.standing().me;
+        let me = self.sender.cluster.raft_status().me;
         let name = view.members.get(&me).map_or_else(|| me.to_string(), |member| member.name.to_string());
         format!("member {name}: {why}")
     }
@@ -117,38 +117,38 @@ impl Exporter {
     async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
         let pools = &self.sender.pools;
-        let me = self.sender.cluster.standing().me;
-        let acquired = self.slots.wait(request.to, !request.describes && request.have.is_empty()).await;
+        let me = self.sender.cluster.raft_status().me;
+        let acquired = self.slots.acquire(request.to, !request.describes && request.have.is_empty()).await;
         // Serializes the snapshots for different copies. The owner keeps no copy itself, so nothing else uses this
         // lock.
         let _alone = pools.lock(VolumeId::standby(source, me)).write().await;
         let volume_request = VolumeRequest { source, epoch, point, target_epoch: None };
-        let (pool, store) = self.sender.find(&volume_request).await?;
+        let (pool, store) = self.sender.check_and_find_pool(&volume_request).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
-        let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
-        let held = self.sender.hold(&volume_request, at_once).await?;
+        let at_once = pool.is_some_and(|pool| pool.kind.has_instant_clones());
+        let held = self.sender.lock_for_reading(&volume_request, at_once).await?;
         // A resumed transfer may have all its snapshots already.
-        if at_once && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_marked(*state)) {
-            keep_state(&states(pools, keeper), &store, request).await?;
+        if at_once && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_state(*state)) {
+            take_next_base(&base_snapshots(pools, keeper), &store, request).await?;
         }
-        let exported = pools.lock(source).export_volume().await;
+        let exported = pools.lock(source).lock_for_export().await;
         let mut sent = Vec::new();
         for snapshot in request.snapshots.iter().map(|(taken, _)| *taken).chain(point) {
-            sent.push(pools.lock(lock_of(snapshot)).read().await);
+            sent.push(pools.lock(snapshot_lock_key(snapshot)).read().await);
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(held);
         let moment = match point {
-            None => self.sender.take_moment(&store, source, Recurrence::Regular).await?,
+            None => self.sender.snapshot_if_written(&store, source, Recurrence::Regular).await?,
             Some(_) => None,
         };
         let taken = moment.as_ref().map(|moment| moment.snapshot);
         // The next transfer reuses the files of this snapshot, and then reads only those that have changed.
-        if let Some(snapshot) = taken.or(point.filter(|point| RoundState::is_marked(*point)))
+        if let Some(snapshot) = taken.or(point.filter(|point| RoundState::is_round_state(*point)))
             && request.describes
         {
-            keep_checksums(state(&store, source, Point::Snapshot(snapshot)).await?).await;
+            store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
         let freeze = match taken {
             Some(snapshot) => Freeze::Taken(snapshot),
@@ -157,25 +157,25 @@ impl Exporter {
         };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((moment, exported, sent, acquired)) })
+        Ok(VolumeExport { store, freeze, rate, compress, lock: Box::new((moment, exported, sent, acquired)) })
     }
 }
 
 /// Returns the key of the lock that is held while a snapshot is sent. No volume has the id of a snapshot.
-fn lock_of(snapshot: SnapshotId) -> VolumeId {
+fn snapshot_lock_key(snapshot: SnapshotId) -> VolumeId {
     VolumeId(snapshot.0)
 }
 
 /// Whether a transfer to a standby copy is using this snapshot. The result is stable only while the caller holds the
 /// volume's lock.
-pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
-    pools.lock(lock_of(snapshot)).try_write().is_none()
+pub fn is_being_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
+    pools.lock(snapshot_lock_key(snapshot)).try_write().is_none()
 }
 
 /// Locks a volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
-pub async fn lock_without(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> VolumeGuard {
-    let held = pools.lock(id).snapshot().await;
-    if !is_sent(pools, snapshot) {
+pub async fn lock_to_remove_snapshot(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> VolumeGuard {
+    let held = pools.lock(id).lock_for_snapshot().await;
+    if !is_being_sent(pools, snapshot) {
         return held;
     }
     drop(held);
@@ -186,9 +186,9 @@ pub async fn lock_without(pools: &Pools, id: VolumeId, snapshot: SnapshotId) -> 
 #[derive(Debug)]
 struct SendSlots {
     all: Arc<Semaphore>,
-    first: Arc<Semaphore>,
+    first_copies: Arc<Semaphore>,
     /// The slot of the transfer to each copy.
-    taken: Mutex<BTreeMap<VolumeId, Weak<Slot>>>,
+    by_copy: Mutex<BTreeMap<VolumeId, Weak<Slot>>>,
 }
 
 /// The permits of one transfer.
@@ -198,21 +198,21 @@ impl Default for SendSlots {
     fn default() -> Self {
         SendSlots {
             all: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS)),
-            first: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS - 1)),
-            taken: Mutex::default(),
+            first_copies: Arc::new(Semaphore::new(MAX_CONCURRENT_SENDS - 1)),
+            by_copy: Mutex::default(),
         }
     }
 }
 
 impl SendSlots {
-    async fn wait(&self, copy: VolumeId, is_first: bool) -> Arc<Slot> {
+    async fn acquire(&self, copy: VolumeId, is_first: bool) -> Arc<Slot> {
         let mut acquired = Vec::new();
-        for permits in is_first.then_some(&self.first).into_iter().chain([&self.all]) {
+        for permits in is_first.then_some(&self.first_copies).into_iter().chain([&self.all]) {
             // The semaphores are never closed.
             acquired.extend(permits.clone().acquire_owned().await);
         }
         let slot = Arc::new(Mutex::new(acquired));
-        let mut taken = self.taken.lock();
+        let mut taken = self.by_copy.lock();
         taken.retain(|_, slot| slot.strong_count() > 0);
         taken.insert(copy, Arc::downgrade(&slot));
         slot
@@ -221,7 +221,7 @@ impl SendSlots {
     /// Frees the slot of a transfer that waits for its receiver. If the receiver returns, the transfer finishes without
     /// a slot, because it holds locks for which transfers with a slot may be waiting.
     fn release(&self, copy: VolumeId) {
-        let slot = self.taken.lock().remove(&copy);
+        let slot = self.by_copy.lock().remove(&copy);
         if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
             slot.lock().clear();
         }
@@ -233,50 +233,50 @@ fn directory(pools: &Pools) -> PathBuf {
     pools.host().state_dir.join("standby-states")
 }
 
-fn states(pools: &Pools, keeper: NodeId) -> Scratch {
-    Scratch::new(directory(pools).join(keeper.to_string()))
+fn base_snapshots(pools: &Pools, keeper: NodeId) -> TemporarySnapshots {
+    TemporarySnapshots::new(directory(pools).join(keeper.to_string()))
 }
 
-async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
-    states.noted().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
+async fn list_recorded(states: &TemporarySnapshots) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
+    states.list_recorded().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
 }
 
 /// Takes the snapshot that this transfer sends last, as the base for the next transfer. Earlier bases are kept if the
 /// receiver has them, even during a full resend: the old copy stays in use until that is complete.
-async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Result<(), StepError> {
+async fn take_next_base(states: &TemporarySnapshots, store: &Store, request: &Request) -> Result<(), StepError> {
     let volume = request.source;
     let next = request.snapshots.last().map(|(state, _)| *state);
     // A receiver that resumes after a disconnect does not report what it has.
     let is_resumed = request.describes && request.have.is_empty();
     let has = |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
-    for (_, state) in noted(states).await?.into_iter().filter(|(of, _)| *of == volume && !is_resumed) {
+    for (_, state) in list_recorded(states).await?.into_iter().filter(|(of, _)| *of == volume && !is_resumed) {
         if next != Some(state) && !has(state) {
-            states.end(store, volume, state).await;
+            states.remove_snapshot(store, volume, state).await;
         }
     }
     let Some(next) = next else { return Ok(()) };
-    let added = states.add(volume, next).await;
+    let added = states.record(volume, next).await;
     added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
     Ok(store.snapshots.take(volume, next).await?)
 }
 
 /// Locks the volumes of a round, records the states that the caller is about to take, and removes earlier states that
 /// the keeper does not have. Returns the store of each state, and the locks.
-pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
+pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
-    let notes = states(&ctx.pools, request.keeper);
+    let records = base_snapshots(&ctx.pools, request.keeper);
     let mut stores = Vec::new();
     let mut held = Vec::new();
     for RoundState { volume, state, have } in &request.states {
         held.push(pools.lock(VolumeId::standby(*volume, ctx.me)).write().await);
         held.push(pools.lock(*volume).read().await);
         let store = pools.get(&ctx.cluster.view().pool_of(*volume).ok_or("one of its volumes no longer exists")?)?;
-        for (of, earlier) in noted(&notes).await? {
-            if of == *volume && !have.contains(&earlier) && !is_sent(pools, earlier) {
-                notes.end(&store, of, earlier).await;
+        for (of, earlier) in list_recorded(&records).await? {
+            if of == *volume && !have.contains(&earlier) && !is_being_sent(pools, earlier) {
+                records.remove_snapshot(&store, of, earlier).await;
             }
         }
-        let added = notes.add(*volume, *state).await;
+        let added = records.record(*volume, *state).await;
         added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
         stores.push(store);
     }
@@ -287,23 +287,23 @@ pub async fn prepare(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store
 pub async fn sweep(ctx: &Context) {
     let view = ctx.cluster.view();
     let pools = &ctx.pools;
-    let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
+    let open: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
     let are_all_pools = open.len() == view.pools.len();
     let keepers = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
     let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
     for keeper in keepers {
-        let states = states(pools, keeper);
-        for (volume, state) in noted(&states).await.unwrap_or_default() {
+        let states = base_snapshots(pools, keeper);
+        for (volume, state) in list_recorded(&states).await.unwrap_or_default() {
             let is_kept = view.volume_owner(volume) == Some(ctx.me)
                 && view.is_copied_to(keeper, volume)
                 && may_return(&view, keeper, ctx.clock.now());
             // Do not wait for the lock: another member's first copy can hold it for days, and a guest must be able to
             // start.
             if !is_kept
-                && let Some(_held) = pools.lock(volume).try_snapshot()
-                && !is_sent(pools, state)
+                && let Some(_held) = pools.lock(volume).try_lock_for_snapshot()
+                && !is_being_sent(pools, state)
             {
-                states.remove(volume, state, &open, are_all_pools).await;
+                states.remove_leftover(volume, state, &open, are_all_pools).await;
             }
         }
     }
@@ -318,7 +318,7 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
 }
 
 /// Returns an instance with its owner, if `node` keeps a copy of it and its disk is not being moved or replaced.
-pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
+pub fn copyable_instance(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     let instance = view.instances.get(&id)?;
     if !view.is_assigned_standby(node, id) {
         return None;
@@ -359,7 +359,8 @@ mod tests {
     #[tokio::test]
     async fn first_copies_leave_a_turn_to_the_others() {
         let slots = SendSlots::default();
-        let take = |copy: usize, is_first| slots.wait(VolumeId(Uuid::from_u128(copy as u128)), is_first).now_or_never();
+        let take =
+            |copy: usize, is_first| slots.acquire(VolumeId(Uuid::from_u128(copy as u128)), is_first).now_or_never();
         let _sent: Vec<_> = (1..MAX_CONCURRENT_SENDS).map(|copy| take(copy, true).expect("there are turns")).collect();
         assert!(take(MAX_CONCURRENT_SENDS, true).is_none());
         assert!(take(MAX_CONCURRENT_SENDS, false).is_some());
@@ -371,7 +372,7 @@ mod tests {
     async fn states_stay_as_long_as_a_copy_has_them() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
-        let states = Scratch::new(dir.path().join("states"));
+        let states = TemporarySnapshots::new(dir.path().join("states"));
         let volume = VolumeId(Uuid::from_u128(9));
         store.volumes.ensure(&NewVolume::custom(volume, Epoch(1), Content::Files, None), Origin::Empty).await.unwrap();
         let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(|id| SnapshotId(Uuid::from_u128(id)));
@@ -401,9 +402,10 @@ mod tests {
                 last: SnapshotId(Uuid::nil()),
                 rate: None,
             };
-            keep_state(&states, &store, &request).await.unwrap();
+            take_next_base(&states, &store, &request).await.unwrap();
             let found: BTreeSet<SnapshotId> = store.snapshots.list(volume).await.unwrap().into_iter().collect();
-            let noted: BTreeSet<SnapshotId> = noted(&states).await.unwrap().into_iter().map(|(_, id)| id).collect();
+            let noted: BTreeSet<SnapshotId> =
+                list_recorded(&states).await.unwrap().into_iter().map(|(_, id)| id).collect();
             assert_eq!((found, noted), (kept.iter().copied().collect(), kept.iter().copied().collect()), "{next}");
         }
     }

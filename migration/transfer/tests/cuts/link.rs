@@ -10,7 +10,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::Store;
-use basalt_transfer::{Connection, Freeze, Library, Link, Refusal, Request, Scratch, Sessions, VolumeExport};
+use basalt_transfer::{
+    Connection, Freeze, Link, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider,
+};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -25,10 +27,10 @@ struct Exporter {
 }
 
 #[async_trait]
-impl Library for Exporter {
+impl VolumeProvider for Exporter {
     async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let compress = self.compress.load(Ordering::Relaxed);
-        Ok(VolumeExport { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, held: Box::new(()) })
+        Ok(VolumeExport { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, lock: Box::new(()) })
     }
 }
 
@@ -54,7 +56,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Faulty {
     exporter: Arc<Exporter>,
-    scratch: Scratch,
+    scratch: TemporarySnapshots,
     state: Mutex<State>,
     received: Arc<AtomicU64>,
     opened: AtomicU64,
@@ -62,7 +64,7 @@ pub(crate) struct Faulty {
 }
 
 impl Faulty {
-    fn begin(store: &Store, scratch: &Scratch, plan: Plan) -> Self {
+    fn begin(store: &Store, scratch: &TemporarySnapshots, plan: Plan) -> Self {
         let exporter = Arc::new(Exporter { store: store.clone(), compress: AtomicBool::new(false) });
         let supervisor = Supervisor::new(Shutdown::new());
         let sessions = Sessions::new(exporter.clone(), scratch.clone(), supervisor.clone());
@@ -72,7 +74,7 @@ impl Faulty {
     }
 
     /// Connections break at random, the sender may be restarted, and the receiver may be killed.
-    pub(crate) fn new(store: &Store, scratch: &Scratch, random: &mut StdRng) -> Self {
+    pub(crate) fn new(store: &Store, scratch: &TemporarySnapshots, random: &mut StdRng) -> Self {
         let cuts = random.random_range(0..5);
         let kill_at = random.random_bool(0.2).then(|| random.random_range(1..=cuts + 1));
         let own = StdRng::seed_from_u64(random.random());
@@ -80,7 +82,7 @@ impl Faulty {
     }
 
     /// The first `cuts` connections break after `after` bytes.
-    pub(crate) fn with_cuts(store: &Store, scratch: &Scratch, cuts: u64, after: usize) -> Self {
+    pub(crate) fn with_cuts(store: &Store, scratch: &TemporarySnapshots, cuts: u64, after: usize) -> Self {
         Self::begin(store, scratch, Plan { cuts, after, ..Plan::default() })
     }
 

@@ -67,7 +67,7 @@ pub(crate) fn contents(view: &TreeView) -> Contents {
         let mut hasher = crc32fast::Hasher::new();
         match found.kind {
             NodeKind::File => std::fs::read(root.join(path))?.hash(&mut hasher),
-            NodeKind::Symlink => node.target()?.hash(&mut hasher),
+            NodeKind::Symlink => node.link_target()?.hash(&mut hasher),
             NodeKind::Dir | NodeKind::Fifo | NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => {}
         }
         let links = if found.kind == NodeKind::Dir { 0 } else { found.links };

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::pool::PoolKind;
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_storage::delta::{Before, State, receive_changes, send_changes};
+use basalt_storage::delta::{ReceiverContent, State, receive_changes, send_changes};
 use basalt_storage::fake::FakeStore;
-use basalt_storage::{Attached, Build, Built, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Store};
+use basalt_storage::{
+    Attached, Build, BuildStart, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Store,
+};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use uuid::Uuid;
@@ -63,16 +65,16 @@ impl Native for Numbered {
             out.write_all(number.as_bytes()).await.map_err(failed)?;
         }
         let view = Arc::new(self.store.snapshots.view(id, Point::Snapshot(point)).await?);
-        send_changes(Before::Nothing, &State { view, live: false }, out).await
+        send_changes(ReceiverContent::Nothing, &State { view, is_live: false }, out).await
     }
 
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
         let present = base.map_or(Uuid::nil(), |base| self.numbers.of(to.id, base));
         match self.store.streams.build(to, base).await? {
-            Built::New(build) => {
+            BuildStart::New(build) => {
                 Ok(Box::new(NumberedBuild { build, volume: to.id, present, numbers: self.numbers.clone() }))
             }
-            Built::Already(_) => Err(refused("is for a volume that exists")),
+            BuildStart::Already(_) => Err(refused("is for a volume that exists")),
         }
     }
 }
@@ -88,8 +90,8 @@ struct NumberedBuild {
 
 #[async_trait]
 impl Build for NumberedBuild {
-    async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
-        self.build.state(keep, size).await
+    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+        self.build.begin_state(keep, size).await
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
@@ -119,7 +121,7 @@ impl NativeBuild for NumberedBuild {
         if base != [0; 16] && base != *self.present.as_bytes() {
             return Err(refused("begins with another state"));
         }
-        let into = self.build.state(false, None).await?;
+        let into = self.build.begin_state(false, None).await?;
         receive_changes("numbered pool", &into, input, progress).await?;
         self.build.snapshot(point, guid).await?;
         self.present = Uuid::from_bytes(state);

@@ -50,7 +50,7 @@ pub(super) fn contents(root: &Path) -> Contents {
                 let sum = crc32fast::hash(&data);
                 (format!("{} bytes, {sum:x}", found.size), found.allocated)
             }
-            NodeKind::Symlink => (node.target().unwrap().display().to_string(), 0),
+            NodeKind::Symlink => (node.link_target().unwrap().display().to_string(), 0),
             other => (format!("{other:?}"), 0),
         };
         let xattrs = node.xattrs().unwrap().into_iter().map(|name| (name.clone(), node.xattr(name).unwrap()));

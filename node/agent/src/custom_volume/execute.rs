@@ -12,7 +12,7 @@ use basalt_storage::Store;
 use super::belongs_on_member;
 use super::steps::HostStep;
 use crate::instance::snapshot;
-use crate::volume::execute::{copy, remove_snapshot, run_job, snapshot_size};
+use crate::volume::execute::{copy_volume, remove_snapshot, run_job, snapshot_size};
 use crate::volume::plan::VolumeStep;
 use crate::{Agent, Context};
 
@@ -27,20 +27,20 @@ pub(super) async fn perform(
     let store = ctx.pools.get(&volume.pool)?;
     Ok(match step {
         HostStep::Volume(VolumeStep::Create) => {
-            ensure(ctx, view, volume, &store).await?;
+            ensure_volume_exists(ctx, view, volume, &store).await?;
             Some(Report::Ready)
         }
         HostStep::Resize(size) => {
             let result = resize(&store, volume, size).await;
-            let is_down =
+            let is_pool_down =
                 result.is_err() && view.is_shared_pool(&volume.pool) && store.volumes.fault().await?.is_some();
-            if is_down || result.as_ref().is_err_and(StepError::is_transient) {
+            if is_pool_down || result.as_ref().is_err_and(StepError::is_transient) {
                 return result.map(|()| None);
             }
             if let Err(why) = &result {
                 tracing::warn!(volume = %volume.name, id = %volume.id, %why, "the volume keeps its old size");
             }
-            agent.volumes.sizes.settle(volume, result);
+            agent.volumes.sizes.record_result(volume, result);
             None
         }
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => {
@@ -66,7 +66,7 @@ pub(super) async fn perform(
 }
 
 /// Returns the report for a failed step; `None` if the step must be retried until it succeeds.
-pub(super) fn failure(step: HostStep, error: &StepError, reason: String) -> Option<Report> {
+pub(super) fn failure_report(step: HostStep, error: &StepError, reason: String) -> Option<Report> {
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(Report::Failed { reason }),
         HostStep::Volume(VolumeStep::TakeSnapshot(snapshot)) => Some(Report::NotTaken { snapshot, reason }),
@@ -77,13 +77,18 @@ pub(super) fn failure(step: HostStep, error: &StepError, reason: String) -> Opti
     }
 }
 
-async fn ensure(ctx: &Context, view: &StateView, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
+async fn ensure_volume_exists(
+    ctx: &Context,
+    view: &StateView,
+    volume: &CustomVolume,
+    store: &Store,
+) -> Result<(), StepError> {
     let _guard = ctx.pools.lock(volume.id).write().await;
-    let to = custom_volume(store, volume);
+    let target = custom_volume(store, volume);
     match &volume.origin {
-        Origin::Empty => Ok(store.volumes.ensure(&to, basalt_storage::Origin::Empty).await.map(drop)?),
-        Origin::Copy(source) => copy(ctx, Volume::custom(view, volume), source, &to).await,
-        Origin::External => ctx.incoming_volumes.accept(store, &to).await,
+        Origin::Empty => Ok(store.volumes.ensure(&target, basalt_storage::Origin::Empty).await.map(drop)?),
+        Origin::Copy(source) => copy_volume(ctx, Volume::custom(view, volume), source, &target).await,
+        Origin::External => ctx.incoming_volumes.accept(store, &target).await,
         Origin::Recovered | Origin::Abandoned => Err("it is missing from the storage pool".into()),
     }
 }
@@ -92,15 +97,15 @@ async fn resize(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Resu
     match volume.content {
         // An ISO image never changes its size.
         Content::Iso => Ok(()),
-        Content::Files if !store.volumes.limits_files() => Ok(()),
+        Content::Files if !store.volumes.can_limit_files() => Ok(()),
         Content::Files | Content::Block => Ok(store.volumes.resize(volume.id, size, volume_accounting(volume)).await?),
     }
 }
 
 /// Removes a volume, once a quorum confirms that it is being deleted or has failed.
 async fn destroy(ctx: &Context, volume: &CustomVolume, store: &Store) -> Result<(), StepError> {
-    if !matches!(confirmed(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
-        return Err(StepError::Overtaken);
+    if !matches!(read_volume_with_quorum(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
+        return Err(StepError::Superseded);
     }
     let _guard = ctx.pools.lock(volume.id).write().await;
     Ok(store.volumes.destroy(volume.id).await?)
@@ -111,14 +116,17 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     let ctx = &agent.ctx;
     let store = ctx.pools.get(pool)?;
     let _guard = ctx.pools.lock(id).write().await;
-    let Some(found) = store.volumes.find(id).await? else { return Ok(()) };
-    let fresh = state(ctx).await?;
+    let Some(local_copy) = store.volumes.find(id).await? else { return Ok(()) };
+    let latest_state = read_state_with_quorum(ctx).await?;
     // No move leaves a copy with the current epoch: someone may have installed the owner's disk here.
-    let is_present = fresh.volumes.get(&id).is_some_and(|volume| volume.epoch == found.epoch);
-    if is_present || belongs_on_member(&fresh, ctx.me, id, pool) || !fresh.may_remove(id, found.epoch) {
+    let has_current_epoch = latest_state.volumes.get(&id).is_some_and(|volume| volume.epoch == local_copy.epoch);
+    if has_current_epoch
+        || belongs_on_member(&latest_state, ctx.me, id, pool)
+        || !latest_state.may_remove_volume_data(id, local_copy.epoch)
+    {
         return Ok(());
     }
-    preserve::volume(&agent.migration, &fresh, &store, pool, &found).await?;
+    preserve::preserve_volume(&agent.migration, &latest_state, &store, pool, &local_copy).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     // If the volume is a standby copy, stop reporting the copy before it is destroyed.
     ctx.pools.copies.forget(id.original(ctx.me)).await;
@@ -126,14 +134,14 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
 }
 
 /// Returns the cluster state from a linearizable read.
-async fn state(ctx: &Context) -> Result<StateView, StepError> {
+async fn read_state_with_quorum(ctx: &Context) -> Result<StateView, StepError> {
     ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))
 }
 
 /// Returns the volume's record from a linearizable read.
-async fn confirmed(ctx: &Context, volume: &CustomVolume) -> Result<CustomVolume, StepError> {
-    let fresh = state(ctx).await?;
-    fresh.volumes.get(&volume.id).cloned().ok_or(StepError::Overtaken)
+async fn read_volume_with_quorum(ctx: &Context, volume: &CustomVolume) -> Result<CustomVolume, StepError> {
+    let latest_state = read_state_with_quorum(ctx).await?;
+    latest_state.volumes.get(&volume.id).cloned().ok_or(StepError::Superseded)
 }
 
 #[cfg(test)]
@@ -142,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_lost_quorum_does_not_fail_a_job() {
-        let report = |error| failure(HostStep::Volume(VolumeStep::RunJob(3)), &error, "why".into());
+        let report = |error| failure_report(HostStep::Volume(VolumeStep::RunJob(3)), &error, "why".into());
         assert_eq!(report(StepError::NoQuorum("no leader".into())), None);
         assert_eq!(
             report(StepError::Busy("in use".into())),

@@ -3,14 +3,14 @@
 use basalt_model::SnapshotId;
 use basalt_model::volume::{CustomVolume, Report, Stage};
 
-use crate::volume::plan::{self, Desired, FoundVolume, MISSING, Plan, SnapshotRequest, VolumeStep};
+use crate::volume::plan::{self, Desired, FoundVolume, MISSING_VOLUME_MESSAGE, Plan, SnapshotRequest, VolumeStep};
 
 /// Actual state of a volume on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Actual {
     pub(super) volume: Option<FoundVolume>,
     /// Whether the size has been applied since the last edit of the volume's configuration.
-    pub(super) has_size: bool,
+    pub(super) is_size_applied: bool,
 }
 
 /// One idempotent action.
@@ -34,59 +34,71 @@ pub(super) enum HostStep {
 }
 
 /// Returns the steps for a volume that this node owns. The next pass plans the subsequent steps.
-pub(super) fn plan(wanted: &CustomVolume, snapshots: &[SnapshotRequest], actual: Actual) -> Vec<Step> {
-    match (&wanted.stage, actual.volume) {
+pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual: Actual) -> Vec<Step> {
+    match (&record.stage, actual.volume) {
         (Stage::Deleting | Stage::Failed { .. }, Some(_)) => return vec![Step::Host(HostStep::Destroy)],
         (Stage::Deleting, None) => return vec![Step::Notify(Report::Gone)],
         (Stage::Failed { .. }, None) => return Vec::new(),
         (Stage::Pending | Stage::Ready, _) => {}
     }
-    let job = wanted.job.current();
-    let is_created = wanted.is_ready();
-    let desired =
-        Desired { epoch: wanted.epoch, kept: None, is_created, replaces: false, job: job.as_ref(), snapshots };
+    let job = record.job.current();
+    let is_created = record.is_ready();
+    let desired = Desired {
+        epoch: record.epoch,
+        kept_epoch: None,
+        is_created,
+        replaces_earlier_epoch: false,
+        job: job.as_ref(),
+        snapshots,
+    };
     match plan::plan(&desired, actual.volume) {
         // If the view is stale, the cluster rejects these reports by their epoch.
         Plan::Stale | Plan::Unusable(_) => {
-            let removed = deleting(snapshots).map(Report::Removed);
-            give_up(wanted, snapshots, MISSING).into_iter().chain(removed).map(Step::Notify).collect()
+            let removed = snapshots_to_remove(snapshots).map(Report::Removed);
+            failure_reports(record, snapshots, MISSING_VOLUME_MESSAGE)
+                .into_iter()
+                .chain(removed)
+                .map(Step::Notify)
+                .collect()
         }
-        Plan::Last(_) if !is_created => vec![Step::Notify(Report::Ready)],
-        Plan::Last(_) if !actual.has_size => vec![Step::Host(HostStep::Resize(wanted.size()))],
-        Plan::First(steps) | Plan::Last(steps) => steps.into_iter().map(HostStep::Volume).map(Step::Host).collect(),
+        Plan::AfterOtherWork(_) if !is_created => vec![Step::Notify(Report::Ready)],
+        Plan::AfterOtherWork(_) if !actual.is_size_applied => vec![Step::Host(HostStep::Resize(record.size()))],
+        Plan::BeforeOtherWork(steps) | Plan::AfterOtherWork(steps) => {
+            steps.into_iter().map(HostStep::Volume).map(Step::Host).collect()
+        }
     }
 }
 
 /// Whether a volume may have work, judging only from the cluster state.
-pub(super) fn has_work(wanted: &CustomVolume, snapshots: &[SnapshotRequest], has_size: bool) -> bool {
-    let volume = Some(FoundVolume { epoch: wanted.epoch, complete: true });
-    !plan(wanted, snapshots, Actual { volume, has_size }).is_empty()
+pub(super) fn has_work(record: &CustomVolume, snapshots: &[SnapshotRequest], is_size_applied: bool) -> bool {
+    let volume = Some(FoundVolume { epoch: record.epoch, is_complete: true });
+    !plan(record, snapshots, Actual { volume, is_size_applied }).is_empty()
 }
 
 /// Returns the reports that end all requests for an unusable volume. A volume that is being deleted is reported as
 /// gone; its data is removed if the pool comes back.
-pub(super) fn give_up(wanted: &CustomVolume, snapshots: &[SnapshotRequest], why: &str) -> Vec<Report> {
+pub(super) fn failure_reports(record: &CustomVolume, snapshots: &[SnapshotRequest], why: &str) -> Vec<Report> {
     let reason = why.to_owned();
-    match wanted.stage {
+    match record.stage {
         Stage::Pending => return vec![Report::Failed { reason }],
         Stage::Deleting => return vec![Report::Gone],
         Stage::Failed { .. } => return Vec::new(),
         Stage::Ready => {}
     }
-    let job = wanted.job.work.as_ref().map(|_| Report::Ended { job: wanted.job.number, failed: Some(reason.clone()) });
-    let snapshots = requested(snapshots).map(|snapshot| Report::NotTaken { snapshot, reason: reason.clone() });
+    let job = record.job.work.as_ref().map(|_| Report::Ended { job: record.job.number, failed: Some(reason.clone()) });
+    let snapshots = snapshots_to_take(snapshots).map(|snapshot| Report::NotTaken { snapshot, reason: reason.clone() });
     job.into_iter().chain(snapshots).collect()
 }
 
-fn requested(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
-    snapshots.iter().filter_map(|options| match options {
+fn snapshots_to_take(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
+    snapshots.iter().filter_map(|request| match request {
         SnapshotRequest::Take(id) => Some(*id),
         SnapshotRequest::Remove(_) => None,
     })
 }
 
-fn deleting(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
-    snapshots.iter().filter_map(|options| match options {
+fn snapshots_to_remove(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
+    snapshots.iter().filter_map(|request| match request {
         SnapshotRequest::Remove(id) => Some(*id),
         SnapshotRequest::Take(_) => None,
     })
@@ -102,7 +114,8 @@ mod tests {
 
     const ONE: SnapshotId = SnapshotId(Uuid::from_u128(1));
     const TWO: SnapshotId = SnapshotId(Uuid::from_u128(2));
-    const THERE: Actual = Actual { volume: Some(FoundVolume { epoch: Epoch(1), complete: true }), has_size: true };
+    const THERE: Actual =
+        Actual { volume: Some(FoundVolume { epoch: Epoch(1), is_complete: true }), is_size_applied: true };
     const NOTHING: Actual = Actual { volume: None, ..THERE };
 
     fn at(stage: Stage) -> CustomVolume {
@@ -115,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_volume_from_request_to_removal() {
-        let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), ..THERE };
+        let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..THERE };
         let host = |step| vec![Step::Host(step)];
         for (stage, actual, steps) in [
             (Stage::Pending, NOTHING, host(HostStep::Volume(VolumeStep::Create))),
@@ -124,7 +137,7 @@ mod tests {
             (Stage::Ready, THERE, Vec::new()),
             // It may come back with its disk: nothing is made in its place.
             (Stage::Ready, NOTHING, Vec::new()),
-            (Stage::Ready, Actual { has_size: false, ..THERE }, host(HostStep::Resize(None))),
+            (Stage::Ready, Actual { is_size_applied: false, ..THERE }, host(HostStep::Resize(None))),
             (failed(), broken, host(HostStep::Destroy)),
             (failed(), NOTHING, Vec::new()),
             (Stage::Deleting, THERE, host(HostStep::Destroy)),
@@ -138,13 +151,13 @@ mod tests {
     fn requests_come_in_order() {
         let mut volume = at(Stage::Ready);
         volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failed: None };
-        let resized = Actual { has_size: false, ..THERE };
+        let resized = Actual { is_size_applied: false, ..THERE };
         let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
         assert_eq!(plan(&volume, &all, resized), [Step::Host(HostStep::Volume(VolumeStep::TakeSnapshot(TWO)))]);
         assert_eq!(plan(&volume, &all[..1], resized), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
         volume.job.work = None;
         volume.content = Content::Block;
-        let size = Some(basalt_model::volume::DISK_SIZE);
+        let size = Some(basalt_model::volume::DEFAULT_DISK_SIZE);
         assert_eq!(plan(&volume, &all[..1], resized), [Step::Host(HostStep::Resize(size))]);
         assert_eq!(plan(&volume, &all[..1], THERE), [Step::Host(HostStep::Volume(VolumeStep::RemoveSnapshot(ONE)))]);
     }
@@ -155,20 +168,20 @@ mod tests {
         volume.job = JobRecord { number: 3, work: Some(Work::Receive), failed: None };
         let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
         let reported = [
-            Report::Ended { job: 3, failed: Some(MISSING.into()) },
-            Report::NotTaken { snapshot: TWO, reason: MISSING.into() },
+            Report::Ended { job: 3, failed: Some(MISSING_VOLUME_MESSAGE.into()) },
+            Report::NotTaken { snapshot: TWO, reason: MISSING_VOLUME_MESSAGE.into() },
             Report::Removed(ONE),
         ];
         assert_eq!(plan(&volume, &all, NOTHING), reported.map(Step::Notify));
-        assert_eq!(give_up(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
-        assert_eq!(give_up(&at(Stage::Deleting), &all, "why"), [Report::Gone]);
+        assert_eq!(failure_reports(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
+        assert_eq!(failure_reports(&at(Stage::Deleting), &all, "why"), [Report::Gone]);
     }
 
     #[test]
     fn an_interrupted_restore_is_repeated() {
         let mut volume = at(Stage::Ready);
         volume.job = JobRecord { number: 3, work: Some(Work::Restore(ONE)), failed: None };
-        let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), ..THERE };
+        let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..THERE };
         assert_eq!(plan(&volume, &[], incomplete), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
     }
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{CustomVolume, Report, Stage, Volume};
 use basalt_model::{Cluster, Command, StateView, VolumeId};
-use basalt_step::user_error::hinted;
+use basalt_step::user_error::redact_with_hint;
 use basalt_step::{Pass, StepError};
 use tokio::sync::Notify;
 
 use super::execute;
 use super::steps::{self, Actual, HostStep, Step};
 use crate::volume::execute::defer_removals;
-use crate::volume::plan::{FoundVolume, SnapshotRequest, VolumeStep, requests};
+use crate::volume::plan::{FoundVolume, SnapshotRequest, VolumeStep, snapshot_requests};
 use crate::{Agent, Context, tasks};
 
 /// Reconciles one volume until shutdown, or until the volume no longer exists on this host.
@@ -22,30 +22,30 @@ pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
         |agent| &agent.volumes.tasks,
         id,
         notify,
-        |agent, id, may_retry| async move { pass(&agent, id, may_retry).await },
+        |agent, id, may_retry| async move { reconcile_once(&agent, id, may_retry).await },
     )
     .await;
 }
 
-async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
+async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
     let view = ctx.cluster.view();
     let Some(volume) = view.volumes.get(&id).filter(|volume| volume.owner == ctx.me) else {
-        return leftover(agent, id).await;
+        return clean_up_leftover(agent, id).await;
     };
-    if !agent.has_work(&view, volume) {
+    if !agent.volume_has_work(&view, volume) {
         return Pass::Done;
     }
     if let Some(pool) = view.pools.get(&volume.pool) {
         agent.background.wait_for_pool(ctx, pool).await;
     }
-    let mut snapshots = requests(&view, id);
+    let mut snapshots = snapshot_requests(&view, id);
     defer_removals(ctx, &view, id, &mut snapshots);
-    let found = match find(ctx, volume).await {
-        Ok(found) => found,
-        Err(why) => return without_pool(ctx, &view, volume, &snapshots, why, may_retry).await,
+    let volume_on_disk = match find_in_pool(ctx, volume).await {
+        Ok(volume_on_disk) => volume_on_disk,
+        Err(why) => return handle_unavailable_pool(ctx, &view, volume, &snapshots, why, may_retry).await,
     };
-    let actual = Actual { volume: found, has_size: agent.volumes.sizes.has(volume) };
+    let actual = Actual { volume: volume_on_disk, is_size_applied: agent.volumes.sizes.is_applied(volume) };
     let steps = steps::plan(volume, &snapshots, actual);
     if steps.is_empty() {
         return Pass::Done;
@@ -54,9 +54,9 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
     for step in steps {
         let report = match step {
             Step::Notify(report) => Some(report),
-            Step::Host(step) => match run_steps(agent, &view, volume, step, may_retry).await {
+            Step::Host(step) => match run_step(agent, &view, volume, step, may_retry).await {
                 Ok(report) => report,
-                Err(StepError::Overtaken) => return Pass::Again,
+                Err(StepError::Superseded) => return Pass::Again,
                 // A snapshot that cannot be removed now must not block the remaining steps.
                 Err(why) if matches!(step, HostStep::Volume(VolumeStep::RemoveSnapshot(_))) => {
                     removal_error = Some(why);
@@ -66,7 +66,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
             },
         };
         if let Some(report) = report
-            && let Err(why) = notify(ctx, volume, report).await
+            && let Err(why) = propose_report(ctx, volume, report).await
         {
             return Pass::Later(why);
         }
@@ -75,7 +75,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pass {
 }
 
 /// Removes a volume that was deleted while this member was away, or that a move has left here.
-async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
+async fn clean_up_leftover(agent: &Agent, id: VolumeId) -> Pass {
     let pool = agent.volumes.leftovers.lock().get(&id).cloned();
     let Some(pool) = pool else { return Pass::Gone };
     match execute::remove_leftover(agent, &pool, id).await {
@@ -88,14 +88,14 @@ async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
     }
 }
 
-async fn find(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume>, StepError> {
+async fn find_in_pool(ctx: &Context, volume: &CustomVolume) -> Result<Option<FoundVolume>, StepError> {
     let found = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
-    Ok(found.map(|found| FoundVolume { epoch: found.epoch, complete: found.complete }))
+    Ok(found.map(|found| FoundVolume { epoch: found.epoch, is_complete: found.complete }))
 }
 
 /// Waits for an unavailable pool. After a while, those waiting for the volume are notified. A volume that is being
 /// deleted waits only for an open pool.
-async fn without_pool(
+async fn handle_unavailable_pool(
     ctx: &Context,
     view: &StateView,
     volume: &CustomVolume,
@@ -105,9 +105,9 @@ async fn without_pool(
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
     if !may_retry || volume.stage == Stage::Deleting && is_closed() {
-        let reason = hinted(view, ctx.me, &why.to_string(), &[]);
-        for report in steps::give_up(volume, snapshots, &reason) {
-            if let Err(why) = notify(ctx, volume, report).await {
+        let reason = redact_with_hint(view, ctx.me, &why.to_string(), &[]);
+        for report in steps::failure_reports(volume, snapshots, &reason) {
+            if let Err(why) = propose_report(ctx, volume, report).await {
                 return Pass::Later(why);
             }
         }
@@ -116,7 +116,7 @@ async fn without_pool(
 }
 
 /// Executes a step. Returns the report to send, if any.
-async fn run_steps(
+async fn run_step(
     agent: &Arc<Agent>,
     view: &StateView,
     volume: &CustomVolume,
@@ -130,19 +130,19 @@ async fn run_steps(
     let _permit = if Volume::custom(view, volume).awaits_content() { None } else { semaphore.acquire().await.ok() };
     tracing::debug!(volume = %volume.id, ?step, "working");
     ctx.metrics.steps.inc();
-    let done = tokio::select! {
-        done = execute::perform(agent, view, volume, step) => done,
-        () = wait_for_stage_change(&*ctx.cluster, volume), if is_long => return Err(StepError::Overtaken),
+    let result = tokio::select! {
+        result = execute::perform(agent, view, volume, step) => result,
+        () = wait_for_stage_change(&*ctx.cluster, volume), if is_long => return Err(StepError::Superseded),
     };
-    let error = match done {
-        Err(error) if error != StepError::Overtaken && !(may_retry && error.is_transient()) => error,
-        done => return done,
+    let error = match result {
+        Err(error) if error != StepError::Superseded && !(may_retry && error.is_transient()) => error,
+        result => return result,
     };
     let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
-    let reason = hinted(view, ctx.me, &error.to_string(), &[]);
-    let Some(report) = execute::failure(step, &error, reason) else { return Err(error) };
+    let reason = redact_with_hint(view, ctx.me, &error.to_string(), &[]);
+    let Some(report) = execute::failure_report(step, &error, reason) else { return Err(error) };
     tracing::warn!(volume = %volume.name, id = %volume.id, ?step, %error, "failed");
-    ctx.metrics.failures.inc();
+    ctx.metrics.step_failures.inc();
     Ok(Some(report))
 }
 
@@ -154,6 +154,10 @@ async fn wait_for_stage_change(cluster: &dyn Cluster, volume: &CustomVolume) {
     }
 }
 
-async fn notify(ctx: &Context, volume: &CustomVolume, report: Report) -> Result<(), StepError> {
-    tasks::propose(ctx, Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })).await
+async fn propose_report(ctx: &Context, volume: &CustomVolume, report: Report) -> Result<(), StepError> {
+    tasks::propose_ignoring_stale(
+        ctx,
+        Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report }),
+    )
+    .await
 }

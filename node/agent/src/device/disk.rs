@@ -11,15 +11,19 @@ use basalt_model::restriction::remedy;
 use basalt_runtime::fs;
 use basalt_step::StepError;
 
-/// Builds the disk for a host directory or file that a guest mounts. For `within` see [`source`]. `None` if the source
+/// Builds the disk for a host directory or file that a guest mounts. `None` if the source
 /// is missing and the device is optional.
-pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
-    if !mount.required && is_missing(device, &mount.source) {
+pub(super) fn build_mount(
+    device: &str,
+    mount: &Mount,
+    allowed_directories: Option<&[String]>,
+) -> Result<Option<Disk>, StepError> {
+    if !mount.required && is_source_missing(device, &mount.source) {
         return Ok(None);
     }
     Ok(Some(Disk {
         device: device.to_owned(),
-        source: source(device, &mount.source, within)?,
+        source: resolve_source(device, &mount.source, allowed_directories)?,
         path: Some(mount.path.clone()),
         readonly: mount.readonly,
         options: mount.options.clone(),
@@ -27,25 +31,29 @@ pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> R
     }))
 }
 
-/// Builds the disk for a block device or disk image of the host that a virtual machine uses. `None` as in [`mount`].
-pub(super) fn drive(device: &str, drive: &Drive, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
-    if !drive.required && is_missing(device, &drive.source) {
+/// Builds the disk for a block device or disk image of the host that a virtual machine uses. `None` as in [`build_mount`].
+pub(super) fn build_drive(
+    device: &str,
+    drive: &Drive,
+    allowed_directories: Option<&[String]>,
+) -> Result<Option<Disk>, StepError> {
+    if !drive.required && is_source_missing(device, &drive.source) {
         return Ok(None);
     }
-    let source = source(device, &drive.source, within)?;
+    let source = resolve_source(device, &drive.source, allowed_directories)?;
     Ok(Some(Disk { device: device.to_owned(), source, readonly: drive.readonly, ..Disk::default() }))
 }
 
 /// Whether a source is a block device. Bound into a container, it would be a file that the guest cannot open.
 pub(super) async fn is_block_device(source: &str) -> bool {
-    tokio::fs::metadata(source).await.is_ok_and(|found| found.file_type().is_block_device())
+    tokio::fs::metadata(source).await.is_ok_and(|source_metadata| source_metadata.file_type().is_block_device())
 }
 
 /// Whether the source is missing. A disconnected FUSE mount or a stale network mount counts as missing.
-fn is_missing(device: &str, source: &str) -> bool {
-    let gone =
+fn is_source_missing(device: &str, source: &str) -> bool {
+    let missing_kinds =
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
-    let missing = fs::metadata(source).is_err_and(|error| gone.contains(&error.kind()));
+    let missing = fs::metadata(source).is_err_and(|error| missing_kinds.contains(&error.kind()));
     if missing {
         tracing::info!(device, source, "skipping a disk whose source is not there");
     }
@@ -53,25 +61,28 @@ fn is_missing(device: &str, source: &str) -> bool {
 }
 
 /// Converts a VM's disk device that has a `path` to a drive, ignoring the path. `None` for a directory, and for a file
-/// from a profile, which is more likely meant for containers. `own` means that the device is not from a profile.
-pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
+/// from a profile, which is more likely meant for containers.
+pub(super) fn mount_as_drive(mount: &Mount, is_instance_device: bool) -> Option<Drive> {
     let is_drive = match fs::metadata(&mount.source) {
-        Ok(found) => found.file_type().is_block_device() || own && found.is_file(),
+        Ok(source_metadata) => {
+            source_metadata.file_type().is_block_device() || is_instance_device && source_metadata.is_file()
+        }
         Err(_) => false,
     };
     is_drive.then(|| Drive { source: mount.source.clone(), readonly: mount.readonly, required: mount.required })
 }
 
-/// Returns the source as it is or, with `within`, with all links resolved. The resolved source must be in one of those
+/// Returns the source as it is or, with `allowed_directories`, with all links resolved. It must then be in one of those
 /// directories: in a directory shared with the host, a guest may have created a link that points elsewhere.
-fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathBuf, StepError> {
-    let Some(directories) = within else { return Ok(source.into()) };
+fn resolve_source(device: &str, source: &str, allowed_directories: Option<&[String]>) -> Result<PathBuf, StepError> {
+    let Some(directories) = allowed_directories else { return Ok(source.into()) };
     // Not a permanent refusal: the source may be mounted later.
-    let real = fs::canonicalize(source);
-    let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
-    let inside = |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
-    if directories.iter().any(inside) {
-        Ok(real)
+    let resolved = fs::canonicalize(source);
+    let resolved = resolved.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
+    let contains_source =
+        |directory: &String| fs::canonicalize(directory).is_ok_and(|directory| resolved.starts_with(directory));
+    if directories.iter().any(contains_source) {
+        Ok(resolved)
     } else {
         Err(StepError::Refused(format!(
             "device {device}: {source}: is outside the directories that the project may use; {}",
@@ -95,12 +106,12 @@ mod tests {
     fn only_a_required_source_must_exist() {
         let directory = tempfile::tempdir().unwrap();
         let missing = directory.path().join("missing");
-        assert_eq!(mount("data", &of(&missing, false), None).unwrap(), None);
-        assert!(mount("data", &of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
-        assert!(mount("data", &of(directory.path(), false), None).unwrap().is_some());
+        assert_eq!(build_mount("data", &of(&missing, false), None).unwrap(), None);
+        assert!(build_mount("data", &of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
+        assert!(build_mount("data", &of(directory.path(), false), None).unwrap().is_some());
         let file = directory.path().join("file");
         std::fs::write(&file, "").unwrap();
-        assert_eq!(mount("data", &of(&file.join("below"), false), None).unwrap(), None);
+        assert_eq!(build_mount("data", &of(&file.join("below"), false), None).unwrap(), None);
     }
 
     #[test]
@@ -108,7 +119,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("disk.raw");
         std::fs::write(&image, "").unwrap();
-        let given = |source: &std::path::Path, own| drive_with_path(&of(source, true), own);
+        let given = |source: &std::path::Path, own| mount_as_drive(&of(source, true), own);
         let drive = Drive { source: image.to_str().unwrap().into(), readonly: true, required: true };
         assert_eq!(given(&image, true), Some(drive));
         assert_eq!((given(&image, false), given(directory.path(), true)), (None, None));
@@ -127,7 +138,7 @@ mod tests {
         std::os::unix::fs::symlink(&shut, open.join("out")).unwrap();
         std::os::unix::fs::symlink(open.join("data"), open.join("in")).unwrap();
         let directories = [open.to_str().unwrap().to_owned()];
-        let asked = |name: &str| source("data", open.join(name).to_str().unwrap(), Some(&directories));
+        let asked = |name: &str| resolve_source("data", open.join(name).to_str().unwrap(), Some(&directories));
         assert_eq!(asked("data"), Ok(open.canonicalize().unwrap().join("data")));
         assert_eq!(asked("in"), Ok(open.canonicalize().unwrap().join("data")));
         let refused = asked("out").unwrap_err();

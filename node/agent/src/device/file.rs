@@ -13,7 +13,7 @@ use rustix::fs::{major, minor};
 pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<DeviceFile>, StepError> {
     let number = match file.number {
         Some(number) => number,
-        None => match number(&file.source, file.kind) {
+        None => match read_device_number(&file.source, file.kind) {
             Ok(number) => number,
             Err(error) if error.kind() == io::ErrorKind::NotFound && !file.required => {
                 tracing::info!(device = name, source = file.source, "skipping a device that is not there");
@@ -36,16 +36,16 @@ pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<Devi
 }
 
 /// Returns the major and minor number of a device of this member.
-fn number(source: &str, kind: FileKind) -> io::Result<(u32, u32)> {
-    let found = fs::metadata(source)?;
-    let (is_kind, word) = match kind {
-        FileKind::Character => (found.file_type().is_char_device(), "character"),
-        FileKind::Block => (found.file_type().is_block_device(), "block"),
+fn read_device_number(source: &str, kind: FileKind) -> io::Result<(u32, u32)> {
+    let source_metadata = fs::metadata(source)?;
+    let (is_expected_kind, kind_name) = match kind {
+        FileKind::Character => (source_metadata.file_type().is_char_device(), "character"),
+        FileKind::Block => (source_metadata.file_type().is_block_device(), "block"),
     };
-    if is_kind {
-        Ok((major(found.rdev()), minor(found.rdev())))
+    if is_expected_kind {
+        Ok((major(source_metadata.rdev()), minor(source_metadata.rdev())))
     } else {
-        Err(io::Error::other(format!("is not a {word} device")))
+        Err(io::Error::other(format!("is not a {kind_name} device")))
     }
 }
 

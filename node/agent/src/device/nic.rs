@@ -20,20 +20,20 @@ use crate::volatile::VolatileChanges;
 
 /// Prefix of our interface names on the host, followed by a digest of instance and device. The firewall rules of
 /// [`basalt_net::Confiner`] match it.
-pub(crate) const HOST_PREFIX: &str = "bst";
+pub(crate) const HOST_INTERFACE_PREFIX: &str = "bst";
 /// The first bytes of the MAC addresses that members generate.
 pub(crate) const MAC_PREFIX: [u8; 3] = [0x00, 0x16, 0x3e];
 
 /// Returns the name of the host end of a device's veth pair: always the same for a device, and at most 15 characters.
-pub(crate) fn host_interface(id: InstanceId, device: &str) -> String {
+pub(crate) fn host_interface_name(id: InstanceId, device: &str) -> String {
     let digest = Sha256::digest(format!("{id}/{device}"));
     let hex: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();
-    format!("{HOST_PREFIX}{hex}")
+    format!("{HOST_INTERFACE_PREFIX}{hex}")
 }
 
 /// Returns the name inside the guest of each interface, by device: the configured one, else the one it had before, else
 /// the first free one. A running guest must not see an interface renamed because another one is gone.
-pub(crate) fn names(
+pub(crate) fn assign_guest_names(
     devices: &[(String, Device)],
     volatile_changes: &mut VolatileChanges<'_>,
 ) -> BTreeMap<String, String> {
@@ -42,22 +42,26 @@ pub(crate) fn names(
         nics().filter_map(|(device, nic)| Some((device.clone(), nic.name.clone()?))).collect();
     let taken = |names: &BTreeMap<String, String>, name: &String| names.values().any(|taken| taken == name);
     for (device, _) in nics() {
-        let before =
-            volatile_changes.instance.spec.config.get(&keys::inside_name(device)).filter(|name| !taken(&names, name));
-        if let Some(before) = before
+        let previous_name = volatile_changes
+            .instance
+            .spec
+            .config
+            .get(&keys::guest_name_key(device))
+            .filter(|name| !taken(&names, name));
+        if let Some(previous_name) = previous_name
             && !names.contains_key(device)
         {
-            names.insert(device.clone(), before.clone());
+            names.insert(device.clone(), previous_name.clone());
         }
     }
     for (device, _) in nics() {
         if !names.contains_key(device) {
-            let free = (0..).map(|n| format!("eth{n}")).find(|name| !taken(&names, name)).unwrap_or_default();
+            let free_name = (0..).map(|n| format!("eth{n}")).find(|name| !taken(&names, name)).unwrap_or_default();
             // Virtual machines name their interfaces themselves.
             if volatile_changes.instance.spec.kind == Kind::Container {
-                volatile_changes.set(&keys::inside_name(device), free.clone());
+                volatile_changes.set(&keys::guest_name_key(device), free_name.clone());
             }
-            names.insert(device.clone(), free);
+            names.insert(device.clone(), free_name);
         }
     }
     names
@@ -65,16 +69,18 @@ pub(crate) fn names(
 
 /// Removes from `devices` each interface whose configured name is the generated name of another interface, which the
 /// running instance would briefly lose. The next start generates a different name.
-pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
+pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
     let generated_name = |(device, parsed): &(String, Device)| {
-        let name = instance.spec.config.get(&keys::inside_name(device))?;
+        let name = instance.spec.config.get(&keys::guest_name_key(device))?;
         parsed.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
     };
-    let holders: BTreeMap<String, String> = devices.iter().filter_map(generated_name).collect();
+    let devices_by_generated_name: BTreeMap<String, String> = devices.iter().filter_map(generated_name).collect();
     let mut blocked = MissingDevices::new();
     devices.retain(|(device, parsed)| {
         let name = parsed.nic().and_then(|nic| nic.name.as_ref());
-        let Some((name, holder)) = name.and_then(|name| holders.get_key_value(name)) else { return true };
+        let Some((name, holder)) = name.and_then(|name| devices_by_generated_name.get_key_value(name)) else {
+            return true;
+        };
         let why = format!("device {device}: name: device {holder} is called {name} now: rename it first");
         blocked.push((device.clone(), StepError::Refused(why)));
         false
@@ -82,22 +88,23 @@ pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Insta
     blocked
 }
 
-/// Builds one interface, called `inside` in the guest.
+/// Builds one interface, called `name_in_guest` in the guest.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     name: &str,
     nic: &device::Nic,
-    inside: String,
+    name_in_guest: String,
     volatile_changes: &mut VolatileChanges<'_>,
 ) -> Result<Nic, StepError> {
     let instance = volatile_changes.instance;
-    let logical = port::of(view, instance).into_iter().find(|port| port.device == name);
-    let (attachment, usual_mtu) = match (logical, &nic.parent) {
+    let logical_port = port::logical_ports_of(view, instance).into_iter().find(|port| port.device == name);
+    let (attachment, network_mtu) = match (logical_port, &nic.parent) {
         (Some(port), _) => {
             let overlay = ctx.overlay.as_ref();
-            let shortfall = "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
-            let (attachment, mtu) = overlay.ok_or(shortfall)?.interface(&port).await;
+            let no_switch_message =
+                "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
+            let (attachment, mtu) = overlay.ok_or(no_switch_message)?.attachment_and_mtu(&port).await;
             (attachment, Some(mtu))
         }
         (None, Parent::Network(network)) => (Attachment::Bridge(network.to_string()), None),
@@ -105,7 +112,7 @@ pub(super) async fn build(
             (Attachment::Vlans(bridge.clone(), nic.vlans.clone()), None)
         }
         (None, Parent::Bridge(bridge)) => (Attachment::Bridge(bridge.clone()), None),
-        (None, Parent::PointToPoint) => (Attachment::Loose, None),
+        (None, Parent::PointToPoint) => (Attachment::Unattached, None),
         (None, Parent::Ipvlan(ipvlan)) => (Attachment::Ipvlan(ipvlan.clone(), nic.addresses().collect()), None),
         (None, Parent::Macvlan(parent)) => (Attachment::Macvlan(parent.clone()), None),
         (None, Parent::Physical(parent)) => (Attachment::Physical(parent.clone()), None),
@@ -116,7 +123,7 @@ pub(super) async fn build(
             (Attachment::Routed(Routed { parent: routed.parent.clone(), addresses }), None)
         }
     };
-    let key = keys::hwaddr(name);
+    let key = keys::hwaddr_key(name);
     let mac = match nic.mac {
         Some(mac) => mac,
         // These types use the MAC address of the host's interface.
@@ -126,32 +133,36 @@ pub(super) async fn build(
             .parse()
             .map_err(|e| format!("{key}: {e}"))?,
     };
-    let host_name = host_interface(instance.id, name);
+    let host_name = host_interface_name(instance.id, name);
     if nic.parent.has_host_peer() {
-        volatile_changes.get_or_generate(&keys::host_name(name), || host_name.clone());
+        volatile_changes.get_or_generate(&keys::host_name_key(name), || host_name.clone());
     }
-    let mtu = nic.mtu.or(usual_mtu).or_else(|| vm_mtu(view, instance, nic, &host_name));
-    Ok(Nic { device: name.to_owned(), name: inside, host_name, attachment, mac, mtu })
+    let mtu = nic.mtu.or(network_mtu).or_else(|| vm_mtu(view, instance, nic, &host_name));
+    Ok(Nic { device: name.to_owned(), name: name_in_guest, host_name, attachment, mac, mtu })
 }
 
 /// Returns the MTU of a VM's interface on a bridge that spans the cluster, unless it is 1500. Containers inherit the
 /// bridge's MTU. An attached tap keeps its MTU, because a change would make the VM's interface be replaced.
 fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -> Option<u32> {
     const DEFAULT_MTU: u32 = 1500;
-    let network = view.network_on(&instance.project, nic);
+    let network = view.network_of_nic(&instance.project, nic);
     let network = network?;
     if instance.spec.kind != Kind::VirtualMachine {
         return None;
     }
-    let link = std::path::Path::new("/sys/class/net").join(tap);
-    let present = if fs::exists(link.join("master")) { fs::read_to_string(link.join("mtu")).ok() } else { None };
-    let present = present.as_deref().map(str::trim);
-    let own = network.text(bridge::BRIDGE_MTU.name());
+    let sysfs_directory = std::path::Path::new("/sys/class/net").join(tap);
+    let tap_mtu = if fs::exists(sysfs_directory.join("master")) {
+        fs::read_to_string(sysfs_directory.join("mtu")).ok()
+    } else {
+        None
+    };
+    let tap_mtu = tap_mtu.as_deref().map(str::trim);
+    let bridge_mtu = network.config_value(bridge::BRIDGE_MTU.name());
     // The bridge may have spanned the cluster when the VM started.
-    let mtu = if network.spans() {
-        present.or(own)
-    } else if present == own {
-        present
+    let mtu = if network.spans_cluster() {
+        tap_mtu.or(bridge_mtu)
+    } else if tap_mtu == bridge_mtu {
+        tap_mtu
     } else {
         None
     }?;
@@ -180,10 +191,10 @@ mod tests {
     #[test]
     fn host_interfaces_fit_the_kernel_and_stay_the_same() {
         let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
-        let name = host_interface(id, "eth0");
-        assert!(name.len() <= 15 && name.starts_with(HOST_PREFIX), "{name}");
-        assert_eq!(name, host_interface(id, "eth0"));
-        assert_ne!(name, host_interface(id, "eth1"));
+        let name = host_interface_name(id, "eth0");
+        assert!(name.len() <= 15 && name.starts_with(HOST_INTERFACE_PREFIX), "{name}");
+        assert_eq!(name, host_interface_name(id, "eth0"));
+        assert_ne!(name, host_interface_name(id, "eth1"));
     }
 
     #[test]
@@ -197,18 +208,25 @@ mod tests {
         let mut instance = testing::instance("c1");
         let mut volatile_changes = VolatileChanges::new(&instance);
         let all = [(a.clone(), nic(None)), (b.clone(), nic(None)), (c.clone(), nic(Some("eth0")))];
-        let first = names(&all, &mut volatile_changes);
+        let first = assign_guest_names(&all, &mut volatile_changes);
         assert_eq!(first, testing::map(&[("a", "eth1"), ("b", "eth2"), ("c", "eth0")]));
         let changes = volatile_changes.into_changes();
         instance.spec.config.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
         let mut volatile_changes = VolatileChanges::new(&instance);
-        assert_eq!(names(&all[1..2], &mut volatile_changes), testing::map(&[("b", "eth2")]), "although eth0 is free");
+        assert_eq!(
+            assign_guest_names(&all[1..2], &mut volatile_changes),
+            testing::map(&[("b", "eth2")]),
+            "although eth0 is free"
+        );
         assert!(volatile_changes.into_changes().is_empty());
         // Another device was given that name since. A running instance does not lose the first one for it.
         let mut named = vec![(a, nic(Some("eth2"))), (b, nic(None))];
-        assert_eq!(names(&named, &mut VolatileChanges::new(&instance)), testing::map(&[("a", "eth2"), ("b", "eth0")]));
-        let blocked = take_blocked(&mut named, &instance);
+        assert_eq!(
+            assign_guest_names(&named, &mut VolatileChanges::new(&instance)),
+            testing::map(&[("a", "eth2"), ("b", "eth0")])
+        );
+        let blocked = remove_name_conflicts(&mut named, &instance);
         assert_eq!((named.len(), named[0].0.as_str(), blocked[0].0.as_str()), (1, "b", "a"));
-        assert!(take_blocked(&mut vec![(c, nic(Some("eth2")))], &instance).is_empty(), "no device has it");
+        assert!(remove_name_conflicts(&mut vec![(c, nic(Some("eth2")))], &instance).is_empty(), "no device has it");
     }
 }

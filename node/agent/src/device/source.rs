@@ -20,7 +20,7 @@ pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) ->
         }
     }
     // A physical interface is inside the running instance, and returns to the host when the instance stops.
-    check_links(view, instance, guest, |parent| !matches!(parent, Parent::Physical(_)))
+    check_parent_interfaces(view, instance, guest, |parent| !matches!(parent, Parent::Physical(_)))
 }
 
 /// Checks that the parent interfaces of a stopped instance exist. LXC only says `Invalid argument` if one is missing,
@@ -31,10 +31,12 @@ pub(crate) fn check_interfaces(
     instance: &Instance,
     guest: &GuestSpec,
 ) -> Result<(), StepError> {
-    check_links(view, instance, guest, |parent| ctx.host_network || !matches!(parent, Parent::Bridge(_)))
+    check_parent_interfaces(view, instance, guest, |parent| {
+        ctx.manages_host_network || !matches!(parent, Parent::Bridge(_))
+    })
 }
 
-fn check_links(
+fn check_parent_interfaces(
     view: &StateView,
     instance: &Instance,
     guest: &GuestSpec,
@@ -44,13 +46,13 @@ fn check_links(
         // A device of a profile may be for the other type of instances.
         let is_used = guest.nics.iter().any(|nic| nic.device == name);
         // The agent creates the bridges of managed networks, whichever key of the device names them.
-        let is_managed = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
+        let is_managed = |nic: &Nic| view.network_of_nic(&instance.project, nic).is_some();
         let nic = device.nic().filter(|nic| is_used && !is_managed(nic));
         let link = nic.filter(|nic| must_exist(&nic.parent)).and_then(required_parent);
-        if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
+        if let Some((link_kind, link)) = link.filter(|(_, link)| !interface_exists(link)) {
             let owner = instance.placement.owner().and_then(|(owner, _)| view.members.get(&owner));
             let member = owner.map_or_else(|| "this member".to_owned(), |owner| format!("member {}", owner.name));
-            return Err(StepError::Host(format!("device {name}: {member} has no {what} {link}")));
+            return Err(StepError::Host(format!("device {name}: {member} has no {link_kind} {link}")));
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Disks that are storage volumes.
 //!
 //! On disk, files have the owners that guests see, so that all containers and VMs see the same ones: each mount maps
-//! them. If the file system does not support that, the owners are changed on disk: see [`Files`].
+//! them. If the file system does not support that, the owners are changed on disk: see [`FilesystemVolume`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,28 +26,28 @@ use crate::Context;
 
 /// Files of a volume, whose owners on disk may have to change for a guest.
 #[derive(Debug)]
-pub(crate) struct Files {
+pub(crate) struct FilesystemVolume {
     pub(crate) device: String,
     pub(crate) volume: VolumeId,
     pub(crate) root: Root,
 }
 
-/// Builds the disk for a volume, with its [`Files`] if it is a file system. `None` if it is missing and optional.
+/// Builds the disk for a volume, with its [`FilesystemVolume`] if it is a file system. `None` if it is missing and optional.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     device: &str,
-    wanted: &VolumeDisk,
-    runs: bool,
-) -> Result<Option<(Disk, Option<Files>)>, StepError> {
-    let error = match attach(ctx, view, instance, device, wanted).await {
-        Ok(found) => return Ok(Some(found)),
+    disk_config: &VolumeDisk,
+    is_running: bool,
+) -> Result<Option<(Disk, Option<FilesystemVolume>)>, StepError> {
+    let error = match open_as_disk(ctx, view, instance, device, disk_config).await {
+        Ok(attached) => return Ok(Some(attached)),
         Err(error) => error,
     };
-    let is_optional = !wanted.required && matches!(error, StepError::Host(_));
+    let is_optional = !disk_config.required && matches!(error, StepError::Host(_));
     // A running guest must not lose a volume only because its pool is unresponsive.
-    if is_optional && (!runs || pool_responds(ctx, view, instance, wanted).await) {
+    if is_optional && (!is_running || pool_responds(ctx, view, instance, disk_config).await) {
         tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
     }
@@ -55,31 +55,32 @@ pub(super) async fn build(
 }
 
 /// Whether the pool responds to a lookup of the volume.
-async fn pool_responds(ctx: &Context, view: &StateView, instance: &Instance, wanted: &VolumeDisk) -> bool {
-    let Some(volume) = view.volume_on(ctx.me, &instance.project, wanted) else { return true };
+async fn pool_responds(ctx: &Context, view: &StateView, instance: &Instance, disk_config: &VolumeDisk) -> bool {
+    let Some(volume) = view.volume_on(ctx.me, &instance.project, disk_config) else { return true };
     match ctx.pools.get(&volume.pool) {
         Ok(store) => store.volumes.open(volume.id).await.is_ok(),
         Err(_) => false,
     }
 }
 
-async fn attach(
+async fn open_as_disk(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     device: &str,
-    wanted: &VolumeDisk,
-) -> Result<(Disk, Option<Files>), StepError> {
-    let name = &wanted.volume;
-    let here = view.volume_for(ctx.me, &instance.project, wanted).filter(|volume| volume.is_ready());
-    let volume = here.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
-    if let Some(why) = view.volume_busy(volume) {
+    disk_config: &VolumeDisk,
+) -> Result<(Disk, Option<FilesystemVolume>), StepError> {
+    let name = &disk_config.volume;
+    let local_volume =
+        view.volume_on_or_arriving(ctx.me, &instance.project, disk_config).filter(|volume| volume.is_ready());
+    let volume = local_volume.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
+    if let Some(why) = view.volume_busy_reason(volume) {
         return Err(StepError::Busy(format!("storage volume {name} {why}")));
     }
     let attached = ctx.pools.get(&volume.pool)?.volumes.open(volume.id).await?;
-    let missing = || format!("storage volume {name} is missing from storage pool {}", volume.pool);
-    let disk = Disk { device: device.to_owned(), readonly: wanted.readonly, ..Disk::default() };
-    match attached.ok_or_else(missing)? {
+    let missing_message = || format!("storage volume {name} is missing from storage pool {}", volume.pool);
+    let disk = Disk { device: device.to_owned(), readonly: disk_config.readonly, ..Disk::default() };
+    match attached.ok_or_else(missing_message)? {
         Attached::Device { disk: source, .. } => {
             let medium = match volume.content {
                 Content::Iso => Medium::Cd,
@@ -89,30 +90,31 @@ async fn attach(
             Ok((Disk { source, medium, ..disk }, None))
         }
         Attached::Directory(root) => {
-            let within = PathBuf::from(&wanted.within);
-            check(root.path.clone(), within.clone()).await?;
+            let subpath = PathBuf::from(&disk_config.subpath);
+            check_subpath(root.path.clone(), subpath.clone()).await?;
             // The host mounts the volume for a container, which cannot reach it directly.
-            let mut options = MountOptions { shift: root.idmap_mounts, is_single: true, ..wanted.options.clone() };
+            let mut options =
+                MountOptions { shift: root.idmap_mounts, is_non_recursive: true, ..disk_config.options.clone() };
             // Without `nodev`, a privileged container could create a device file for another container to open.
             if !options.flags.contains(&MountFlag::NoDev) {
                 options.flags.push(MountFlag::NoDev);
             }
-            let disk = Disk { source: root.path.clone(), within, path: wanted.path.clone(), options, ..disk };
-            Ok((disk, Some(Files { device: device.to_owned(), volume: volume.id, root })))
+            let disk = Disk { source: root.path.clone(), subpath, path: disk_config.path.clone(), options, ..disk };
+            Ok((disk, Some(FilesystemVolume { device: device.to_owned(), volume: volume.id, root })))
         }
     }
 }
 
 /// Checks that a volume has the directory or file to expose to a guest. No path component may be a link: guests could
 /// redirect it.
-async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
-    if within.as_os_str().is_empty() {
+async fn check_subpath(root: PathBuf, subpath: PathBuf) -> Result<(), StepError> {
+    if subpath.as_os_str().is_empty() {
         return Ok(());
     }
-    let path = within.display().to_string();
-    let look = move || -> io::Result<NodeKind> { Ok(Tree::open(&root)?.stat(&within)?.kind) };
-    let found = spawn_blocking("inspect a storage volume", look).await;
-    match found.map_err(|panicked| panicked.to_string())? {
+    let path = subpath.display().to_string();
+    let stat_kind = move || -> io::Result<NodeKind> { Ok(Tree::open(&root)?.stat(&subpath)?.kind) };
+    let stat_result = spawn_blocking("inspect a storage volume", stat_kind).await;
+    match stat_result.map_err(|panicked| panicked.to_string())? {
         Ok(NodeKind::Symlink) => Err(StepError::Refused(format!("source: {path} in the storage volume is a link"))),
         Ok(_) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -123,21 +125,25 @@ async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
 }
 
 /// Takes a read lock on each attached volume, so that its content cannot be replaced until the guards are dropped.
-/// Waits at most `limit` for each lock.
-pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Result<Vec<VolumeGuard>, StepError> {
+/// Waits at most `lock_timeout` for each lock.
+pub(crate) async fn lock_attached_volumes(
+    ctx: &Context,
+    id: InstanceId,
+    lock_timeout: Duration,
+) -> Result<Vec<VolumeGuard>, StepError> {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(Vec::new()) };
     let volumes = attached_volumes(&view, ctx.me, instance).into_iter();
     let volumes: BTreeMap<VolumeId, &CustomVolume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
     let mut guards = Vec::new();
     for (id, volume) in volumes {
-        let busy = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
-        let held = tokio::time::timeout(limit, ctx.pools.lock(id).read()).await;
-        guards.push(held.map_err(|_| busy("is being copied: start the instance afterwards"))?);
+        let busy_error = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
+        let lock_result = tokio::time::timeout(lock_timeout, ctx.pools.lock(id).read()).await;
+        guards.push(lock_result.map_err(|_| busy_error("is being copied: start the instance afterwards"))?);
         // Check after locking: a job may have been requested during the wait.
         let now = ctx.cluster.view();
-        if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy(volume)) {
-            return Err(busy(why));
+        if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy_reason(volume)) {
+            return Err(busy_error(why));
         }
     }
     Ok(guards)

@@ -40,15 +40,15 @@ use basalt_port::files::{
     FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
 };
 use basalt_runtime::spawn_blocking;
-use basalt_step::port_error::of_kind;
-use basalt_step::user_error::answer;
+use basalt_step::port_error::from_kind;
+use basalt_step::user_error::redact_for_response;
 use basalt_storage::confined::{Attributes, Chroot, Listing, Node, NodeKind};
 use basalt_storage::shift;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use owner::{Ids, Owners};
+use owner::{IdMapping, OwnerMappings};
 use root::Root;
 
 /// Access to files, through the guests' processes and the pools.
@@ -61,23 +61,23 @@ pub struct NodeFiles {
 
 impl NodeFiles {
     /// Finds the current location of the files.
-    async fn root(&self, tree: Tree) -> Result<Root, FileError> {
+    async fn open_root(&self, tree: Tree) -> Result<Root, FileError> {
         match tree {
-            Tree::Instance(id) => self.guest(id).await,
-            Tree::Volume(id) => self.storage_volume(id).await,
-            Tree::Snapshot(id, snapshot) => self.snapshot(id, snapshot).await,
+            Tree::Instance(id) => self.open_instance_root(id).await,
+            Tree::Volume(id) => self.open_storage_volume(id).await,
+            Tree::Snapshot(id, snapshot) => self.open_snapshot(id, snapshot).await,
         }
     }
 
     /// Returns the pool of the volume.
-    fn pool(&self, tree: Tree) -> Option<PoolName> {
+    fn pool_of(&self, tree: Tree) -> Option<PoolName> {
         self.cluster.view().pool_of(match tree {
             Tree::Instance(id) => id.into(),
             Tree::Volume(id) | Tree::Snapshot(id, _) => id,
         })
     }
 
-    async fn guest(&self, id: InstanceId) -> Result<Root, FileError> {
+    async fn open_instance_root(&self, id: InstanceId) -> Result<Root, FileError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
         match instance.spec.kind {
@@ -86,48 +86,55 @@ impl NodeFiles {
                 return Err(PortError::Invalid("the host cannot access the files of a virtual machine".into()).into());
             }
         }
-        if let Some((found, pid)) = self.running(id, instance).await? {
-            let process = blocking("open a guest's process", move || root::process(pid)).await?;
+        if let Some((status_before, pid)) = self.inspect_if_running(id, instance).await? {
+            let process = run_blocking("open a guest's process", move || root::open_process_directory(pid)).await?;
             // The process belonged to the guest before and after its directory was opened, so the directory is the guest's.
-            match (process, self.running(id, instance).await?) {
-                (Some(process), Some((_, now))) if now == pid => {
-                    return blocking("enter a guest", move || Root::of_process(&process)).await;
+            match (process, self.inspect_if_running(id, instance).await?) {
+                (Some(process), Some((_, current_pid))) if current_pid == pid => {
+                    return run_blocking("enter a guest", move || Root::of_process(&process)).await;
                 }
                 // Guests of the fake engine are not processes of this host; they only have a volume.
-                (None, Some((again, now))) if now == pid && again == found => {}
+                (None, Some((status_after, current_pid))) if current_pid == pid && status_after == status_before => {}
                 (Some(_) | None, Some(_) | None) => {
                     return Err(PortError::Conflict("the instance is changing: try again".into()).into());
                 }
             }
         }
-        self.volume(id).await
+        self.open_root_volume(id).await
     }
 
     /// Returns the guest's status and the pid of its init; `None` while it does not run.
-    async fn running(&self, id: InstanceId, instance: &Instance) -> Result<Option<(GuestStatus, u32)>, FileError> {
-        let Some(driver) = self.drivers.of(instance) else { return Ok(None) };
-        let found = driver.inspect(id).await.map_err(|e| PortError::Internal(answer(basalt_runtime::chain(&e))))?;
-        let Some(found) = found else { return Ok(None) };
-        match (found.state, found.pid) {
+    async fn inspect_if_running(
+        &self,
+        id: InstanceId,
+        instance: &Instance,
+    ) -> Result<Option<(GuestStatus, u32)>, FileError> {
+        let Some(driver) = self.drivers.for_instance(instance) else { return Ok(None) };
+        let status = driver
+            .inspect(id)
+            .await
+            .map_err(|e| PortError::Internal(redact_for_response(basalt_runtime::chain(&e))))?;
+        let Some(status) = status else { return Ok(None) };
+        match (status.state, status.pid) {
             (State::Stopped, _) => Ok(None),
-            (State::Running | State::Frozen, Some(pid)) => Ok(Some((found, pid))),
+            (State::Running | State::Frozen, Some(pid)) => Ok(Some((status, pid))),
             (State::Running | State::Frozen, None) => {
                 Err(PortError::Conflict("the instance is starting or stopping: try again".into()).into())
             }
         }
     }
 
-    async fn volume(&self, id: InstanceId) -> Result<Root, FileError> {
-        let pool = self.pool(Tree::Instance(id));
+    async fn open_root_volume(&self, id: InstanceId) -> Result<Root, FileError> {
+        let pool = self.pool_of(Tree::Instance(id));
         let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
-        self.mounted(&pool, id.into()).await
+        self.open_mounted_volume(&pool, id.into()).await
     }
 
-    async fn storage_volume(&self, id: VolumeId) -> Result<Root, FileError> {
+    async fn open_storage_volume(&self, id: VolumeId) -> Result<Root, FileError> {
         let view = self.cluster.view();
         let volume = view.volumes.get(&id).ok_or_else(|| PortError::NotFound("Storage volume".into()))?;
         match volume.content {
-            Content::Files => self.mounted(&volume.pool, id).await,
+            Content::Files => self.open_mounted_volume(&volume.pool, id).await,
             Content::Block | Content::Iso => {
                 Err(PortError::Invalid("a disk has no files that the host can access".into()).into())
             }
@@ -135,22 +142,23 @@ impl NodeFiles {
     }
 
     /// Returns the root directory of a volume, as the pool has mounted it.
-    async fn mounted(&self, pool: &PoolName, id: VolumeId) -> Result<Root, FileError> {
+    async fn open_mounted_volume(&self, pool: &PoolName, id: VolumeId) -> Result<Root, FileError> {
         let store = self.pools.get(pool).map_err(PortError::Unavailable)?;
-        let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
-        let attached = store.volumes.open(id).await.map_err(storage)?;
+        let storage_error =
+            |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
+        let attached = store.volumes.open(id).await.map_err(storage_error)?;
         let attached = attached.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
-        let disk =
+        let block_volume_error =
             || PortError::Conflict("the files of a virtual machine are accessible only while it is running".into());
-        let root = attached.root().ok_or_else(disk)?;
-        let map = shift::current(&root.path).await.map_err(storage)?;
+        let root = attached.root().ok_or_else(block_volume_error)?;
+        let map = shift::current_map(&root.path).await.map_err(storage_error)?;
         let map = map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
-        let ids = || if map.base == 0 { Ids::same() } else { Ids::range(map.base, map.size) };
-        let owners = Owners { uids: ids(), gids: ids() };
-        blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
+        let ids = || if map.base == 0 { IdMapping::identity() } else { IdMapping::from_range(map.base, map.size) };
+        let owners = OwnerMappings { uids: ids(), gids: ids() };
+        run_blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners, None))).await
     }
 
-    async fn snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Root, FileError> {
+    async fn open_snapshot(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Root, FileError> {
         let state = self.cluster.view();
         let pool = state.pool_of(id).ok_or_else(|| PortError::NotFound("Snapshot".into()))?;
         if state.volume(id).is_some_and(|volume| volume.content() != Content::Files) {
@@ -159,38 +167,41 @@ impl NodeFiles {
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
         let view = self.pools.snapshot_views.open(&store, self.pools.lock(id), id, snapshot).await;
-        let view = view.map_err(|error| of_kind(error.kind(), answer(basalt_runtime::chain(&error))))?;
-        let ids =
-            view.shifted().filter(|map| map.base != 0).map_or_else(Ids::same, |map| Ids::range(map.base, map.size));
-        let owners = Owners { uids: ids.clone(), gids: ids };
-        blocking("open a snapshot", move || Ok(Root::of_volume(Chroot::open(&view.root())?, owners, Some(view)))).await
+        let view = view.map_err(|error| from_kind(error.kind(), redact_for_response(basalt_runtime::chain(&error))))?;
+        let ids = view
+            .id_map()
+            .filter(|map| map.base != 0)
+            .map_or_else(IdMapping::identity, |map| IdMapping::from_range(map.base, map.size));
+        let owners = OwnerMappings { uids: ids.clone(), gids: ids };
+        run_blocking("open a snapshot", move || Ok(Root::of_volume(Chroot::open(&view.root())?, owners, Some(view))))
+            .await
     }
 
     /// Runs `work` on the guest's files, as the guest's root.
-    async fn act<T: Send + 'static>(
+    async fn run_as_guest_root<T: Send + 'static>(
         &self,
         tree: Tree,
         work: impl FnOnce(&Root) -> io::Result<T> + Send + 'static,
-    ) -> Result<(T, Arc<Owners>), FileError> {
-        let root = self.root(tree).await?;
+    ) -> Result<(T, Arc<OwnerMappings>), FileError> {
+        let root = self.open_root(tree).await?;
         let owners = root.owners();
-        let done = blocking("guest files", move || {
-            let (uid, gid) = root.owners().root()?;
+        let done = run_blocking("guest files", move || {
+            let (uid, gid) = root.owners().host_ids_of_root()?;
             identity::act_as(uid, gid, || work(&root))
         });
         Ok((done.await?, owners))
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, FileError> {
-    let done = spawn_blocking(name, work).await.map_err(|lost| PortError::Internal(lost.to_string()))?;
-    done.map_err(error)
+    let done = spawn_blocking(name, work).await.map_err(|join_error| PortError::Internal(join_error.to_string()))?;
+    done.map_err(to_file_error)
 }
 
-fn error(error: io::Error) -> FileError {
+fn to_file_error(error: io::Error) -> FileError {
     match Errno::from_io_error(&error) {
         Some(Errno::NOENT) => FileError::NotFound,
         Some(Errno::ACCESS | Errno::PERM | Errno::XDEV) => FileError::Permission,
@@ -211,8 +222,8 @@ fn error(error: io::Error) -> FileError {
     }
 }
 
-fn attributes(found: &Attributes, owners: &Owners) -> FileAttributes {
-    let kind = match found.kind {
+fn to_guest_attributes(host_attributes: &Attributes, owners: &OwnerMappings) -> FileAttributes {
+    let kind = match host_attributes.kind {
         NodeKind::File => FileKind::File,
         NodeKind::Dir => FileKind::Dir,
         NodeKind::Symlink => FileKind::Symlink,
@@ -223,12 +234,12 @@ fn attributes(found: &Attributes, owners: &Owners) -> FileAttributes {
     };
     FileAttributes {
         kind,
-        mode: found.mode,
-        uid: owners.uids.shown(found.uid),
-        gid: owners.gids.shown(found.gid),
-        size: found.size,
-        links: found.links,
-        modified: found.modified.0,
+        mode: host_attributes.mode,
+        uid: owners.uids.to_guest_or_nobody(host_attributes.uid),
+        gid: owners.gids.to_guest_or_nobody(host_attributes.gid),
+        size: host_attributes.size,
+        links: host_attributes.links,
+        modified: host_attributes.modified.0,
     }
 }
 
@@ -258,12 +269,12 @@ impl OpenFile for GuestFile {
             data.truncate(filled);
             Ok(Bytes::from(data))
         };
-        blocking("read a guest's file", read).await
+        run_blocking("read a guest's file", read).await
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let file = Arc::clone(&self.file);
-        let written = blocking("write a guest's file", move || file.write_all_at(&bytes, offset)).await;
+        let written = run_blocking("write a guest's file", move || file.write_all_at(&bytes, offset)).await;
         written.map_err(|error| match error {
             FileError::NoSpace(_) => FileError::NoSpace(self.pool.clone()),
             other => other,
@@ -273,23 +284,23 @@ impl OpenFile for GuestFile {
     async fn attributes(&self) -> Result<FileAttributes, FileError> {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
-        let stat = move || Ok(attributes(Node::of_file(&file)?.attributes(), &root.owners()));
-        blocking("look at a guest's file", stat).await
+        let stat = move || Ok(to_guest_attributes(Node::of_file(&file)?.attributes(), &root.owners()));
+        run_blocking("look at a guest's file", stat).await
     }
 
     async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
         let change = move || {
-            let (uid, gid) = root.owners().root()?;
-            identity::act_as(uid, gid, || root.set(&Node::of_file(&file)?, set))
+            let (uid, gid) = root.owners().host_ids_of_root()?;
+            identity::act_as(uid, gid, || root.set_attributes(&Node::of_file(&file)?, set))
         };
-        blocking("change a guest's file", change).await
+        run_blocking("change a guest's file", change).await
     }
 
     async fn sync(&self) -> Result<(), FileError> {
         let file = Arc::clone(&self.file);
-        blocking("sync a guest's file", move || file.sync_all()).await
+        run_blocking("sync a guest's file", move || file.sync_all()).await
     }
 
     async fn is_plain(&self) -> bool {
@@ -298,16 +309,16 @@ impl OpenFile for GuestFile {
         let examine = move || {
             let node = Node::of_file(&file)?;
             // No new file could get an owner that is not in the guest's id map.
-            Ok(root.owned(&node).is_ok() && node.attributes().links == 1 && node.xattrs()?.is_empty())
+            Ok(root.check_may_act_as_owner(&node).is_ok() && node.attributes().links == 1 && node.xattrs()?.is_empty())
         };
-        blocking("look at a guest's file", examine).await.unwrap_or(false)
+        run_blocking("look at a guest's file", examine).await.unwrap_or(false)
     }
 }
 
 /// An open directory listing.
 struct GuestDirectory {
     listing: Arc<Mutex<Listing>>,
-    owners: Arc<Owners>,
+    owners: Arc<OwnerMappings>,
 }
 
 #[async_trait]
@@ -316,12 +327,14 @@ impl OpenDir for GuestDirectory {
         let listing = Arc::clone(&self.listing);
         let owners = Arc::clone(&self.owners);
         let list = move || {
-            let found = listing.lock().next(count)?;
-            let entry =
-                |(name, found): (OsString, Attributes)| FileEntry { name, attributes: attributes(&found, &owners) };
+            let found = listing.lock().next_entries(count)?;
+            let entry = |(name, found): (OsString, Attributes)| FileEntry {
+                name,
+                attributes: to_guest_attributes(&found, &owners),
+            };
             Ok(found.into_iter().map(entry).collect())
         };
-        blocking("list a guest's directory", list).await
+        run_blocking("list a guest's directory", list).await
     }
 }
 
@@ -329,88 +342,96 @@ impl OpenDir for GuestDirectory {
 impl Files for NodeFiles {
     async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
         let path = path.to_owned();
-        let (found, owners) = self.act(tree, move |root| root.node(&path, follow)).await?;
-        Ok(attributes(found.attributes(), &owners))
+        let (node, owners) = self.run_as_guest_root(tree, move |root| root.node(&path, follow)).await?;
+        Ok(to_guest_attributes(node.attributes(), &owners))
     }
 
     async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.set(&root.node(&path, true)?, set)).await.map(|_| ())
+        self.run_as_guest_root(tree, move |root| root.set_attributes(&root.node(&path, true)?, set)).await.map(|_| ())
     }
 
-    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
+    async fn open(&self, tree: Tree, path: &Path, options: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
         let path = path.to_owned();
-        let root = self.root(tree).await?;
-        let pool = self.pool(tree);
+        let root = self.open_root(tree).await?;
+        let pool = self.pool_of(tree);
         let open = move || {
-            let (uid, gid) = root.owners().root()?;
-            let file = identity::act_as(uid, gid, || root.open(&path, how))?;
-            let pool = if pool.is_some() && root.has(&file) { pool } else { None };
+            let (uid, gid) = root.owners().host_ids_of_root()?;
+            let file = identity::act_as(uid, gid, || root.open(&path, options))?;
+            let pool = if pool.is_some() && root.is_on_root_file_system(&file) { pool } else { None };
             Ok(GuestFile { file: Arc::new(file), root: Arc::new(root), pool })
         };
-        Ok(Arc::new(blocking("open a guest's file", open).await?))
+        Ok(Arc::new(run_blocking("open a guest's file", open).await?))
     }
 
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
         let path = path.to_owned();
-        let (listing, owners) = self.act(tree, move |root| root.list(&path)).await?;
+        let (listing, owners) = self.run_as_guest_root(tree, move |root| root.list(&path)).await?;
         Ok(Box::new(GuestDirectory { listing: Arc::new(Mutex::new(listing)), owners }))
     }
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.mkdir(&name, mode)))
-            .await
-            .map(|_| ())
+        self.run_as_guest_root(tree, move |root| {
+            root.open_writable_parent(&path).and_then(|(directory, name)| directory.mkdir(&name, mode))
+        })
+        .await
+        .map(|_| ())
     }
 
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.unlink(&name)))
-            .await
-            .map(|_| ())
+        self.run_as_guest_root(tree, move |root| {
+            root.open_writable_parent(&path).and_then(|(directory, name)| directory.unlink(&name))
+        })
+        .await
+        .map(|_| ())
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.rmdir(&name)))
-            .await
-            .map(|_| ())
+        self.run_as_guest_root(tree, move |root| {
+            root.open_writable_parent(&path).and_then(|(directory, name)| directory.rmdir(&name))
+        })
+        .await
+        .map(|_| ())
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
         let from = from.to_owned();
         let to = to.to_owned();
         let rename = move |root: &Root| {
-            let (old, name) = root.place(&from)?;
-            let (new, renamed) = root.place(&to)?;
-            old.rename(&name, &new, &renamed, replace)
+            let (old_directory, name) = root.open_writable_parent(&from)?;
+            let (new_directory, new_name) = root.open_writable_parent(&to)?;
+            old_directory.rename(&name, &new_directory, &new_name, replace)
         };
-        self.act(tree, rename).await.map(|_| ())
+        self.run_as_guest_root(tree, rename).await.map(|_| ())
     }
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
         let target = target.to_owned();
         let path = path.to_owned();
-        let link = move |root: &Root| root.place(&path).and_then(|(directory, name)| directory.symlink(&name, &target));
-        self.act(tree, link).await.map(|_| ())
+        let link = move |root: &Root| {
+            root.open_writable_parent(&path).and_then(|(directory, name)| directory.symlink(&name, &target))
+        };
+        self.run_as_guest_root(tree, link).await.map(|_| ())
     }
 
     async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
         let existing = existing.to_owned();
         let path = path.to_owned();
         let link = move |root: &Root| {
-            let (old, name) = root.place(&existing)?;
-            let (new, linked) = root.place(&path)?;
-            root.owned(&old.entry(&name)?)?;
-            old.hard_link(&name, &new, &linked)
+            let (old_directory, name) = root.open_writable_parent(&existing)?;
+            let (new_directory, link_name) = root.open_writable_parent(&path)?;
+            root.check_may_act_as_owner(&old_directory.entry(&name)?)?;
+            old_directory.hard_link(&name, &new_directory, &link_name)
         };
-        self.act(tree, link).await.map(|_| ())
+        self.run_as_guest_root(tree, link).await.map(|_| ())
     }
 
     async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
         let path = path.to_owned();
-        Ok(self.act(tree, move |root| root.node(&path, false)?.target()).await?.0)
+        Ok(self.run_as_guest_root(tree, move |root| root.node(&path, false)?.link_target()).await?.0)
     }
 }
 
@@ -420,7 +441,7 @@ mod tests {
 
     #[test]
     fn a_full_volume_is_not_a_full_pool() {
-        assert!(matches!(error(Errno::DQUOT.into()), FileError::VolumeFull));
-        assert!(matches!(error(Errno::NOSPC.into()), FileError::NoSpace(None)));
+        assert!(matches!(to_file_error(Errno::DQUOT.into()), FileError::VolumeFull));
+        assert!(matches!(to_file_error(Errno::NOSPC.into()), FileError::NoSpace(None)));
     }
 }

@@ -13,18 +13,18 @@ use async_trait::async_trait;
 use basalt_model::{Cluster, InstanceId, PoolName};
 use basalt_pools::Pools;
 use basalt_port::PortError;
-use basalt_port::parts::{ImageParts, MAX_TEMPLATE, is_template_name};
+use basalt_port::parts::{ImageParts, MAX_TEMPLATE_SIZE, is_template_name};
 use basalt_runtime::spawn_blocking;
-use basalt_step::user_error::answer;
+use basalt_step::user_error::redact_for_response;
 use basalt_storage::confined::Tree;
 use basalt_types::image_metadata::{ImageMetadata, MetadataYaml};
 
-const METADATA: &str = "metadata.yaml";
-const TEMPLATES: &str = "templates";
+const METADATA_FILE: &str = "metadata.yaml";
+const TEMPLATES_DIRECTORY: &str = "templates";
 /// Directory of rendered templates for the agent in a virtual machine.
-pub(crate) const RENDERED: &str = "rendered";
+pub(crate) const RENDERED_DIRECTORY: &str = "rendered";
 /// Maximum size of metadata in bytes; larger files are not read.
-const MAX_METADATA: u64 = 1 << 20;
+const MAX_METADATA_BYTES: u64 = 1 << 20;
 
 /// Access to image metadata and templates, through the pools.
 #[derive(Debug)]
@@ -32,35 +32,36 @@ pub struct NodeMetadata {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
     /// Directory of the volume, if the caller has already opened it. This value then serves only that volume.
-    pub opened: Option<PathBuf>,
+    pub opened_directory: Option<PathBuf>,
 }
 
 impl NodeMetadata {
-    async fn directory(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
+    async fn open_volume_directory(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
         let pool = view.root_pool(&instance.project, &instance.spec);
         let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
-        if let Some(directory) = &self.opened {
+        if let Some(directory) = &self.opened_directory {
             return Ok((directory.clone(), pool));
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
-        let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
-        let attached = store.volumes.open(id.into()).await.map_err(storage)?;
+        let storage_error =
+            |error: basalt_storage::Error| PortError::Internal(redact_for_response(basalt_runtime::chain(&error)));
+        let attached = store.volumes.open(id.into()).await.map_err(storage_error)?;
         let attached =
             attached.ok_or_else(|| PortError::Conflict("the instance's root volume is not there yet".into()))?;
         Ok((attached.volume().to_owned(), pool))
     }
 
     /// Runs `work` in the volume's directory.
-    async fn act<T: Send + 'static>(
+    async fn run_in_volume_directory<T: Send + 'static>(
         &self,
         id: InstanceId,
         work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
     ) -> Result<T, PortError> {
-        let (directory, pool) = self.directory(id).await?;
+        let (directory, pool) = self.open_volume_directory(id).await?;
         let done = spawn_blocking("parts of an image", move || work(&Tree::open(&directory)?)).await;
-        done.map_err(|lost| PortError::Internal(lost.to_string()))?.map_err(|error| match error.kind() {
+        done.map_err(|join_error| PortError::Internal(join_error.to_string()))?.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => PortError::NotFound("Template".into()),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 PortError::NoSpace(format!("storage pool {pool}: {error}"))
@@ -72,53 +73,66 @@ impl NodeMetadata {
 
 impl NodeMetadata {
     /// Reads one of the agent's own small files beside the root; `None` if it does not exist.
-    pub(crate) async fn note(&self, id: InstanceId, name: &'static str) -> Result<Option<Vec<u8>>, PortError> {
-        let read = |tree: &Tree| match read(tree, Path::new(name), MAX_METADATA) {
+    pub(crate) async fn read_side_file(
+        &self,
+        id: InstanceId,
+        name: &'static str,
+    ) -> Result<Option<Vec<u8>>, PortError> {
+        let read = |tree: &Tree| match read(tree, Path::new(name), MAX_METADATA_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             other => other.map(Some),
         };
-        self.act(id, read).await
+        self.run_in_volume_directory(id, read).await
     }
 
     /// Replaces one of the agent's own small files.
-    pub(crate) async fn set_note(&self, id: InstanceId, name: &'static str, text: Vec<u8>) -> Result<(), PortError> {
-        self.act(id, move |tree| tree.replace(name, &text, 0o600)).await
+    pub(crate) async fn write_side_file(
+        &self,
+        id: InstanceId,
+        name: &'static str,
+        text: Vec<u8>,
+    ) -> Result<(), PortError> {
+        self.run_in_volume_directory(id, move |tree| tree.replace(name, &text, 0o600)).await
     }
 }
 
 impl NodeMetadata {
     /// Replaces the rendered templates that a VM's guest agent installs, keyed by template name. A copy of the
     /// metadata, which gives the destination of each, is stored beside them.
-    pub(crate) async fn offer(&self, id: InstanceId, files: BTreeMap<String, Vec<u8>>) -> Result<(), PortError> {
-        let metadata = self.note(id, METADATA).await?.unwrap_or_default();
+    pub(crate) async fn store_rendered_templates(
+        &self,
+        id: InstanceId,
+        files: BTreeMap<String, Vec<u8>>,
+    ) -> Result<(), PortError> {
+        let metadata = self.read_side_file(id, METADATA_FILE).await?.unwrap_or_default();
         let work = move |tree: &Tree| {
-            let directory = Path::new(RENDERED);
+            let directory = Path::new(RENDERED_DIRECTORY);
             if tree.exists(directory)? {
                 tree.read_dir(directory)?.iter().try_for_each(|old| tree.remove(directory.join(&old.name)))?
             } else {
                 tree.mkdir(directory, 0o700)?
             }
-            tree.replace(directory.join(METADATA), &metadata, 0o600)?;
+            tree.replace(directory.join(METADATA_FILE), &metadata, 0o600)?;
             files.iter().try_for_each(|(name, content)| tree.replace(directory.join(name), content, 0o600))
         };
-        self.act(id, work).await
+        self.run_in_volume_directory(id, work).await
     }
 }
 
-fn read(tree: &Tree, path: &Path, most: u64) -> io::Result<Vec<u8>> {
+fn read(tree: &Tree, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     use std::io::Read as _;
     let mut content = Vec::new();
-    let count = tree.open_file(path)?.take(most + 1).read_to_end(&mut content)?;
-    if count as u64 <= most {
+    let count = tree.open_file(path)?.take(max_bytes + 1).read_to_end(&mut content)?;
+    if count as u64 <= max_bytes {
         Ok(content)
     } else {
-        Err(io::Error::other(format!("{} is larger than {most} bytes", path.display())))
+        Err(io::Error::other(format!("{} is larger than {max_bytes} bytes", path.display())))
     }
 }
 
-fn template(name: &str) -> Result<PathBuf, PortError> {
+fn template_path(name: &str) -> Result<PathBuf, PortError> {
     if is_template_name(name) {
-        Ok(Path::new(TEMPLATES).join(name))
+        Ok(Path::new(TEMPLATES_DIRECTORY).join(name))
     } else {
         Err(PortError::Invalid(format!("{name:?} is not the name of a template")))
     }
@@ -127,27 +141,28 @@ fn template(name: &str) -> Result<PathBuf, PortError> {
 #[async_trait]
 impl ImageParts for NodeMetadata {
     async fn metadata(&self, id: InstanceId) -> Result<ImageMetadata, PortError> {
-        let Some(text) = self.note(id, METADATA).await? else { return Ok(ImageMetadata::default()) };
-        let bad = |why: String| PortError::Conflict(format!("metadata.yaml cannot be read: {why}"));
-        let text = basalt_runtime::fs::decode_text(&text).map_err(|error| bad(error.to_string()))?;
+        let Some(text) = self.read_side_file(id, METADATA_FILE).await? else { return Ok(ImageMetadata::default()) };
+        let unreadable_error = |why: String| PortError::Conflict(format!("metadata.yaml cannot be read: {why}"));
+        let text = basalt_runtime::fs::decode_text(&text).map_err(|error| unreadable_error(error.to_string()))?;
         let options = serde_saphyr::options! { coerce_quoted_scalars: true };
         let read = serde_saphyr::from_str_with_options::<MetadataYaml>(&text, options).map(Into::into);
-        read.map_err(|error| bad(error.to_string()))
+        read.map_err(|error| unreadable_error(error.to_string()))
     }
 
     async fn set_metadata(&self, id: InstanceId, metadata: ImageMetadata) -> Result<(), PortError> {
         let text = serde_saphyr::to_string(&metadata).map_err(|error| PortError::Invalid(error.to_string()))?;
         // Parse the text again: an error now is better than metadata that cannot be read later.
-        let again = serde_saphyr::from_str::<MetadataYaml>(&text).map(ImageMetadata::from);
-        if again.map_err(|error| PortError::Invalid(error.to_string()))? != metadata {
+        let reparsed = serde_saphyr::from_str::<MetadataYaml>(&text).map(ImageMetadata::from);
+        if reparsed.map_err(|error| PortError::Invalid(error.to_string()))? != metadata {
             return Err(PortError::Invalid("the metadata cannot be written as YAML".into()));
         }
-        self.set_note(id, METADATA, text.into_bytes()).await
+        self.write_side_file(id, METADATA_FILE, text.into_bytes()).await
     }
 
     async fn templates(&self, id: InstanceId) -> Result<Vec<String>, PortError> {
-        let names =
-            self.act(id, |tree| if tree.exists(TEMPLATES)? { tree.read_dir(TEMPLATES) } else { Ok(Vec::new()) });
+        let names = self.run_in_volume_directory(id, |tree| {
+            if tree.exists(TEMPLATES_DIRECTORY)? { tree.read_dir(TEMPLATES_DIRECTORY) } else { Ok(Vec::new()) }
+        });
         let entries = names.await?;
         let mut names: Vec<String> = entries.iter().filter_map(|e| Some(e.name.to_str()?.to_owned())).collect();
         names.retain(|name| is_template_name(name));
@@ -156,23 +171,23 @@ impl ImageParts for NodeMetadata {
     }
 
     async fn template(&self, id: InstanceId, name: &str) -> Result<Vec<u8>, PortError> {
-        let path = template(name)?;
-        self.act(id, move |tree| read(tree, &path, MAX_TEMPLATE as u64)).await
+        let path = template_path(name)?;
+        self.run_in_volume_directory(id, move |tree| read(tree, &path, MAX_TEMPLATE_SIZE as u64)).await
     }
 
     async fn set_template(&self, id: InstanceId, name: &str, content: Vec<u8>) -> Result<(), PortError> {
-        let path = template(name)?;
+        let path = template_path(name)?;
         let write = move |tree: &Tree| {
-            if !tree.exists(TEMPLATES)? {
-                tree.mkdir(TEMPLATES, 0o700)?;
+            if !tree.exists(TEMPLATES_DIRECTORY)? {
+                tree.mkdir(TEMPLATES_DIRECTORY, 0o700)?;
             }
             tree.replace(&path, &content, 0o600)
         };
-        self.act(id, write).await
+        self.run_in_volume_directory(id, write).await
     }
 
     async fn remove_template(&self, id: InstanceId, name: &str) -> Result<(), PortError> {
-        let path = template(name)?;
-        self.act(id, move |tree| tree.remove(&path)).await
+        let path = template_path(name)?;
+        self.run_in_volume_directory(id, move |tree| tree.remove(&path)).await
     }
 }

@@ -23,11 +23,11 @@ pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCa
     let mut view = cluster.view();
     loop {
         let mut all_fetched = true;
-        for image in wanted(&view, me) {
+        for image in images_to_fetch(&view, me) {
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                done = image_cache.files(me, &image, |node| view.online(node)) => match done {
-                    Ok(_) => announce(&*cluster, &image.fingerprint, me).await,
+                done = image_cache.ensure_files(me, &image, |node| view.is_online(node)) => match done {
+                    Ok(_) => register_as_holder(&*cluster, &image.fingerprint, me).await,
                     Err(error) => {
                         tracing::debug!(image = %image.fingerprint, %error, "cannot fetch a copy of the image yet");
                         all_fetched = false;
@@ -39,7 +39,7 @@ pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCa
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(retry_delay) => {}
-            () = changed(&*cluster, &view) => {}
+            () = wait_for_relevant_change(&*cluster, &view) => {}
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -49,10 +49,10 @@ pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCa
 }
 
 /// Waits for a change that affects which members hold copies.
-async fn changed(cluster: &dyn Cluster, old: &StateView) {
+async fn wait_for_relevant_change(cluster: &dyn Cluster, old: &StateView) {
     let digest = |view: &StateView| {
         let images: Vec<_> = view.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
-        let members: Vec<_> = view.members.keys().filter(|node| view.online(**node)).copied().collect();
+        let members: Vec<_> = view.members.keys().filter(|node| view.is_online(**node)).copied().collect();
         (images, members, view.image_replicas())
     };
     let before = digest(old);
@@ -69,18 +69,23 @@ async fn changed(cluster: &dyn Cluster, old: &StateView) {
 }
 
 /// Returns the images that `me` must get a copy of.
-fn wanted(view: &StateView, me: NodeId) -> Vec<Image> {
-    let online: Vec<NodeId> = view.members.keys().copied().filter(|node| view.online(*node)).collect();
-    let wanted = view.image_replicas().min(online.len());
-    let lacks = |image: &&Image| {
-        let held = online.iter().filter(|node| image.holders.contains(node)).count();
-        let mut others: Vec<NodeId> = online.iter().copied().filter(|node| !image.holders.contains(node)).collect();
-        others.sort_by_key(|node| rank(&image.fingerprint, *node));
-        others.iter().take(wanted.saturating_sub(held)).any(|node| *node == me)
+fn images_to_fetch(view: &StateView, me: NodeId) -> Vec<Image> {
+    let online: Vec<NodeId> = view.members.keys().copied().filter(|node| view.is_online(*node)).collect();
+    let replica_count = view.image_replicas().min(online.len());
+    let must_fetch = |image: &&Image| {
+        let holder_count = online.iter().filter(|node| image.holders.contains(node)).count();
+        let mut candidates: Vec<NodeId> = online.iter().copied().filter(|node| !image.holders.contains(node)).collect();
+        candidates.sort_by_key(|node| rank(&image.fingerprint, *node));
+        candidates.iter().take(replica_count.saturating_sub(holder_count)).any(|node| *node == me)
     };
     // Several images may have the same files.
-    let mut seen = BTreeSet::new();
-    view.images.values().filter(lacks).filter(|image| seen.insert(&image.fingerprint)).cloned().collect()
+    let mut seen_fingerprints = BTreeSet::new();
+    view.images
+        .values()
+        .filter(must_fetch)
+        .filter(|image| seen_fingerprints.insert(&image.fingerprint))
+        .cloned()
+        .collect()
 }
 
 /// Ranks a member for an image. The order is the same on every member and differs per image, so that copies spread.
@@ -88,7 +93,7 @@ fn rank(image: &Fingerprint, node: NodeId) -> Vec<u8> {
     Sha256::digest(format!("{image}/{node}")).to_vec()
 }
 
-async fn announce(cluster: &dyn Cluster, image: &Fingerprint, me: NodeId) {
+async fn register_as_holder(cluster: &dyn Cluster, image: &Fingerprint, me: NodeId) {
     let command = ImageCommand::AddHolder { fingerprint: image.clone(), node: me };
     if let Err(error) = cluster.propose(Command::Image(command)).await {
         tracing::debug!(%image, %error, "the new copy of the image was not announced");
@@ -118,7 +123,7 @@ mod tests {
     /// Returns how many members would fetch a copy now.
     fn fetching(state: &ClusterState) -> usize {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
-        state.members.keys().filter(|me| !wanted(&view, **me).is_empty()).count()
+        state.members.keys().filter(|me| !images_to_fetch(&view, **me).is_empty()).count()
     }
 
     #[test]
@@ -137,7 +142,7 @@ mod tests {
         let own = Image { project: ProjectName::new("own").unwrap(), ..shared };
         state.images.insert(own.id(), own);
         let view = StateView::new(Version(1), Arc::new(state));
-        assert_eq!(wanted(&view, NodeId(1)).len(), 1);
+        assert_eq!(images_to_fetch(&view, NodeId(1)).len(), 1);
     }
 
     #[test]

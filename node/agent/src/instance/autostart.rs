@@ -25,9 +25,9 @@ use basalt_step::StepError;
 use parking_lot::Mutex;
 
 use super::boot::StoppedAtBoot;
-use super::plan::{Actual, Desired, HostStep, plan, ran, settled};
+use super::plan::{Actual, Desired, HostStep, is_request_settled, plan, was_reported_running};
 use super::{desired, observe};
-use crate::background::unknown_shared_pool;
+use crate::background::find_untried_shared_pool;
 use crate::volume::plan::FoundVolume;
 use crate::{Agent, Context};
 
@@ -42,19 +42,19 @@ pub(crate) struct PendingStarts {
     /// Instances queued to start.
     on_hold: Mutex<BTreeSet<InstanceId>>,
     /// Instances with `boot.autostart=true` when the agent began, each with its latest request at that time.
-    due: Mutex<BTreeMap<InstanceId, u64>>,
+    requests_at_startup: Mutex<BTreeMap<InstanceId, u64>>,
 }
 
 impl PendingStarts {
     /// Whether `id` must wait.
-    pub(crate) fn contains(&self, id: InstanceId) -> bool {
+    pub(crate) fn is_on_hold(&self, id: InstanceId) -> bool {
         self.on_hold.lock().contains(&id)
     }
 
     /// Returns the desired state, with `boot_is_due` cleared if the user has started or stopped the instance since.
-    pub(crate) fn with_boot_status(&self, wanted: Desired) -> Desired {
-        let boot_is_due = self.due.lock().get(&wanted.id) == Some(&wanted.run.request);
-        Desired { boot_is_due, ..wanted }
+    pub(crate) fn with_boot_status(&self, desired: Desired) -> Desired {
+        let boot_is_due = self.requests_at_startup.lock().get(&desired.id) == Some(&desired.run.request);
+        Desired { may_start_at_boot: boot_is_due, ..desired }
     }
 }
 
@@ -63,83 +63,98 @@ impl PendingStarts {
 struct QueuedStart {
     priority: Reverse<u64>,
     id: InstanceId,
-    delay: u64,
+    delay_secs: u64,
     /// The instance's latest request number, if a new start request must be proposed.
-    request: Option<u64>,
+    latest_request: Option<u64>,
     /// Value of `boot.autostart` when the instance was queued.
     autostart: Option<bool>,
 }
 
 /// Finds the instances that must start because the host has booted, and puts them on hold. Pass the result to [`run`].
-pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
+pub(crate) async fn build_queue(agent: &Agent, view: &StateView) -> StartQueue {
     let mut queue = Vec::new();
     let mut due = BTreeMap::new();
-    let mut down = Vec::new();
+    let mut stopped_instances = Vec::new();
     for instance in view.assigned_to(agent.ctx.me) {
-        let Some(wanted) = desired::desired(view, instance, agent.ctx.me, true) else { continue };
-        if wanted.autostart == Some(true) {
-            due.insert(wanted.id, wanted.run.request);
+        let Some(desired_state) = desired::for_instance(view, instance, agent.ctx.me, true) else { continue };
+        if desired_state.autostart == Some(true) {
+            due.insert(desired_state.id, desired_state.run.request);
         }
-        let settled = settled(&wanted);
-        let Ok(actual) = actual(&agent.ctx, view, instance, &wanted).await else { continue };
+        let settled = is_request_settled(&desired_state);
+        let Ok(actual) = observe_at_boot(&agent.ctx, view, instance, &desired_state).await else { continue };
         let config = view.expanded_config(&instance.project, &instance.spec);
         let next = QueuedStart {
             priority: Reverse(instance::BOOT_AUTOSTART_PRIORITY.of(&config)),
             id: instance.id,
-            delay: instance::BOOT_AUTOSTART_DELAY.of(&config),
-            request: None,
-            autostart: wanted.autostart,
+            delay_secs: instance::BOOT_AUTOSTART_DELAY.of(&config),
+            latest_request: None,
+            autostart: desired_state.autostart,
         };
-        if settled && wanted.autostart != Some(false) && was_paused(&wanted, &actual) {
-            queue.push(QueuedStart { request: Some(wanted.run.request), ..next });
-        } else if settled && plan(&wanted, &actual).contains(&HostStep::Start.into()) {
+        if settled && desired_state.autostart != Some(false) && was_paused(&desired_state, &actual) {
+            queue.push(QueuedStart { latest_request: Some(desired_state.run.request), ..next });
+        } else if settled && plan(&desired_state, &actual).contains(&HostStep::Start.into()) {
             queue.push(next);
-        } else if settled && wanted.autostart == Some(true) && is_down(&wanted, &actual) {
-            down.push(QueuedStart { request: Some(wanted.run.request), ..next });
+        } else if settled && desired_state.autostart == Some(true) && is_stopped_since_boot(&desired_state, &actual) {
+            stopped_instances.push(QueuedStart { latest_request: Some(desired_state.run.request), ..next });
         }
     }
-    *agent.pending_starts.due.lock() = due;
+    *agent.pending_starts.requests_at_startup.lock() = due;
     *agent.pending_starts.on_hold.lock() = queue.iter().map(|next| next.id).collect();
-    let now: StoppedAtBoot = down.iter().filter_map(|next| Some((next.id, next.request?))).collect();
-    let at_boot = agent.ctx.boot.down(now);
-    queue.extend(down.into_iter().filter(|next| at_boot.get(&next.id) == next.request.as_ref()));
+    let stopped_now: StoppedAtBoot =
+        stopped_instances.iter().filter_map(|next| Some((next.id, next.latest_request?))).collect();
+    let stopped_at_boot = agent.ctx.boot.load_or_record_stopped(stopped_now);
+    queue.extend(
+        stopped_instances.into_iter().filter(|next| stopped_at_boot.get(&next.id) == next.latest_request.as_ref()),
+    );
     queue.sort();
     StartQueue(queue)
 }
 
 /// Returns the actual state of an instance. A volume in a shared pool that is not open yet is assumed to exist.
-async fn actual(ctx: &Context, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<Actual, StepError> {
+async fn observe_at_boot(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    desired: &Desired,
+) -> Result<Actual, StepError> {
     if !instance.has_root_volume()
         || !view.is_shared_volume(instance.id)
-        || unknown_shared_pool(ctx, view, instance.id).is_none()
+        || find_untried_shared_pool(ctx, view, instance.id).is_none()
     {
-        return observe::actual(ctx, instance.id, Some(instance)).await;
+        return observe::read_actual_state(ctx, instance.id, Some(instance)).await;
     }
-    let guest = observe::guest(ctx, instance.id, Some(instance)).await?;
-    Ok(Actual { guest, volume: Some(FoundVolume { epoch: wanted.epoch, complete: true }), ..Actual::default() })
+    let guest = observe::inspect_guest(ctx, instance.id, Some(instance)).await?;
+    Ok(Actual { guest, volume: Some(FoundVolume { epoch: desired.epoch, is_complete: true }), ..Actual::default() })
 }
 
 /// Whether the guest was paused when it ended with the host.
-fn was_paused(wanted: &Desired, actual: &Actual) -> bool {
-    let ended_with_host = |guest: &GuestStatus| guest.state == State::Stopped && !guest.same_boot;
-    ran(wanted) && wanted.run.intent == Intent::Frozen && actual.guest.as_ref().is_none_or(ended_with_host)
+fn was_paused(desired: &Desired, actual: &Actual) -> bool {
+    let ended_with_host = |guest: &GuestStatus| guest.state == State::Stopped && !guest.started_in_this_boot;
+    was_reported_running(desired)
+        && desired.run.intent == Intent::Frozen
+        && actual.guest.as_ref().is_none_or(ended_with_host)
 }
 
 /// Whether a created instance is stopped and has not run since the host booted. If it ran, it was stopped afterwards.
-fn is_down(wanted: &Desired, actual: &Actual) -> bool {
-    let held = wanted.report.as_ref().filter(|held| held.made);
-    let has_run = |guest: &GuestStatus| guest.same_boot && guest.start > 0;
-    held.is_some_and(|held| matches!(held.phase, Phase::Stopped | Phase::Failed))
+fn is_stopped_since_boot(desired: &Desired, actual: &Actual) -> bool {
+    let last_report = desired.last_report.as_ref().filter(|last_report| last_report.made);
+    let has_run = |guest: &GuestStatus| guest.started_in_this_boot && guest.start > 0;
+    last_report.is_some_and(|last_report| matches!(last_report.phase, Phase::Stopped | Phase::Failed))
         && actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped && !has_run(guest))
 }
 
 /// Requests a start, retrying until the cluster answers: otherwise an instance that was paused would be reported as
 /// stopped. Returns whether the instance will start.
-async fn request(ctx: &Context, id: InstanceId, latest: u64, autostart: Option<bool>) -> bool {
+async fn request_start_with_retries(
+    ctx: &Context,
+    id: InstanceId,
+    latest_request: u64,
+    autostart: Option<bool>,
+) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     loop {
-        match try_request(ctx, id, latest, autostart).await {
-            Ok(starts) => return starts,
+        match try_request_start(ctx, id, latest_request, autostart).await {
+            Ok(will_start) => return will_start,
             Err(error) if error.is_transient() => {
                 tracing::warn!(instance = %id, %error, "cannot be started after boot yet; trying again");
             }
@@ -152,22 +167,23 @@ async fn request(ctx: &Context, id: InstanceId, latest: u64, autostart: Option<b
     }
 }
 
-/// Requests a start, unless there was another request since `latest`, the instance was moved, its member was evacuated,
+/// Requests a start, unless a request has followed `latest_request`, the instance was moved, its member was evacuated,
 /// or `boot.autostart` has changed since from `autostart`. Returns whether the instance will start.
-pub(crate) async fn try_request(
+pub(crate) async fn try_request_start(
     ctx: &Context,
     id: InstanceId,
-    latest: u64,
+    latest_request: u64,
     autostart: Option<bool>,
 ) -> Result<bool, StepError> {
     // The local state may not show the latest request yet, which may come from an earlier attempt.
     let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let wanted = view.instances.get(&id).and_then(|instance| desired::desired(&view, instance, ctx.me, true));
-    let Some(wanted) = wanted else { return Ok(false) };
-    if wanted.run.request != latest {
-        return Ok(wanted.run.intent == Intent::Running && !settled(&wanted));
+    let desired_state =
+        view.instances.get(&id).and_then(|instance| desired::for_instance(&view, instance, ctx.me, true));
+    let Some(desired_state) = desired_state else { return Ok(false) };
+    if desired_state.run.request != latest_request {
+        return Ok(desired_state.run.intent == Intent::Running && !is_request_settled(&desired_state));
     }
-    if wanted.autostart != Some(true) && wanted.autostart != autostart {
+    if desired_state.autostart != Some(true) && desired_state.autostart != autostart {
         return Ok(false);
     }
     let intent = Intent::Running;
@@ -178,14 +194,14 @@ pub(crate) async fn try_request(
     Ok(true)
 }
 
-/// Result of [`queue`].
+/// Result of [`build_queue`].
 #[derive(Debug)]
 pub(crate) struct StartQueue(Vec<QueuedStart>);
 
 /// Starts the queued instances one after another.
 pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
     let shutdown = agent.ctx.supervisor.shutdown().clone();
-    let grace_ends = tokio::time::Instant::now() + SHARED_POOL_GRACE;
+    let grace_deadline = tokio::time::Instant::now() + SHARED_POOL_GRACE;
     let mut queue = VecDeque::from(queue.0);
     let mut deferred = BTreeSet::new();
     while let Some(next) = queue.pop_front() {
@@ -193,37 +209,37 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
             biased;
             () = shutdown.cancelled() => return,
             () = agent.background.wait_for_shared_pools(&agent.ctx, next.id) => {}
-            () = tokio::time::sleep_until(grace_ends), if !deferred.contains(&next.id) => {
+            () = tokio::time::sleep_until(grace_deadline), if !deferred.contains(&next.id) => {
                 deferred.insert(next.id);
                 queue.push_back(next);
                 continue;
             }
         }
         let before = agent.ctx.cluster.view();
-        let held_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
+        let previous_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
         // Request the start before the hold ends: otherwise the task might report a paused guest as stopped.
-        let starts = match next.request {
-            Some(latest) => tokio::select! {
+        let will_start = match next.latest_request {
+            Some(latest_request) => tokio::select! {
                 // The next agent finds out whether the request was made.
                 () = shutdown.cancelled() => return,
-                starts = request(&agent.ctx, next.id, latest, next.autostart) => starts,
+                will_start = request_start_with_retries(&agent.ctx, next.id, latest_request, next.autostart) => will_start,
             },
             None => true,
         };
         agent.pending_starts.on_hold.lock().remove(&next.id);
         agent.wake(next.id);
-        if !starts {
+        if !will_start {
             continue;
         }
-        let reported = async {
+        let new_report = async {
             let mut view = before;
-            while view.instances.get(&next.id).is_some_and(|i| i.report == held_report) {
+            while view.instances.get(&next.id).is_some_and(|i| i.report == previous_report) {
                 view = agent.ctx.cluster.changed_since(view.version).await;
             }
         };
         tokio::select! {
             () = shutdown.cancelled() => return,
-            outcome = tokio::time::timeout(START_TIMEOUT, reported) => {
+            outcome = tokio::time::timeout(START_TIMEOUT, new_report) => {
                 if outcome.is_err() {
                     tracing::warn!(instance = %next.id, "slow to start after boot; continuing with the next");
                 }
@@ -231,7 +247,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(Duration::from_secs(next.delay)) => {}
+            () = tokio::time::sleep(Duration::from_secs(next.delay_secs)) => {}
         }
     }
 }

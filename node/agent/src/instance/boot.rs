@@ -32,18 +32,18 @@ struct BootRecord {
 }
 
 impl HostBoot {
-    /// Returns the list recorded for this boot. On the agent's first run since the boot, records and returns `now`.
-    pub(super) fn down(&self, now: StoppedAtBoot) -> StoppedAtBoot {
-        let known = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
-        let down = match known {
-            Some(found) if found.boot == self.id => return found.down,
-            Some(_) => now,
+    /// Returns the list recorded for this boot. The agent's first run since the boot records and returns `stopped_now`.
+    pub(super) fn load_or_record_stopped(&self, stopped_now: StoppedAtBoot) -> StoppedAtBoot {
+        let stored_record = fs::read(&self.file).ok().and_then(|text| serde_json::from_slice::<BootRecord>(&text).ok());
+        let down = match stored_record {
+            Some(record) if record.boot == self.id => return record.down,
+            Some(_) => stopped_now,
             // No record: only an earlier release has run here, possibly since the boot.
             None => StoppedAtBoot::new(),
         };
-        let found = BootRecord { boot: self.id.clone(), down };
-        match self.write(&found) {
-            Ok(()) => found.down,
+        let record = BootRecord { boot: self.id.clone(), down };
+        match self.write(&record) {
+            Ok(()) => record.down,
             Err(error) => {
                 // Without the record, the next agent would start these instances again, even if users stopped them.
                 tracing::warn!(%error, file = %self.file.display(), "cannot record the host's boot");
@@ -52,8 +52,8 @@ impl HostBoot {
         }
     }
 
-    fn write(&self, found: &BootRecord) -> io::Result<()> {
-        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(found)?, 0o644)
+    fn write(&self, record: &BootRecord) -> io::Result<()> {
+        basalt_runtime::replace_file(&self.file, &serde_json::to_vec(record)?, 0o644)
     }
 }
 
@@ -66,12 +66,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let boot = |id: &str| HostBoot { id: id.into(), file: directory.path().join("boot.json") };
         let one = StoppedAtBoot::from([("11111111-1111-4111-8111-111111111111".parse().unwrap(), 3)]);
-        assert_eq!(boot("a").down(one.clone()), StoppedAtBoot::new(), "an earlier release may have run since the boot");
-        assert_eq!(boot("a").down(one.clone()), StoppedAtBoot::new());
-        assert_eq!(boot("b").down(one.clone()), one);
-        assert_eq!(boot("b").down(StoppedAtBoot::new()), one, "the agent has started again");
-        assert_eq!(boot("c").down(StoppedAtBoot::new()), StoppedAtBoot::new());
+        assert_eq!(
+            boot("a").load_or_record_stopped(one.clone()),
+            StoppedAtBoot::new(),
+            "an earlier release may have run since the boot"
+        );
+        assert_eq!(boot("a").load_or_record_stopped(one.clone()), StoppedAtBoot::new());
+        assert_eq!(boot("b").load_or_record_stopped(one.clone()), one);
+        assert_eq!(boot("b").load_or_record_stopped(StoppedAtBoot::new()), one, "the agent has started again");
+        assert_eq!(boot("c").load_or_record_stopped(StoppedAtBoot::new()), StoppedAtBoot::new());
         let nowhere = HostBoot { file: directory.path().join("no/such"), ..boot("d") };
-        assert_eq!(nowhere.down(one), StoppedAtBoot::new());
+        assert_eq!(nowhere.load_or_record_stopped(one), StoppedAtBoot::new());
     }
 }

@@ -7,51 +7,56 @@ use basalt_model::{ClusterState, Generation, NodeId, keys};
 use basalt_pools::layout;
 
 use super::plan::Desired;
-use crate::volume::plan::requests;
+use crate::volume::plan::snapshot_requests;
 
-/// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `restart_budget`
+/// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `has_restart_budget`
 /// indicates whether `boot.autorestart` may act now.
-pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_budget: bool) -> Option<Desired> {
+pub fn for_instance(
+    state: &ClusterState,
+    instance: &Instance,
+    me: NodeId,
+    has_restart_budget: bool,
+) -> Option<Desired> {
     let (owner, epoch) = instance.placement.owner()?;
     if owner != me || !instance.placement.is_supervised() {
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
-    let is_copied = instance.placement.moving().is_some();
+    let is_migrating = instance.placement.moving().is_some();
     // Until it is stopped for its move, a guest continues as if its member were not evacuated.
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
-    let keeps_running = is_copied || moves_away && instance.run.intent == Intent::Running;
+    let keeps_running = is_migrating || moves_away && instance.run.intent == Intent::Running;
     // On a member that was evacuated for maintenance, nothing else starts automatically.
-    let evacuated = !keeps_running && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
-    let autostart = if evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
+    let is_evacuated = !keeps_running && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
+    let autostart = if is_evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
     Some(Desired {
         id: instance.id,
         epoch,
         generation: instance.generation,
-        configuration: configuration(state, instance),
+        combined_generation: combined_generation(state, instance),
         run: instance.run,
-        report: instance.current_report().cloned(),
+        last_report: instance.current_report().cloned(),
         autostart,
         // Cleared by `autostart` once the user has made a newer request.
-        boot_is_due: true,
+        may_start_at_boot: true,
         // A guest that was stopped when its member's lease ended runs again once the member has a new lease, even if
         // the key was unset since.
-        autorestart: restart_budget
-            && !evacuated
+        may_autorestart: has_restart_budget
+            && !is_evacuated
             && (keys::instance::BOOT_AUTORESTART.of(&config)
                 || keys::instance::REPLICATION_FAILOVER.of(&config)
                 || instance.is_guarded()),
         // A stop for an evacuation is temporary, and a protected instance must not be deleted.
-        ephemeral: instance.spec.ephemeral
-            && (is_copied || !instance.is_down_for_evacuation())
-            && !state.protected(instance),
-        rebuild: instance.replaces_root(),
-        kept_volume: instance.pending.kept_root,
+        is_ephemeral: instance.spec.ephemeral
+            && (is_migrating || !instance.is_down_for_evacuation())
+            && !state.is_delete_protected(instance),
+        replaces_root_volume: instance.replaces_root(),
+        kept_volume_epoch: instance.pending.kept_root,
         job: instance.job(),
         // During a move, snapshot requests are left to the target, which may already have the snapshots.
         snapshots: match instance.placement.moving() {
             Some(_) => Vec::new(),
-            None => requests(state, instance.id.into()),
+            None => snapshot_requests(state, instance.id.into()),
         },
     })
 }
@@ -62,18 +67,18 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
 /// The lowest 24 bits count edits of the profiles. The bits above hold the instance's own generation, because adding or
 /// removing a profile increments it. The highest 16 bits count edits of the volumes; they are separate so that removing
 /// a volume from a profile cannot reproduce an earlier value.
-pub fn configuration(state: &ClusterState, instance: &Instance) -> Generation {
-    Generation(inherited(state, instance) ^ (instance.generation.0 << 24))
+pub fn combined_generation(state: &ClusterState, instance: &Instance) -> Generation {
+    Generation(inherited_edit_counts(state, instance) ^ (instance.generation.0 << 24))
 }
 
-/// Returns the part of the [`configuration`] that counts the edits of profiles and volumes.
-pub(crate) fn inherited(state: &ClusterState, instance: &Instance) -> u64 {
+/// Returns the part of the [`combined_generation`] that counts the edits of profiles and volumes.
+pub(crate) fn inherited_edit_counts(state: &ClusterState, instance: &Instance) -> u64 {
     let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
-    let edits: u64 = profiles.map(|profile| profile.generation.0).sum();
+    let profile_edits: u64 = profiles.map(|profile| profile.generation.0).sum();
     let owner = instance.placement.owner();
     let volumes = owner.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
     let volumes: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
-    (volumes << 48) ^ (edits & 0xff_ffff)
+    (volumes << 48) ^ (profile_edits & 0xff_ffff)
 }
 
 #[cfg(test)]
@@ -104,8 +109,8 @@ mod tests {
         {
             let mut state = ClusterState::default();
             state.members.insert(NodeId(1), Member { duty, ..testing::member(NodeId(1), "node1") });
-            let wanted = desired(&state, &instance(), NodeId(1), true).unwrap();
-            assert_eq!((wanted.autostart, wanted.autorestart), (autostart, autorestart), "{duty:?}");
+            let wanted = for_instance(&state, &instance(), NodeId(1), true).unwrap();
+            assert_eq!((wanted.autostart, wanted.may_autorestart), (autostart, autorestart), "{duty:?}");
         }
     }
 
@@ -114,7 +119,7 @@ mod tests {
         let state = ClusterState::default();
         let mut ended = instance();
         ended.spec.config.clear();
-        let starts = |instance: &Instance| desired(&state, instance, NodeId(1), true).unwrap().autorestart;
+        let starts = |instance: &Instance| for_instance(&state, instance, NodeId(1), true).unwrap().may_autorestart;
         assert!(!starts(&ended));
         ended.pending.guarded = Some(Epoch(1));
         assert!(starts(&ended), "its user has unset the key since");
@@ -138,8 +143,8 @@ mod tests {
             failed: None,
         });
         let shown = |instance: &Instance| {
-            let wanted = desired(&state, instance, from, true).unwrap();
-            (wanted.autostart, wanted.autorestart, wanted.ephemeral)
+            let wanted = for_instance(&state, instance, from, true).unwrap();
+            (wanted.autostart, wanted.may_autorestart, wanted.is_ephemeral)
         };
         assert_eq!(shown(&leaving), (Some(false), false, false));
         leaving.run.intent = Intent::Running;
@@ -147,7 +152,7 @@ mod tests {
         let plan = MovePlan { target, project, name, spec };
         let epoch = Epoch(1);
         let target_epoch = Epoch(2);
-        let live = Some(Live::begun(None, false));
+        let live = Some(Live::new(None, false));
         leaving.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
         assert_eq!(shown(&leaving), (Some(true), true, true));
     }
@@ -158,12 +163,12 @@ mod tests {
         state.members.insert(NodeId(1), testing::member(NodeId(1), "node1"));
         let mut ephemeral = instance();
         ephemeral.spec.ephemeral = true;
-        assert!(desired(&state, &ephemeral, NodeId(1), true).unwrap().ephemeral);
+        assert!(for_instance(&state, &ephemeral, NodeId(1), true).unwrap().is_ephemeral);
         let config = map(&[("security.protection.delete", "true")]);
         let guarded = Profile { config, ..testing::profile("guarded") };
         ephemeral.spec.profiles = vec![guarded.name.clone()];
         state.profiles.insert((guarded.project.clone(), guarded.name.clone()), guarded);
-        assert!(!desired(&state, &ephemeral, NodeId(1), true).unwrap().ephemeral);
+        assert!(!for_instance(&state, &ephemeral, NodeId(1), true).unwrap().is_ephemeral);
     }
 
     #[test]
@@ -182,10 +187,10 @@ mod tests {
             profile.generation = profile.generation.next();
             state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
             state.volumes.insert(volume.id, volume.clone());
-            assert!(seen.insert(configuration(&state, &user)), "{:?}", profile.generation);
+            assert!(seen.insert(combined_generation(&state, &user)), "{:?}", profile.generation);
         }
         volume.generation = volume.generation.next();
         state.volumes.insert(volume.id, volume);
-        assert!(seen.insert(configuration(&state, &user)));
+        assert!(seen.insert(combined_generation(&state, &user)));
     }
 }

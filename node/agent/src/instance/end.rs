@@ -4,20 +4,20 @@ use basalt_driver::State;
 use basalt_model::instance::Instance;
 use basalt_model::reason::Cause;
 use basalt_model::{ClusterState, InstanceName, NodeId, ProjectName};
-use basalt_step::user_error::recorded;
+use basalt_step::user_error::redact_for_record;
 
-use super::plan::{Actual, Desired, HostStep, Message, Step, ran, settled};
+use super::plan::{Actual, Desired, HostStep, Message, Step, is_request_settled, was_reported_running};
 
 /// A guest has shut down or crashed, or its instance was deleted because of that.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct End {
+pub struct GuestExit {
     pub project: ProjectName,
     pub name: InstanceName,
-    pub kind: EndKind,
+    pub kind: GuestExitKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum EndKind {
+pub enum GuestExitKind {
     Shutdown,
     /// The guest crashed, for the given reason.
     Crash(String),
@@ -26,34 +26,41 @@ pub enum EndKind {
 }
 
 /// Returns the deletion of an ephemeral instance, if `steps` have requested it.
-pub(super) fn deletion(instance: &Instance, steps: &[Step]) -> Option<End> {
+pub(super) fn detect_ephemeral_deletion(instance: &Instance, steps: &[Step]) -> Option<GuestExit> {
     let deletes = steps.iter().any(|step| matches!(step, Step::Notify(Message::DeleteEphemeral)));
-    deletes.then(|| End { project: instance.project.clone(), name: instance.name.clone(), kind: EndKind::Deletion })
+    deletes.then(|| GuestExit {
+        project: instance.project.clone(),
+        name: instance.name.clone(),
+        kind: GuestExitKind::Deletion,
+    })
 }
 
 /// Returns the shutdown or crash that `steps` react to, if any. A guest that ended with its host does not count.
-pub(super) fn of(
+pub(super) fn detect_shutdown_or_crash(
     view: &ClusterState,
     me: NodeId,
     instance: &Instance,
-    wanted: &Desired,
+    desired: &Desired,
     actual: &Actual,
     steps: &[Step],
-) -> Option<End> {
-    let guest = actual.guest.as_ref().filter(|guest| guest.same_boot && settled(wanted) && ran(wanted))?;
-    let reacts = |step: &Step| match (guest.state, step) {
+) -> Option<GuestExit> {
+    let guest = actual
+        .guest
+        .as_ref()
+        .filter(|guest| guest.started_in_this_boot && is_request_settled(desired) && was_reported_running(desired))?;
+    let reacts_to_exit = |step: &Step| match (guest.state, step) {
         (State::Stopped, Step::Host(HostStep::Start) | Step::Notify(Message::DeleteEphemeral)) => true,
         (State::Stopped, Step::Notify(Message::Report { .. })) => true,
         // The engine keeps running after the guest's system has crashed.
         (_, Step::Notify(Message::Report { reason: Some(why), .. })) => why.cause == Cause::Crashed,
         _ => false,
     };
-    steps.iter().any(reacts).then(|| End {
+    steps.iter().any(reacts_to_exit).then(|| GuestExit {
         project: instance.project.clone(),
         name: instance.name.clone(),
         kind: match &guest.failure {
-            Some(why) => EndKind::Crash(recorded(view, instance.id, me, &why.text)),
-            None => EndKind::Shutdown,
+            Some(why) => GuestExitKind::Crash(redact_for_record(view, instance.id, me, &why.text)),
+            None => GuestExitKind::Shutdown,
         },
     })
 }

@@ -22,7 +22,7 @@ const LEGACY_RANGE_SIZE: u32 = 65_536;
 const FIRST_HOST_ID: u32 = 1_000_000;
 /// Range reserved for the containers that share one, the same on every member. It is far above the other ranges, but
 /// below 2^31: some programs treat higher IDs as negative numbers.
-const SHARED: IdMap = IdMap { base: 2_146_000_000, size: 1_000_000 };
+const SHARED_RANGE: IdMap = IdMap { base: 2_146_000_000, size: 1_000_000 };
 
 /// Ranges chosen since the agent's start. The cluster may not have recorded them yet.
 #[derive(Debug, Default)]
@@ -31,80 +31,80 @@ pub(crate) struct IdMaps(Mutex<BTreeMap<InstanceId, IdMap>>);
 /// Requirements of a container's configuration on its ID range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IdMapOptions {
-    /// Whether the container uses [`SHARED`], regardless of the other fields.
-    shared: bool,
+    /// Whether the container uses [`SHARED_RANGE`], regardless of the other fields.
+    uses_shared_range: bool,
     base: Option<u32>,
     /// Possible sizes, the best first.
     sizes: Vec<u32>,
     /// Whether a new range requires changing the owners of all files on disk. That takes long, so the current range is
     /// kept even if a better size is free.
     shifts_on_disk: bool,
-    host_ids: Vec<HostIds>,
+    raw_host_ids: Vec<HostIds>,
 }
 
 impl IdMapOptions {
-    pub(super) fn of(config: &Config, shifts_on_disk: bool) -> Self {
-        let asked = keys::SECURITY_IDMAP_SIZE.text(config).is_some();
+    pub(super) fn from_config(config: &Config, shifts_on_disk: bool) -> Self {
+        let is_size_configured = keys::SECURITY_IDMAP_SIZE.text(config).is_some();
         let size = keys::SECURITY_IDMAP_SIZE.of(config);
-        let sizes = if asked { vec![size] } else { vec![size, LEGACY_RANGE_SIZE] };
+        let sizes = if is_size_configured { vec![size] } else { vec![size, LEGACY_RANGE_SIZE] };
         IdMapOptions {
-            shared: !keys::SECURITY_IDMAP_ISOLATED.of(config),
+            uses_shared_range: !keys::SECURITY_IDMAP_ISOLATED.of(config),
             base: keys::SECURITY_IDMAP_BASE.of(config),
             sizes,
             shifts_on_disk,
-            host_ids: keys::RAW_IDMAP.of(config).unwrap_or_default(),
+            raw_host_ids: keys::RAW_IDMAP.of(config).unwrap_or_default(),
         }
     }
 
     /// Whether the instance keeps its present range.
-    fn keeps(&self, current_range: IdMap) -> bool {
+    fn should_keep(&self, current_range: IdMap) -> bool {
         self.shifts_on_disk
-            && self.fits(current_range)
+            && self.is_usable(current_range)
             && self.sizes.contains(&current_range.size)
             && self.base.is_none_or(|base| base == current_range.base)
     }
 
     /// Whether the range is usable: if owners are shifted on disk, it must lie above all IDs of the guest.
-    fn fits(&self, range: IdMap) -> bool {
+    fn is_usable(&self, range: IdMap) -> bool {
         !self.shifts_on_disk || range.base >= range.size
     }
 
     /// Returns the range that starts at the configured `base`.
-    fn fixed(&self, base: u32, current_range: Option<IdMap>) -> Result<IdMap, StepError> {
-        let current_range = current_range.filter(|current_range| self.keeps(*current_range));
+    fn range_at_base(&self, base: u32, current_range: Option<IdMap>) -> Result<IdMap, StepError> {
+        let current_range = current_range.filter(|current_range| self.should_keep(*current_range));
         let mut ranges = current_range.into_iter().chain(self.sizes.iter().map(|size| IdMap { base, size: *size }));
-        let Some(range) = ranges.find(|range| self.fits(*range)) else {
+        let Some(range) = ranges.find(|range| self.is_usable(*range)) else {
             let key = keys::SECURITY_IDMAP_BASE;
-            let least = keys::SECURITY_IDMAP_SIZE;
-            let why = format!("{key}: must be at least {least}, as its storage pool has no id-mapped mounts");
+            let size_key = keys::SECURITY_IDMAP_SIZE;
+            let why = format!("{key}: must be at least {size_key}, as its storage pool has no id-mapped mounts");
             return Err(StepError::Refused(why));
         };
-        if !exists(range) {
+        if !is_valid_range(range) {
             let why = format!("{}: there are no {} IDs starting at {base}", keys::SECURITY_IDMAP_BASE, range.size);
             return Err(StepError::Refused(why));
         }
-        if overlap(range, SHARED) {
-            let owner = format!("instances with {}=false", keys::SECURITY_IDMAP_ISOLATED);
-            return Err(refused(keys::SECURITY_IDMAP_BASE.name(), SHARED, &owner));
+        if ranges_overlap(range, SHARED_RANGE) {
+            let range_user = format!("instances with {}=false", keys::SECURITY_IDMAP_ISOLATED);
+            return Err(ids_in_use_error(keys::SECURITY_IDMAP_BASE.name(), SHARED_RANGE, &range_user));
         }
         self.check_host_id_overlap(range)
     }
 
     /// Returns `range`, unless it overlaps the host IDs of `raw.idmap`.
     fn check_host_id_overlap(&self, range: IdMap) -> Result<IdMap, StepError> {
-        match self.host_ids.iter().find(|ids| has(range, ids)) {
-            Some(ids) => Err(refused(keys::RAW_IDMAP.name(), on_host(ids), "the instance itself")),
+        match self.raw_host_ids.iter().find(|ids| overlaps_host_ids(range, ids)) {
+            Some(ids) => Err(ids_in_use_error(keys::RAW_IDMAP.name(), host_range(ids), "the instance itself")),
             None => Ok(range),
         }
     }
 }
 
 /// Returns the range that was recorded when the instance last started.
-pub(crate) fn recorded(instance: &Instance) -> Option<IdMap> {
+pub(crate) fn recorded_range(instance: &Instance) -> Option<IdMap> {
     let base = keys::VOLATILE_IDMAP_BASE.of(&instance.spec.config)?;
     let size = keys::VOLATILE_IDMAP_SIZE.of(&instance.spec.config).unwrap_or(LEGACY_RANGE_SIZE);
     let range = IdMap { base: u32::try_from(base).ok()?, size };
-    exists(range).then_some(range)
+    is_valid_range(range).then_some(range)
 }
 
 impl IdMaps {
@@ -122,36 +122,40 @@ impl IdMaps {
         let mut chosen = self.0.lock();
         let is_here = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == me);
         chosen.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_here));
-        let current_range = chosen.get(&instance.id).copied().or_else(|| recorded(instance));
+        let current_range = chosen.get(&instance.id).copied().or_else(|| recorded_range(instance));
         let others: Vec<&Instance> = view.assigned_to(me).filter(|other| other.id != instance.id).collect();
-        let recorded = others.iter().filter_map(|other| Some((other.id, recorded(other)?)));
+        let recorded = others.iter().filter_map(|other| Some((other.id, recorded_range(other)?)));
         let chosen_here = chosen.iter().map(|(id, range)| (*id, *range)).filter(|(id, _)| *id != instance.id);
         let ranges: Vec<(InstanceId, IdMap)> = recorded.chain(chosen_here).collect();
-        let user = |range: IdMap| {
+        let find_conflicting_user = |range: IdMap| {
             let is_used = |id: &InstanceId| view.instances.get(id).is_some_and(is_in_use);
-            let (id, _) = ranges.iter().find(|(id, other)| overlap(range, *other) && is_used(id))?;
-            Some(owner(view, instance, *id))
+            let (id, _) = ranges.iter().find(|(id, other)| ranges_overlap(range, *other) && is_used(id))?;
+            Some(describe_range_user(view, instance, *id))
         };
-        for range in options.host_ids.iter().map(on_host) {
-            if let Some(user) = user(range) {
-                return Err(refused(keys::RAW_IDMAP.name(), range, &user));
+        for range in options.raw_host_ids.iter().map(host_range) {
+            if let Some(find_conflicting_user) = find_conflicting_user(range) {
+                return Err(ids_in_use_error(keys::RAW_IDMAP.name(), range, &find_conflicting_user));
             }
         }
         let range = match options.base {
-            _ if options.shared => options.check_host_id_overlap(SHARED)?,
+            _ if options.uses_shared_range => options.check_host_id_overlap(SHARED_RANGE)?,
             None => {
-                let raw = keys::RAW_IDMAP.name();
+                let raw_idmap_key = keys::RAW_IDMAP.name();
                 let other_host_ids =
-                    others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw));
+                    others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw_idmap_key));
                 let other_host_ids = other_host_ids.flat_map(|text| parse_host_ids(text).unwrap_or_default());
-                let host_ids = other_host_ids.chain(options.host_ids.iter().copied()).map(|ids| on_host(&ids));
-                let busy = ranges.iter().map(|(_, range)| *range).chain(host_ids).chain([SHARED]).collect();
-                pick(current_range, options, busy).ok_or("no range of user ids is left on this host")?
+                let host_ids = other_host_ids.chain(options.raw_host_ids.iter().copied()).map(|ids| host_range(&ids));
+                let used_ranges =
+                    ranges.iter().map(|(_, range)| *range).chain(host_ids).chain([SHARED_RANGE]).collect();
+                pick_free_range(current_range, options, used_ranges)
+                    .ok_or("no range of user ids is left on this host")?
             }
             Some(base) => {
-                let range = options.fixed(base, current_range)?;
-                match user(range) {
-                    Some(user) => return Err(refused(keys::SECURITY_IDMAP_BASE.name(), range, &user)),
+                let range = options.range_at_base(base, current_range)?;
+                match find_conflicting_user(range) {
+                    Some(find_conflicting_user) => {
+                        return Err(ids_in_use_error(keys::SECURITY_IDMAP_BASE.name(), range, &find_conflicting_user));
+                    }
                     None => range,
                 }
             }
@@ -161,20 +165,20 @@ impl IdMaps {
     }
 
     /// Reverts a choice, because the instance still runs with `range`.
-    pub(super) fn keep(&self, id: InstanceId, range: IdMap) -> IdMap {
+    pub(super) fn keep_running_range(&self, id: InstanceId, range: IdMap) -> IdMap {
         self.0.lock().insert(id, range);
         range
     }
 }
 
-fn refused(key: &str, range: IdMap, owner: &str) -> StepError {
+fn ids_in_use_error(key: &str, range: IdMap, range_user: &str) -> StepError {
     let last = range.base + (range.size - 1);
-    StepError::Refused(format!("{key}: some of the host IDs {}-{last} belong to {owner}", range.base))
+    StepError::Refused(format!("{key}: some of the host IDs {}-{last} belong to {range_user}", range.base))
 }
 
 /// Describes the owner of a range. Does not reveal the name of an instance in another project.
-fn owner(view: &StateView, asking: &Instance, id: InstanceId) -> String {
-    match view.instances.get(&id).filter(|other| other.project == asking.project) {
+fn describe_range_user(view: &StateView, requester: &Instance, id: InstanceId) -> String {
+    match view.instances.get(&id).filter(|other| other.project == requester.project) {
         Some(other) => format!("instance {}", other.name),
         None => "an instance of another project".to_owned(),
     }
@@ -182,34 +186,35 @@ fn owner(view: &StateView, asking: &Instance, id: InstanceId) -> String {
 
 /// Whether the instance runs or is about to. If not, it can get another range.
 fn is_in_use(instance: &Instance) -> bool {
-    instance.runs() || (!instance.settled() && matches!(instance.run.intent, Intent::Running | Intent::Frozen))
+    instance.runs() || (!instance.is_settled() && matches!(instance.run.intent, Intent::Running | Intent::Frozen))
 }
 
 /// Whether some of these IDs are in the range.
-pub(super) fn has(range: IdMap, ids: &HostIds) -> bool {
-    overlap(range, on_host(ids))
+pub(super) fn overlaps_host_ids(range: IdMap, ids: &HostIds) -> bool {
+    ranges_overlap(range, host_range(ids))
 }
 
-fn on_host(ids: &HostIds) -> IdMap {
+fn host_range(ids: &HostIds) -> IdMap {
     IdMap { base: ids.host, size: ids.count }
 }
 
 /// Whether the range is non-empty and excludes `u32::MAX`, which is not a valid ID.
-fn exists(range: IdMap) -> bool {
+fn is_valid_range(range: IdMap) -> bool {
     range.size > 0 && range.base.checked_add(range.size).is_some()
 }
 
-fn overlap(one: IdMap, two: IdMap) -> bool {
+fn ranges_overlap(one: IdMap, two: IdMap) -> bool {
     let end = |range: IdMap| u64::from(range.base) + u64::from(range.size);
     u64::from(one.base) < end(two) && u64::from(two.base) < end(one)
 }
 
-/// Picks a range outside those that are `busy`: the one that is `current_range`, which may grow, or the lowest.
-fn pick(current_range: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMap>) -> Option<IdMap> {
-    busy.sort_by_key(|range| range.base);
-    let is_free = |range: &IdMap| exists(*range) && !busy.iter().any(|other| overlap(*range, *other));
+/// Picks a range outside `used_ranges`: the `current_range`, which may grow, or else the lowest.
+fn pick_free_range(current_range: Option<IdMap>, options: &IdMapOptions, mut used_ranges: Vec<IdMap>) -> Option<IdMap> {
+    used_ranges.sort_by_key(|range| range.base);
+    let is_free =
+        |range: &IdMap| is_valid_range(*range) && !used_ranges.iter().any(|other| ranges_overlap(*range, *other));
     let current_range = current_range.filter(is_free);
-    if let Some(current_range) = current_range.filter(|current_range| options.keeps(*current_range)) {
+    if let Some(current_range) = current_range.filter(|current_range| options.should_keep(*current_range)) {
         return Some(current_range);
     }
     // Prefer the current base to a larger size: host files that the guest uses may be owned by its IDs.
@@ -218,19 +223,19 @@ fn pick(current_range: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMa
         // The base must lie above all IDs of the guest, in case owners are shifted on disk, in this pool or another.
         ranges.find(|range| range.base >= range.size && is_free(range))
     });
-    resized.or_else(|| options.sizes.iter().find_map(|size| lowest(*size, &busy)))
+    resized.or_else(|| options.sizes.iter().find_map(|size| lowest_free_range(*size, &used_ranges)))
 }
 
-/// Returns the lowest free range. `busy` is sorted.
-fn lowest(size: u32, busy: &[IdMap]) -> Option<IdMap> {
+/// Returns the lowest free range. `used_ranges` is sorted.
+fn lowest_free_range(size: u32, used_ranges: &[IdMap]) -> Option<IdMap> {
     let mut base = FIRST_HOST_ID.max(size);
-    for range in busy {
+    for range in used_ranges {
         if u64::from(range.base) >= u64::from(base) + u64::from(size) {
             break;
         }
         base = base.max(range.base.checked_add(range.size)?);
     }
-    Some(IdMap { base, size }).filter(|range| exists(*range))
+    Some(IdMap { base, size }).filter(|range| is_valid_range(*range))
 }
 
 #[cfg(test)]

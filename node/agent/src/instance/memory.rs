@@ -27,31 +27,35 @@ use super::spec;
 use crate::{Agent, Context};
 
 /// Whether the VM's memory should be saved when it stops.
-pub(super) fn is_to_be_saved(wanted: &Desired) -> bool {
-    wanted.run.memory == Memory::Save && wanted.run.intent == Intent::Stopped
+pub(super) fn should_save_on_stop(desired: &Desired) -> bool {
+    desired.run.memory == Memory::Save && desired.run.intent == Intent::Stopped
 }
 
 /// Returns the name of the memory to include in a snapshot, if the user requests it. Any snapshot of a stopped VM
 /// includes previously saved memory.
-pub(super) fn of_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
+pub(super) fn name_for_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
     let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory()?;
     (name == snapshot.0).then_some(name)
 }
 
 /// Returns the bytes available for saved memory above the reserve, if the VM is on the state directory's disk.
-pub(super) async fn spare(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<Option<u64>, StepError> {
+pub(super) async fn available_bytes(
+    ctx: &Context,
+    view: &ClusterState,
+    instance: &Instance,
+) -> Result<Option<u64>, StepError> {
     let Some(pool) = view.root_pool(&instance.project, &instance.spec) else { return Ok(None) };
     let store = ctx.pools.get(&pool)?;
-    let Some(directory) = store.volumes.on_state_disk() else { return Ok(None) };
-    Ok(Some(reserve::spare(directory).await?))
+    let Some(directory) = store.volumes.directory_on_state_disk() else { return Ok(None) };
+    Ok(Some(reserve::spare_bytes(directory).await?))
 }
 
-/// Saves a VM's memory, in at most `spare` bytes, and stops the VM. On failure, it keeps running.
+/// Saves a VM's memory, in at most `spare_bytes`, and stops the VM. On failure, it keeps running.
 pub(super) async fn suspend(
     driver: &dyn InstanceDriver,
     view: &ClusterState,
     instance: &Instance,
-    spare: Option<u64>,
+    spare_bytes: Option<u64>,
 ) -> Result<(), StepError> {
     let id = instance.id;
     match driver.inspect(id).await?.map(|guest| guest.state) {
@@ -63,7 +67,7 @@ pub(super) async fn suspend(
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
     let name = name.ok_or("it was started by an earlier release: restart it first")?;
     let limit = quota::save_limit(view, instance, (instance.run.memory == Memory::Save).then_some(&instance.spec));
-    save(driver, view, instance, name, limit, spare).await?;
+    save(driver, view, instance, name, limit, spare_bytes).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
 
@@ -73,18 +77,18 @@ async fn save(
     instance: &Instance,
     name: Uuid,
     limit: Option<u64>,
-    spare: Option<u64>,
+    spare_bytes: Option<u64>,
 ) -> Result<(), StepError> {
     let engine = driver.stateful().ok_or("the memory of containers cannot be saved")?;
     if view.is_shared_volume(instance.id) {
         return Err(StepError::Refused("memory cannot be saved in a shared pool: omit --stateful".into()));
     }
-    let spare = spare.filter(|spare| limit.is_none_or(|limit| *spare < limit));
-    let Err(error) = engine.save(instance.id, name, spare.or(limit)).await else { return Ok(()) };
+    let spare_bytes = spare_bytes.filter(|spare_bytes| limit.is_none_or(|limit| *spare_bytes < limit));
+    let Err(error) = engine.save(instance.id, name, spare_bytes.or(limit)).await else { return Ok(()) };
     // The engine's error blames size.state, even if the reserve set the limit.
-    let is_at_reserve = spare.is_some() && matches!(error, Error::OverLimit(_));
+    let is_at_reserve = spare_bytes.is_some() && matches!(error, Error::OverLimit(_));
     match view.root_pool(&instance.project, &instance.spec) {
-        Some(pool) if is_at_reserve || is_full(&error) => {
+        Some(pool) if is_at_reserve || is_disk_full(&error) => {
             Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full")))
         }
         Some(_) | None => Err(error.into()),
@@ -92,7 +96,7 @@ async fn save(
 }
 
 /// Whether an engine ran out of disk space.
-fn is_full(error: &Error) -> bool {
+fn is_disk_full(error: &Error) -> bool {
     let Error::Step { source: Some(source), .. } = error else { return false };
     let source = source.downcast_ref::<std::io::Error>();
     source.is_some_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
@@ -106,13 +110,13 @@ pub(super) async fn while_saved<T>(
     name: Uuid,
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let driver = agent.ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
+    let driver = agent.ctx.drivers.for_instance(instance).ok_or("this member can no longer run it")?;
     let snapshot = view.snapshots.get(&(instance.id, SnapshotId(name)));
     let limit = quota::save_limit(view, instance, snapshot.map(|snapshot| &snapshot.spec));
-    let spare = spare(&agent.ctx, view, instance).await?;
+    let spare = available_bytes(&agent.ctx, view, instance).await?;
     // The lock keeps other tasks from resuming the VM.
     let lock = agent.migration.paused.lock(instance.id).await;
-    let done = match save(&**driver, view, instance, name, limit, spare).await {
+    let result = match save(&**driver, view, instance, name, limit, spare).await {
         Ok(()) => work.await,
         Err(why) => Err(why),
     };
@@ -124,7 +128,7 @@ pub(super) async fn while_saved<T>(
     }
     drop(lock);
     agent.wake(instance.id);
-    done
+    result
 }
 
 /// Whether memory of this name was saved with the present disk of an instance.
@@ -134,61 +138,66 @@ fn matches_disk(instance: &Instance, name: Uuid) -> bool {
 }
 
 /// Decides whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
-/// that memory. `found` is what remains of its last start.
-pub(super) async fn choose(
+/// that memory. `guest_status` is what remains of its last start.
+pub(super) async fn keep_or_discard(
     drivers: &Drivers,
     instance: &Instance,
-    wanted: &Desired,
-    found: Option<&GuestStatus>,
+    desired: &Desired,
+    guest_status: Option<&GuestStatus>,
     directory: &Path,
 ) -> Result<bool, StepError> {
     // `Memory::Forget` applies only to the first start of a request: a later host shutdown may have saved memory again.
-    let is_first = found.is_none_or(|guest| guest.start != wanted.run.start);
-    if !(is_first && wanted.run.memory == Memory::Forget) {
-        match drivers.saved(directory).await {
+    let is_first_start = guest_status.is_none_or(|guest| guest.start != desired.run.start);
+    if !(is_first_start && desired.run.memory == Memory::Forget) {
+        match drivers.saved_memory_name(directory).await {
             Ok(Some(name)) if matches_disk(instance, name) => return Ok(true),
             Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
     // This also removes a partial file that a killed agent has left.
-    drivers.forget(directory).await?;
+    drivers.delete_saved_memory(directory).await?;
     Ok(false)
 }
 
 /// Deletes the memory that a restore or refresh has brought with the disk, unless the VM is to resume from it: no quota
 /// would count it. This is safe because the VM is stopped and the confirmed job gives the disk a new generation.
-pub(super) async fn forget_foreign(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+pub(super) async fn delete_unless_resumable(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+) -> Result<(), StepError> {
     if instance.spec.kind == Kind::VirtualMachine {
-        let directory = spec::vm_disk(ctx, view, instance).await?.state;
-        let own = instance.spec.saved_memory();
-        if own.is_none() || ctx.drivers.saved(&directory).await? != own {
-            ctx.drivers.forget(&directory).await?;
+        let directory = spec::open_vm_disk(ctx, view, instance).await?.state_directory;
+        let recorded_name = instance.spec.saved_memory();
+        if recorded_name.is_none() || ctx.drivers.saved_memory_name(&directory).await? != recorded_name {
+            ctx.drivers.delete_saved_memory(&directory).await?;
         }
     }
     Ok(())
 }
 
-/// Records whether an instance has saved memory, before the cluster is notified that it `runs` or is down. A failure
+/// Records whether an instance has saved memory, before the cluster is notified that it runs or is down. A failure
 /// only causes a wrong display until the next report.
-pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, runs: bool) {
-    let vm = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+pub(super) async fn record_presence(ctx: &Context, view: &StateView, desired: &Desired, is_running: bool) {
+    let vm = view.instances.get(&desired.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };
-    let found = if runs { Ok(None) } else { find_saved_memory(ctx, view, instance).await };
-    let recorded = match found {
-        Ok(found) if found == instance.spec.saved_memory() => return,
-        Ok(found) => {
-            let name = found.map(|name| name.to_string());
-            spec::record(ctx, wanted, BTreeMap::from([(VOLATILE_LAST_STATE_MEMORY.to_string(), name)])).await
+    let name_on_disk = if is_running { Ok(None) } else { find_saved_memory(ctx, view, instance).await };
+    let recorded = match name_on_disk {
+        Ok(name_on_disk) if name_on_disk == instance.spec.saved_memory() => return,
+        Ok(name_on_disk) => {
+            let name = name_on_disk.map(|name| name.to_string());
+            spec::record_volatile_keys(ctx, desired, BTreeMap::from([(VOLATILE_LAST_STATE_MEMORY.to_string(), name)]))
+                .await
         }
         Err(why) => Err(why),
     };
     if let Err(why) = recorded {
-        tracing::debug!(instance = %wanted.id, %why, "cannot record whether it has saved memory");
+        tracing::debug!(instance = %desired.id, %why, "cannot record whether it has saved memory");
     }
 }
 
 async fn find_saved_memory(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
-    let directory = spec::vm_disk(ctx, view, instance).await?.state;
-    Ok(ctx.drivers.saved(&directory).await?.filter(|name| matches_disk(instance, *name)))
+    let directory = spec::open_vm_disk(ctx, view, instance).await?.state_directory;
+    Ok(ctx.drivers.saved_memory_name(&directory).await?.filter(|name| matches_disk(instance, *name)))
 }

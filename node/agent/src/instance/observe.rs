@@ -14,7 +14,7 @@ use crate::volume::plan::FoundVolume;
 
 /// Instances and volumes found on this host.
 #[derive(Debug, Default)]
-pub(crate) struct Traces {
+pub(crate) struct HostInventory {
     pub(crate) instances: BTreeSet<InstanceId>,
     /// Volumes of users and standby copies, with their pools.
     pub(crate) volumes: BTreeSet<(VolumeId, PoolName)>,
@@ -22,30 +22,32 @@ pub(crate) struct Traces {
 
 /// Returns every instance and volume that has any trace here. If a driver or pool cannot be listed now, the next pass
 /// covers it.
-pub(crate) async fn everything_here(ctx: &Context) -> Traces {
-    let mut traces = Traces::default();
+pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
+    let mut inventory = HostInventory::default();
     for driver in ctx.drivers.all() {
         match driver.list().await {
-            Ok(found) => traces.instances.extend(found.into_iter().map(|guest| guest.id)),
+            Ok(listed) => inventory.instances.extend(listed.into_iter().map(|guest| guest.id)),
             Err(error) => tracing::warn!(%error, "cannot list the guests on this host"),
         }
     }
-    for (name, store) in ctx.pools.open() {
+    for (name, store) in ctx.pools.ready_pools() {
         match store.volumes.list().await {
-            Ok(found) => {
+            Ok(listed) => {
                 let view = ctx.cluster.view();
-                for volume in found {
+                for volume in listed {
                     match volume.owner {
                         // A custom volume left by a move may have no stamp, and then looks like a root volume.
-                        Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => traces.instances.extend([id]),
-                        Owner::Instance(_) | Owner::Custom => traces.volumes.extend([(volume.id, name.clone())]),
+                        Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => {
+                            inventory.instances.extend([id])
+                        }
+                        Owner::Instance(_) | Owner::Custom => inventory.volumes.extend([(volume.id, name.clone())]),
                     }
                 }
             }
             Err(error) => tracing::warn!(pool = %name, %error, "cannot list volumes"),
         }
     }
-    traces
+    inventory
 }
 
 /// Returns the actual state of one instance: its guest in its own driver and its volume in its own pool, or in any of them
@@ -53,27 +55,34 @@ pub(crate) async fn everything_here(ctx: &Context) -> Traces {
 ///
 /// # Errors
 /// Fails if a driver or the instance's own pool cannot be queried. Errors of other pools are left to a later pass.
-pub(super) async fn actual(ctx: &Context, id: InstanceId, instance: Option<&Instance>) -> Result<Actual, StepError> {
-    let mut actual = Actual { guest: guest(ctx, id, instance).await?, ..Actual::default() };
+pub(super) async fn read_actual_state(
+    ctx: &Context,
+    id: InstanceId,
+    instance: Option<&Instance>,
+) -> Result<Actual, StepError> {
+    let mut actual = Actual { guest: inspect_guest(ctx, id, instance).await?, ..Actual::default() };
     let view = ctx.cluster.view();
     let own_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
     // A volume whose pool is unavailable is not gone: return the error.
-    let made = instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
-    if let Some(own) = own_pool.as_ref()
-        && made.is_some()
+    let created_instance =
+        instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
+    if let Some(own_pool_name) = own_pool.as_ref()
+        && created_instance.is_some()
     {
-        ctx.pools.get(own)?;
+        ctx.pools.get(own_pool_name)?;
     }
-    for (name, store) in pools(ctx, instance) {
-        let is_other = own_pool.as_ref().is_some_and(|own| *own != name);
+    for (name, store) in pools_to_search(ctx, instance) {
+        let is_other_pool = own_pool.as_ref().is_some_and(|own_pool_name| *own_pool_name != name);
         match store.volumes.find(id.into()).await {
-            Ok(Some(found)) if is_other => actual.strays |= view.may_remove(id.into(), found.epoch),
+            Ok(Some(volume_on_disk)) if is_other_pool => {
+                actual.has_stray_volumes |= view.may_remove_volume_data(id.into(), volume_on_disk.epoch)
+            }
             // Without an instance, several pools may have one.
-            Ok(Some(found)) if actual.volume.is_none_or(|other| other.epoch < found.epoch) => {
-                actual.volume = Some(FoundVolume { epoch: found.epoch, complete: found.complete });
+            Ok(Some(volume_on_disk)) if actual.volume.is_none_or(|other| other.epoch < volume_on_disk.epoch) => {
+                actual.volume = Some(FoundVolume { epoch: volume_on_disk.epoch, is_complete: volume_on_disk.complete });
             }
             Ok(_) => {}
-            Err(error) if own_pool.is_none() || is_other => {
+            Err(error) if own_pool.is_none() || is_other_pool => {
                 tracing::debug!(instance = %id, pool = %name, %error, "cannot look up its volume on this member");
             }
             Err(error) => return Err(StepError::Host(format!("its volume cannot be inspected: {error}"))),
@@ -83,26 +92,28 @@ pub(super) async fn actual(ctx: &Context, id: InstanceId, instance: Option<&Inst
 }
 
 /// Returns the guest of one instance: in its own driver, or in any of them if `instance` is `None`.
-pub(super) async fn guest(
+pub(super) async fn inspect_guest(
     ctx: &Context,
     id: InstanceId,
     instance: Option<&Instance>,
 ) -> Result<Option<GuestStatus>, StepError> {
     let mut guest = None;
-    let own = instance.map(|instance| ctx.drivers.of(instance).map(|driver| driver.engine()));
-    for driver in ctx.drivers.all().filter(|driver| own.is_none_or(|own| own == Some(driver.engine()))) {
-        let found = driver.inspect(id).await;
-        guest = found.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
+    let own_engine = instance.map(|instance| ctx.drivers.for_instance(instance).map(|driver| driver.engine()));
+    for driver in
+        ctx.drivers.all().filter(|driver| own_engine.is_none_or(|own_engine| own_engine == Some(driver.engine())))
+    {
+        let status = driver.inspect(id).await;
+        guest = status.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
     }
     Ok(guest)
 }
 
 /// Returns the open pools that may hold a volume of an instance: its own one, or all if it has ever moved, or is `None`.
-pub(super) fn pools(ctx: &Context, instance: Option<&Instance>) -> Vec<(PoolName, Store)> {
+pub(super) fn pools_to_search(ctx: &Context, instance: Option<&Instance>) -> Vec<(PoolName, Store)> {
     // Only moves leave volumes in other pools.
-    let stayed = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
-    let own = stayed.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));
-    let mut open = ctx.pools.open();
-    open.retain(|(name, _)| own.as_ref().is_none_or(|own| own == name));
+    let never_moved = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
+    let own_pool = never_moved.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));
+    let mut open = ctx.pools.ready_pools();
+    open.retain(|(name, _)| own_pool.as_ref().is_none_or(|own_pool| own_pool == name));
     open
 }

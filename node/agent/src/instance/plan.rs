@@ -35,22 +35,22 @@ pub struct Desired {
     pub epoch: Epoch,
     pub generation: Generation,
     /// Changes with everything a guest is built from: its own spec and its profiles.
-    pub configuration: Generation,
+    pub combined_generation: Generation,
     pub run: Run,
     /// Last report under this epoch.
-    pub report: Option<Report>,
+    pub last_report: Option<Report>,
     /// `boot.autostart`; `None` restores the last state.
     pub autostart: Option<bool>,
     /// Whether the host's boot may start a guest that was stopped before it: its user has made no request since.
-    pub boot_is_due: bool,
+    pub may_start_at_boot: bool,
     /// Whether `boot.autorestart` is set and may act now: its restart budget is not used up.
-    pub autorestart: bool,
+    pub may_autorestart: bool,
     /// Whether the instance is deleted when it stops. An instance that is already stopped stays.
-    pub ephemeral: bool,
+    pub is_ephemeral: bool,
     /// Whether a volume of an earlier epoch is obsolete and must be replaced by a new one.
-    pub rebuild: bool,
+    pub replaces_root_volume: bool,
     /// Epoch of the volume, if a failed rebuild has kept the volume of an earlier epoch.
-    pub kept_volume: Option<Epoch>,
+    pub kept_volume_epoch: Option<Epoch>,
     /// Restore or refresh that is not settled yet.
     pub job: Option<Job>,
     /// Snapshots to take or remove, oldest first.
@@ -63,23 +63,23 @@ pub struct Actual {
     pub guest: Option<GuestStatus>,
     pub volume: Option<FoundVolume>,
     /// Whether the instance has a volume in a pool other than its own.
-    pub strays: bool,
+    pub has_stray_volumes: bool,
 }
 
 impl Actual {
-    fn state(&self) -> State {
+    fn guest_state(&self) -> State {
         self.guest.as_ref().map_or(State::Stopped, |g| g.state)
     }
 
     /// Returns the higher of the guest's and the volume's epoch.
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(super) fn highest_epoch(&self) -> Epoch {
         let guest = self.guest.as_ref().map(|guest| guest.epoch);
         guest.max(self.volume.map(|volume| volume.epoch)).unwrap_or_default()
     }
 
     /// Whether the guest last started during another boot of the host (or left no trace).
     fn ended_with_host(&self) -> bool {
-        self.guest.as_ref().is_none_or(|g| !g.same_boot)
+        self.guest.as_ref().is_none_or(|g| !g.started_in_this_boot)
     }
 }
 
@@ -98,7 +98,7 @@ pub enum HostStep {
     /// Changes the root volume.
     Volume(VolumeStep),
     /// Gives a running guest the current configuration.
-    Prepare,
+    UpdateRunning,
     /// Starts a guest that is down, with the current configuration.
     Start,
     Stop(StopMode),
@@ -115,7 +115,7 @@ pub enum Leftover {
     Guest,
     Volume,
     /// Volumes that moves have left in pools other than the instance's own.
-    Strays,
+    StrayVolumes,
 }
 
 /// Message to the cluster.
@@ -165,32 +165,35 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
         }
     }
     match desired.run.intent {
-        Intent::Deleted => delete(actual),
-        Intent::Stopped | Intent::Running | Intent::Frozen => with_volume(desired, actual),
+        Intent::Deleted => plan_deletion(actual),
+        Intent::Stopped | Intent::Running | Intent::Frozen => plan_volume_and_guest(desired, actual),
     }
 }
 
 /// Returns the plans that free space. They depend neither on each other nor on the guest, and are tried when [`plan`]
 /// has failed: a lack of space may be the cause.
 pub(super) fn plan_removals(desired: &Desired, actual: &Actual) -> Vec<Vec<Step>> {
-    let Plan::Last(last) = volume_plan(desired, actual) else { return Vec::new() };
+    let Plan::AfterOtherWork(final_volume_steps) = volume_plan(desired, actual) else { return Vec::new() };
     if desired.run.intent == Intent::Deleted {
         return Vec::new();
     }
-    let strays = actual.strays.then(|| vec![HostStep::Destroy(Leftover::Strays).into()]);
-    strays.into_iter().chain(last.into_iter().map(|step| expand_volume_step(desired, actual, step))).collect()
+    let strays = actual.has_stray_volumes.then(|| vec![HostStep::Destroy(Leftover::StrayVolumes).into()]);
+    strays
+        .into_iter()
+        .chain(final_volume_steps.into_iter().map(|step| expand_volume_step(desired, actual, step)))
+        .collect()
 }
 
-fn is_made(desired: &Desired) -> bool {
-    desired.report.as_ref().is_some_and(|report| report.made)
+fn is_creation_reported(desired: &Desired) -> bool {
+    desired.last_report.as_ref().is_some_and(|report| report.made)
 }
 
 fn volume_plan(desired: &Desired, actual: &Actual) -> Plan {
     let root = volume::Desired {
         epoch: desired.epoch,
-        kept: desired.kept_volume,
-        is_created: is_made(desired),
-        replaces: desired.rebuild,
+        kept_epoch: desired.kept_volume_epoch,
+        is_created: is_creation_reported(desired),
+        replaces_earlier_epoch: desired.replaces_root_volume,
         job: desired.job.as_ref(),
         snapshots: &desired.snapshots,
     };
@@ -198,23 +201,25 @@ fn volume_plan(desired: &Desired, actual: &Actual) -> Plan {
 }
 
 /// Orders the steps of the root volume and those of the guest.
-fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let made = is_made(desired);
-    let has_failed = settled(desired) && desired.report.as_ref().is_some_and(|report| report.phase == Phase::Failed);
+fn plan_volume_and_guest(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    let was_created = is_creation_reported(desired);
+    let has_failed =
+        is_request_settled(desired) && desired.last_report.as_ref().is_some_and(|report| report.phase == Phase::Failed);
     let expand =
         |steps: Vec<VolumeStep>| steps.into_iter().flat_map(|step| expand_volume_step(desired, actual, step)).collect();
     match volume_plan(desired, actual) {
         Plan::Stale => Vec::new(),
-        Plan::Unusable(_) if has_failed => without_volume(desired),
+        Plan::Unusable(_) if has_failed => plan_without_volume(desired),
         Plan::Unusable(why) => {
-            vec![Message::Report { phase: Phase::Failed, made, reason: Some(Problem::other(why)) }.into()]
+            vec![Message::Report { phase: Phase::Failed, made: was_created, reason: Some(Problem::other(why)) }.into()]
         }
-        Plan::First(steps) => expand(steps),
-        Plan::Last(last) => {
-            let steps = if settled(desired) { keep(desired, actual) } else { execute(desired, actual) };
-            match (steps.is_empty(), actual.strays) {
-                (true, true) => vec![HostStep::Destroy(Leftover::Strays).into()],
-                (true, false) => expand(last),
+        Plan::BeforeOtherWork(steps) => expand(steps),
+        Plan::AfterOtherWork(final_volume_steps) => {
+            let steps =
+                if is_request_settled(desired) { keep(desired, actual) } else { plan_pending_request(desired, actual) };
+            match (steps.is_empty(), actual.has_stray_volumes) {
+                (true, true) => vec![HostStep::Destroy(Leftover::StrayVolumes).into()],
+                (true, false) => expand(final_volume_steps),
                 (false, _) => steps,
             }
         }
@@ -223,32 +228,32 @@ fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
 
 /// Expands a step of the root volume with the guest steps that it requires, and with its report.
 fn expand_volume_step(desired: &Desired, actual: &Actual, step: VolumeStep) -> Vec<Step> {
-    let host = Step::Host(HostStep::Volume(step));
+    let host_step = Step::Host(HostStep::Volume(step));
     match step {
         // A failed creation is not retried until the user makes a new request.
-        VolumeStep::Create if settled(desired) => without_volume(desired),
-        VolumeStep::Create => std::iter::once(host).chain(execute(desired, actual)).collect(),
-        VolumeStep::TakeSnapshot(id) => vec![host, Message::SnapshotTaken(id).into()],
-        VolumeStep::RemoveSnapshot(id) => remove_snapshot(id),
+        VolumeStep::Create if is_request_settled(desired) => plan_without_volume(desired),
+        VolumeStep::Create => std::iter::once(host_step).chain(plan_pending_request(desired, actual)).collect(),
+        VolumeStep::TakeSnapshot(id) => vec![host_step, Message::SnapshotTaken(id).into()],
+        VolumeStep::RemoveSnapshot(id) => remove_snapshot_steps(id),
         // The job is settled before the guest starts again: a second run would discard the guest's work since then.
         VolumeStep::RunJob(number) => {
-            let stop = (actual.state() != State::Stopped).then_some(Step::Host(HostStep::Stop(desired.run.stop)));
-            stop.into_iter().chain([host, Message::JobEnded(number).into()]).collect()
+            let stop = (actual.guest_state() != State::Stopped).then_some(Step::Host(HostStep::Stop(desired.run.stop)));
+            stop.into_iter().chain([host_step, Message::JobEnded(number).into()]).collect()
         }
     }
 }
 
-fn remove_snapshot(id: SnapshotId) -> Vec<Step> {
+fn remove_snapshot_steps(id: SnapshotId) -> Vec<Step> {
     vec![HostStep::Volume(VolumeStep::RemoveSnapshot(id)).into(), Message::SnapshotRemoved(id).into()]
 }
 
 /// Plans for an instance whose volume is known to be gone or was never made: reports requested snapshots as failed.
-fn without_volume(desired: &Desired) -> Vec<Step> {
-    let settle = |options: &SnapshotRequest| match options {
+fn plan_without_volume(desired: &Desired) -> Vec<Step> {
+    let settle = |request: &SnapshotRequest| match request {
         SnapshotRequest::Take(id) => {
             vec![Message::SnapshotFailed(*id, "the instance's volume is missing from the storage pool".into()).into()]
         }
-        SnapshotRequest::Remove(id) => remove_snapshot(*id),
+        SnapshotRequest::Remove(id) => remove_snapshot_steps(*id),
     };
     desired.snapshots.iter().flat_map(settle).collect()
 }
@@ -261,11 +266,11 @@ pub fn plan_orphan(actual: &Actual) -> Vec<Leftover> {
 }
 
 /// Whether the latest request for the instance is settled.
-pub(super) fn settled(desired: &Desired) -> bool {
-    desired.report.as_ref().is_some_and(|r| r.request >= desired.run.request)
+pub(super) fn is_request_settled(desired: &Desired) -> bool {
+    desired.last_report.as_ref().is_some_and(|r| r.request >= desired.run.request)
 }
 
-fn delete(actual: &Actual) -> Vec<Step> {
+fn plan_deletion(actual: &Actual) -> Vec<Step> {
     let leftovers = plan_orphan(actual).into_iter().map(|leftover| HostStep::Destroy(leftover).into());
     leftovers.chain([Message::Forget.into()]).collect()
 }
@@ -274,27 +279,27 @@ fn report(phase: Phase) -> Step {
     Message::Report { phase, made: true, reason: None }.into()
 }
 
-fn start() -> Vec<Step> {
+fn start_steps() -> Vec<Step> {
     vec![HostStep::Start.into(), report(Phase::Running)]
 }
 
 /// Plans a request that is not settled yet.
-fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let same_start = actual.guest.as_ref().is_some_and(|g| g.start == desired.run.start);
+fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    let is_requested_start = actual.guest.as_ref().is_some_and(|g| g.start == desired.run.start);
     let stop = Step::from(HostStep::Stop(desired.run.stop));
-    match (desired.run.intent, actual.state()) {
-        (Intent::Stopped, State::Stopped) if ran(desired) => stopped(desired),
+    match (desired.run.intent, actual.guest_state()) {
+        (Intent::Stopped, State::Stopped) if was_reported_running(desired) => steps_after_stop(desired),
         (Intent::Stopped, State::Stopped) => vec![report(Phase::Stopped)],
         (Intent::Stopped, State::Running | State::Frozen) => {
             let mut steps = vec![stop];
-            steps.extend(stopped(desired));
+            steps.extend(steps_after_stop(desired));
             steps
         }
         // Start a missing guest, even if it may have run and ended since: the request is not settled.
-        (Intent::Running, State::Stopped) => start(),
-        (Intent::Running, State::Running) if same_start => vec![report(Phase::Running)],
-        (Intent::Running, State::Frozen) if same_start => vec![HostStep::Resume.into(), report(Phase::Running)],
-        (Intent::Running, State::Running | State::Frozen) => std::iter::once(stop).chain(start()).collect(),
+        (Intent::Running, State::Stopped) => start_steps(),
+        (Intent::Running, State::Running) if is_requested_start => vec![report(Phase::Running)],
+        (Intent::Running, State::Frozen) if is_requested_start => vec![HostStep::Resume.into(), report(Phase::Running)],
+        (Intent::Running, State::Running | State::Frozen) => std::iter::once(stop).chain(start_steps()).collect(),
         // Pause even a paused guest: the step clears state that an aborted migration has left in the engine.
         (Intent::Frozen, State::Running | State::Frozen) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
         (Intent::Frozen, State::Stopped) => {
@@ -306,13 +311,13 @@ fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
 }
 
 /// Whether the last report said that the guest was running or frozen.
-pub(super) fn ran(desired: &Desired) -> bool {
-    desired.report.as_ref().is_some_and(|held| held.phase.runs())
+pub(super) fn was_reported_running(desired: &Desired) -> bool {
+    desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.runs())
 }
 
 /// Returns the steps that follow when a guest has stopped.
-fn stopped(desired: &Desired) -> Vec<Step> {
-    match desired.ephemeral {
+fn steps_after_stop(desired: &Desired) -> Vec<Step> {
+    match desired.is_ephemeral {
         // Do not report the instance as stopped: after a crash in between, it would look as if it had been stopped
         // earlier, and would stay.
         true => vec![Message::DeleteEphemeral.into()],

@@ -6,7 +6,7 @@ use basalt_model::keys::instance::{
     HARDWARE_NESTED, IMAGE, SECURITY_NESTING, SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
 };
 use basalt_model::keys::parse::{is_false, is_true};
-use basalt_model::member::Offer;
+use basalt_model::member::VmCapabilities;
 use basalt_model::vm_rules::key_conflicts;
 use basalt_model::{ClusterState, microvm};
 use basalt_runtime::fs;
@@ -17,9 +17,9 @@ const SYSTEMD_CGROUP_V1: &str = "/sys/fs/cgroup/systemd";
 
 /// Capabilities of the instance's member.
 #[derive(Debug, Clone, Copy)]
-struct Host {
+struct HostCapabilities {
     has_cgroup_v1: bool,
-    offer: Option<Offer>,
+    hardware_offer: Option<VmCapabilities>,
     runs_microvms: bool,
 }
 
@@ -31,14 +31,14 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
         return Err(StepError::Refused(format!("{field}: {why}")));
     }
     let mut pools = view.volume_disks(&instance.project, &instance.spec).into_iter().map(|(_, disk)| disk.pool);
-    let is_micro = instance.spec.kind == Kind::VirtualMachine && microvm::is_chosen(&config);
-    if is_micro && (view.is_shared_volume(instance.id) || pools.any(|pool| view.is_shared_pool(&pool))) {
+    let is_microvm = instance.spec.kind == Kind::VirtualMachine && microvm::is_microvm(&config);
+    if is_microvm && (view.is_shared_volume(instance.id) || pools.any(|pool| view.is_shared_pool(&pool))) {
         return Err(StepError::Refused(format!("a microVM has no disks in shared pools: {}", microvm::REMEDY)));
     }
     let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
-    let host = Host {
+    let host = HostCapabilities {
         has_cgroup_v1: fs::exists(SYSTEMD_CGROUP_V1),
-        offer: announced.and_then(|announced| announced.offer),
+        hardware_offer: announced.and_then(|announced| announced.offer),
         runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
     };
     unmet_requirement(instance.spec.kind, &config, host)
@@ -48,18 +48,18 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
 fn unmet_requirement(
     kind: Kind,
     config: &Config,
-    Host { has_cgroup_v1, offer, runs_microvms }: Host,
+    HostCapabilities { has_cgroup_v1, hardware_offer: offer, runs_microvms }: HostCapabilities,
 ) -> Option<String> {
-    let needs = |name: &str, wanted: fn(&str) -> bool| {
-        config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
+    let image_requires = |name: &str, value_matches: fn(&str) -> bool| {
+        config.get(&IMAGE.key_for(format_args!("requirements.{name}"))).is_some_and(|value| value_matches(value))
     };
     let conflict = key_conflicts(config).into_iter().next();
     match kind {
         // A microVM has no firmware, so the other checks do not apply.
-        Kind::VirtualMachine if microvm::is_chosen(config) => (!runs_microvms).then(|| {
+        Kind::VirtualMachine if microvm::is_microvm(config) => (!runs_microvms).then(|| {
             format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", microvm::REMEDY)
         }),
-        Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
+        Kind::VirtualMachine if image_requires("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
         Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, why)| format!("{field}: {why}")),
@@ -69,15 +69,15 @@ fn unmet_requirement(
                  nested=1, or move the VM"
             ))
         }
-        Kind::Container if needs("cgroup", |version| version == "v1") && !has_cgroup_v1 => Some(
+        Kind::Container if image_requires("cgroup", |version| version == "v1") && !has_cgroup_v1 => Some(
             "its image requires control groups v1, which this member does not have: use a newer release of the \
              guest OS, or boot the member with systemd.unified_cgroup_hierarchy=0"
                 .to_owned(),
         ),
-        Kind::Container if needs("nesting", is_true) && !SECURITY_NESTING.of(config) => {
+        Kind::Container if image_requires("nesting", is_true) && !SECURITY_NESTING.of(config) => {
             Some(format!("its image needs nesting: set {SECURITY_NESTING}=true"))
         }
-        Kind::Container if needs("privileged", is_false) && SECURITY_PRIVILEGED.of(config) => {
+        Kind::Container if image_requires("privileged", is_false) && SECURITY_PRIVILEGED.of(config) => {
             Some(format!("its image does not run as a privileged container: unset {SECURITY_PRIVILEGED}"))
         }
         Kind::VirtualMachine | Kind::Container => None,
@@ -116,12 +116,16 @@ mod tests {
             (vm, ("limits.memory.merge", "true"), ("user.x", ""), ""),
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
-            let host = Host { has_cgroup_v1: false, offer: Some(Offer::default()), runs_microvms: false };
+            let host = HostCapabilities {
+                has_cgroup_v1: false,
+                hardware_offer: Some(VmCapabilities::default()),
+                runs_microvms: false,
+            };
             let unmet_requirement = unmet_requirement(kind, &map(&[needs, given]), host);
             assert_eq!(unmet_requirement.is_none(), reported.is_empty(), "{needs:?} {given:?}");
             assert!(unmet_requirement.unwrap_or_default().contains(reported), "{needs:?} {given:?}");
         }
-        let host = Host { has_cgroup_v1: true, offer: None, runs_microvms: true };
+        let host = HostCapabilities { has_cgroup_v1: true, hardware_offer: None, runs_microvms: true };
         assert_eq!(unmet_requirement(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
         assert_eq!(unmet_requirement(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
         assert_eq!(unmet_requirement(vm, &map(&[("hardware.nested", "true")]), host), None);

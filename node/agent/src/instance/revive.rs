@@ -9,16 +9,20 @@ use crate::instance::autostart;
 use crate::instance::plan::Desired;
 
 /// Requests the start of a paused guest that was killed at lease expiry. Otherwise it would be reported as stopped.
-pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired) -> Option<Pass> {
-    if wanted.run.intent != Intent::Frozen {
+pub(super) async fn restart_if_killed_while_paused(
+    ctx: &Context,
+    instance: &Instance,
+    desired: &Desired,
+) -> Option<Pass> {
+    if desired.run.intent != Intent::Frozen {
         return None;
     }
-    let guest = ctx.drivers.of(instance)?.inspect(instance.id).await.ok()??;
-    if !has_ended_paused(wanted, &guest) {
+    let guest = ctx.drivers.for_instance(instance)?.inspect(instance.id).await.ok()??;
+    if !has_ended_paused(desired, &guest) {
         return None;
     }
-    match autostart::try_request(ctx, instance.id, wanted.run.request, wanted.autostart).await {
-        Ok(starts) => starts.then_some(Pass::Again),
+    match autostart::try_request_start(ctx, instance.id, desired.run.request, desired.autostart).await {
+        Ok(will_start) => will_start.then_some(Pass::Again),
         Err(why) if why.is_transient() => Some(Pass::Later(why)),
         Err(why) => {
             tracing::warn!(instance = %instance.name, %why, "cannot be started again after it was paused");
@@ -28,10 +32,10 @@ pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired)
 }
 
 /// Whether a guest that was paused, or about to be, has stopped during this boot. For earlier boots, see `autostart`.
-fn has_ended_paused(wanted: &Desired, guest: &GuestStatus) -> bool {
-    let ran = wanted.report.as_ref().is_some_and(|held| held.phase.runs());
-    let is_paused = wanted.run.intent == Intent::Frozen && ran;
-    is_paused && wanted.autorestart && guest.state == State::Stopped && guest.same_boot
+fn has_ended_paused(desired: &Desired, guest: &GuestStatus) -> bool {
+    let was_running = desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.runs());
+    let is_paused = desired.run.intent == Intent::Frozen && was_running;
+    is_paused && desired.may_autorestart && guest.state == State::Stopped && guest.started_in_this_boot
 }
 
 #[cfg(test)]
@@ -40,7 +44,7 @@ mod tests {
     use basalt_model::{ClusterState, Epoch, Generation, NodeId, Timestamp, testing};
 
     use super::*;
-    use crate::instance::desired::desired;
+    use crate::instance::desired::for_instance;
 
     #[test]
     fn a_paused_guest_that_had_to_end_starts_again() {
@@ -60,17 +64,20 @@ mod tests {
             generation,
             pid: None,
             started_at: None,
-            same_boot: true,
+            started_in_this_boot: true,
             failure: None,
         };
         let starts = |intent: Intent, guest: GuestStatus| {
             let mut web = web.clone();
             web.run.intent = intent;
-            has_ended_paused(&desired(&ClusterState::default(), &web, NodeId(1), true).unwrap(), &guest)
+            has_ended_paused(&for_instance(&ClusterState::default(), &web, NodeId(1), true).unwrap(), &guest)
         };
         assert!(starts(Intent::Frozen, ended.clone()));
         assert!(!starts(Intent::Frozen, GuestStatus { state: State::Frozen, ..ended.clone() }), "it is still there");
-        assert!(!starts(Intent::Frozen, GuestStatus { same_boot: false, ..ended.clone() }), "its host has booted");
+        assert!(
+            !starts(Intent::Frozen, GuestStatus { started_in_this_boot: false, ..ended.clone() }),
+            "its host has booted"
+        );
         assert!(!starts(Intent::Stopped, ended), "its user has stopped it");
     }
 }

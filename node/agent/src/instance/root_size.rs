@@ -17,45 +17,49 @@ use crate::Context;
 
 /// The root sizes of each container.
 #[derive(Debug, Default)]
-pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, Sizes>>);
+pub(crate) struct RootSizes(Mutex<BTreeMap<InstanceId, SizeHistory>>);
 
 #[derive(Debug, Clone, Copy)]
-struct Sizes {
+struct SizeHistory {
     /// Configured size at the instance's last pass.
-    last: Option<u64>,
+    last_configured: Option<u64>,
     /// Last size that the running guest accepted or was started with. The volume's content may exceed it.
-    accepted: Option<u64>,
+    last_accepted: Option<u64>,
 }
 
 impl RootSizes {
     /// Resizes the volume of a stopped container whose root size has changed since its last pass.
-    pub(super) async fn follow(
+    pub(super) async fn resize_if_stopped(
         &self,
         ctx: &Context,
         view: &StateView,
         instance: &Instance,
-        wanted: &Desired,
+        desired: &Desired,
         actual: &Actual,
     ) {
         if instance.spec.kind != Kind::Container {
             return;
         }
-        let Ok(root) = layout::root(view, instance) else { return };
+        let Ok(root) = layout::root_disk(view, instance) else { return };
         let is_stopped = actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped);
         let has_changed = {
-            let mut all = self.0.lock();
-            let sizes = all.entry(instance.id).or_insert(Sizes { last: root.size, accepted: root.size });
-            if is_stopped || wanted.job.is_some() {
-                sizes.accepted = root.size;
+            let mut by_instance = self.0.lock();
+            let sizes = by_instance
+                .entry(instance.id)
+                .or_insert(SizeHistory { last_configured: root.size, last_accepted: root.size });
+            if is_stopped || desired.job.is_some() {
+                sizes.last_accepted = root.size;
             }
             // A job may replace the volume: the pass after it makes the change.
-            wanted.job.is_none() && std::mem::replace(&mut sizes.last, root.size) != root.size
+            desired.job.is_none() && std::mem::replace(&mut sizes.last_configured, root.size) != root.size
         };
         if !has_changed || !is_stopped || !instance.has_root_volume() {
             return;
         }
-        let Some(store) = ctx.pools.get(&root.pool).ok().filter(|store| store.volumes.limits_files()) else { return };
-        let accounting = layout::accounting(view, &root.pool);
+        let Some(store) = ctx.pools.get(&root.pool).ok().filter(|store| store.volumes.can_limit_files()) else {
+            return;
+        };
+        let accounting = layout::root_accounting(view, &root.pool);
         if let Err(error) = store.volumes.resize(instance.id.into(), root.size, accounting).await {
             tracing::warn!(instance = %instance.name, %error, "its root disk keeps the old size");
         }
@@ -63,17 +67,17 @@ impl RootSizes {
 
     /// Records the result of resizing a running container. A refusal is ignored if the size has not changed, so that it
     /// does not block other configuration changes.
-    pub(super) fn settle(
+    pub(super) fn record_resize_result(
         &self,
         instance: &Instance,
         size: Option<u64>,
         resized: Result<(), StepError>,
     ) -> Result<(), StepError> {
-        let mut all = self.0.lock();
-        let Some(sizes) = all.get_mut(&instance.id) else { return resized };
+        let mut by_instance = self.0.lock();
+        let Some(sizes) = by_instance.get_mut(&instance.id) else { return resized };
         match resized {
-            Ok(()) => sizes.accepted = size,
-            Err(StepError::Refused(why)) if sizes.accepted == size => {
+            Ok(()) => sizes.last_accepted = size,
+            Err(StepError::Refused(why)) if sizes.last_accepted == size => {
                 tracing::warn!(instance = %instance.name, why, "its root disk keeps the old size");
             }
             Err(why) => return Err(why),

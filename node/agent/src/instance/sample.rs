@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_driver::{DiskUsage, FileSystemUsage, GuestStatus, InstanceDriver, Link, Links, Measured, State};
+use basalt_driver::{DiskUsage, FileSystemUsage, GuestMetrics, GuestStatus, InstanceDriver, Link, Links, State};
 use basalt_migration::downtime;
 use basalt_model::device::Device;
 use basalt_model::instance::Kind;
@@ -45,11 +45,11 @@ struct Sample {
     started_at: Timestamp,
     first_seen: Instant,
     /// When it was last measured, and the shortest interval for its kind.
-    taken: Option<(Instant, Duration)>,
+    last_measurement: Option<(Instant, Duration)>,
     /// When disk usage was last measured, and how long that took.
-    disk_taken: Option<(Instant, Duration)>,
+    last_disk_measurement: Option<(Instant, Duration)>,
     /// Time and counters from which the next rates are computed.
-    counted: Option<(Instant, Counters)>,
+    rate_baseline: Option<(Instant, Counters)>,
     live: LiveState,
 }
 
@@ -59,8 +59,8 @@ pub struct Samples(Mutex<BTreeMap<InstanceId, Sample>>);
 
 impl Samples {
     /// Records a guest's latest status; drops the sample if the guest does not run.
-    pub(crate) fn guest(&self, id: InstanceId, found: Option<&GuestStatus>) {
-        let running = found.filter(|g| g.state != State::Stopped);
+    pub(crate) fn track_guest(&self, id: InstanceId, status: Option<&GuestStatus>) {
+        let running = status.filter(|g| g.state != State::Stopped);
         match running.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
             None => {
                 self.0.lock().remove(&id);
@@ -73,14 +73,25 @@ impl Samples {
                     let taken = None;
                     let disk_taken = None;
                     let counted = None;
-                    samples.insert(id, Sample { pid, started_at, first_seen, taken, disk_taken, counted, live });
+                    samples.insert(
+                        id,
+                        Sample {
+                            pid,
+                            started_at,
+                            first_seen,
+                            last_measurement: taken,
+                            last_disk_measurement: disk_taken,
+                            rate_baseline: counted,
+                            live,
+                        },
+                    );
                 }
             }
         }
     }
 
     /// Drops the figures of a guest that was just started: they are from its previous run.
-    pub(crate) fn started(&self, id: InstanceId) {
+    pub(crate) fn reset_after_start(&self, id: InstanceId) {
         self.0.lock().remove(&id);
     }
 
@@ -98,7 +109,7 @@ impl Samples {
         self.0.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
     }
 
-    fn due(&self) -> Vec<(InstanceId, bool)> {
+    fn list_due(&self) -> Vec<(InstanceId, bool)> {
         let now = Instant::now();
         let due = |sample: &Sample| {
             let age = now.duration_since(sample.first_seen);
@@ -110,50 +121,61 @@ impl Samples {
                 true if age < BOOT_PHASE => BOOT_INTERVAL,
                 true | false => SAMPLE_INTERVAL,
             };
-            sample.taken.is_none_or(|(taken, shortest)| now.duration_since(taken) >= period.max(shortest))
+            sample
+                .last_measurement
+                .is_none_or(|(measured_at, shortest)| now.duration_since(measured_at) >= period.max(shortest))
         };
         let disk = |sample: &Sample| {
             let period = |took: Duration| DISK_INTERVAL.max(took.saturating_mul(DISK_INTERVAL_FACTOR));
-            sample.disk_taken.is_none_or(|(taken, took)| now.duration_since(taken) >= period(took))
+            sample
+                .last_disk_measurement
+                .is_none_or(|(measured_at, took)| now.duration_since(measured_at) >= period(took))
         };
         self.0.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
     }
 
-    /// Stores a measurement. `disk` is the duration of the disk measurement; `None` if disk usage was not measured.
-    fn keep(&self, id: InstanceId, kind: Kind, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
+    /// Stores a measurement. `disk_duration` is how long it took to measure disk usage; `None` if that was skipped.
+    fn store_measurement(
+        &self,
+        id: InstanceId,
+        kind: Kind,
+        measured: LiveState,
+        disk_duration: Option<Duration>,
+    ) -> Option<LiveState> {
         let mut samples = self.0.lock();
         let sample = samples.get_mut(&id)?;
-        let (disk_used, disk_total) = match disk {
+        let (disk_used, disk_total) = match disk_duration {
             Some(_) => (measured.disk_used, measured.disk_total),
             None => (sample.live.disk_used, sample.live.disk_total),
         };
         let now = Instant::now();
-        let counters = counters(&measured);
-        let (since, earlier) = *sample.counted.get_or_insert((now, counters));
+        let counters = sum_counters(&measured);
+        let (since, earlier) = *sample.rate_baseline.get_or_insert((now, counters));
         let is_due = now - since >= RATE_WINDOW;
         if is_due {
-            sample.counted = Some((now, counters));
+            sample.rate_baseline = Some((now, counters));
         }
         let rates = match sample.live.rates {
             Some(rates) if !is_due => Some(rates),
-            Some(_) | None => counters.since(earlier, now - since),
+            Some(_) | None => counters.rates_since(earlier, now - since),
         };
         let pid = sample.pid;
         let started_at = sample.started_at;
         sample.live = LiveState { pid, started_at, disk_used, disk_total, rates, ..measured };
-        sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOT_INTERVAL } else { EARLY_INTERVAL }));
-        sample.disk_taken = disk.map(|took| (now, took)).or(sample.disk_taken);
+        sample.last_measurement =
+            Some((now, if kind == Kind::VirtualMachine { BOOT_INTERVAL } else { EARLY_INTERVAL }));
+        sample.last_disk_measurement = disk_duration.map(|took| (now, took)).or(sample.last_disk_measurement);
         Some(sample.live.clone())
     }
 }
 
 /// Sums the counters of a guest. Interfaces that it has created itself repeat the traffic of its devices, and do not count.
-fn counters(live: &LiveState) -> Counters {
+fn sum_counters(live: &LiveState) -> Counters {
     let has_devices = live.interfaces.iter().any(|link| !link.host_name.is_empty());
-    let counts = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
+    let is_counted = |link: &&LiveInterface| if has_devices { !link.host_name.is_empty() } else { link.name != "lo" };
     // Saturate, because a VM can report arbitrary values.
     let links = |bytes: fn(&LiveInterface) -> u64| {
-        live.interfaces.iter().filter(counts).map(bytes).fold(0, u64::saturating_add)
+        live.interfaces.iter().filter(is_counted).map(bytes).fold(0, u64::saturating_add)
     };
     let disks = |bytes: fn(&LiveDisk) -> u64| live.disks.values().map(bytes).fold(0, u64::saturating_add);
     Counters {
@@ -176,7 +198,7 @@ pub async fn run(agent: Arc<Agent>) {
             _ = tick.tick() => {}
         }
         // A guest that does not answer must not delay the others for long.
-        let due = futures_util::stream::iter(agent.ctx.samples.due());
+        let due = futures_util::stream::iter(agent.ctx.samples.list_due());
         due.for_each_concurrent(MAX_CONCURRENT_SAMPLES, |(id, with_disk)| agent.measure(id, with_disk).map(drop)).await;
     }
 }
@@ -187,10 +209,10 @@ impl Agent {
         let ctx = &self.ctx;
         let view = ctx.cluster.view();
         let instance = view.instances.get(&id)?;
-        let driver = ctx.drivers.of(instance)?;
+        let driver = ctx.drivers.for_instance(instance)?;
         if ctx.samples.pid(id).is_none() {
             // The guest started a moment ago, and the agent has not looked at it since.
-            ctx.samples.guest(id, driver.inspect(id).await.ok()?.as_ref());
+            ctx.samples.track_guest(id, driver.inspect(id).await.ok()?.as_ref());
         }
         let pid = ctx.samples.pid(id)?;
         let usage = match driver.usage(id).await {
@@ -201,10 +223,11 @@ impl Agent {
                 return None;
             }
         };
-        let begun = Instant::now();
-        let (disk_used, disk_total) = if with_disk { self.disk(&view, instance).await } else { (0, 0) };
-        let disk_took = with_disk.then(|| begun.elapsed());
-        let inside = inside(&**driver, id, &view).await;
+        let disk_started_at = Instant::now();
+        let (disk_used, disk_total) =
+            if with_disk { self.root_disk_used_and_total(&view, instance).await } else { (0, 0) };
+        let disk_took = with_disk.then(|| disk_started_at.elapsed());
+        let inside = read_in_guest_state(&**driver, id, &view).await;
         let measured = inside.measured;
         let disks = if measured.disks.is_empty() { usage.disks } else { measured.disks };
         let cpu_time = |((cpu, mode), ns): ((u32, &str), u64)| LiveCpuTime { cpu, mode: mode.to_owned(), ns };
@@ -221,23 +244,27 @@ impl Agent {
             memory_free: measured.memory_free,
             steal_ns: usage.steal_ns,
             cpu_times: measured.cpu_ns.into_iter().map(cpu_time).collect(),
-            file_systems: measured.file_systems.into_iter().map(file_system).collect(),
+            file_systems: measured.file_systems.into_iter().map(to_live_file_system).collect(),
             processes: inside.processes.unwrap_or(usage.processes),
             oom_kills: usage.oom_kills,
             cpus: usage.cpus,
             cpu_quota_ns: cpu_quota_ns(&view, instance),
             disk_used,
             disk_total,
-            disks: disks.into_iter().map(|(name, used)| (name, disk(used))).collect(),
+            disks: disks.into_iter().map(|(name, used)| (name, to_live_disk(used))).collect(),
             interfaces: inside.interfaces,
-            downtime: downtime::known(&ctx.pools, id),
+            downtime: downtime::load(&ctx.pools, id),
             ..LiveState::default()
         };
-        ctx.samples.keep(id, instance.spec.kind, live, disk_took)
+        ctx.samples.store_measurement(id, instance.spec.kind, live, disk_took)
     }
 
-    async fn disk(&self, view: &basalt_model::StateView, instance: &basalt_model::instance::Instance) -> (u64, u64) {
-        let Ok(root) = layout::root(view, instance) else { return (0, 0) };
+    async fn root_disk_used_and_total(
+        &self,
+        view: &basalt_model::StateView,
+        instance: &basalt_model::instance::Instance,
+    ) -> (u64, u64) {
+        let Ok(root) = layout::root_disk(view, instance) else { return (0, 0) };
         let Ok(store) = self.ctx.pools.get(&root.pool) else { return (0, 0) };
         (store.volumes.usage(instance.id.into()).await.unwrap_or(0), root.size.unwrap_or(0))
     }
@@ -246,42 +273,46 @@ impl Agent {
 /// Returns the CPU time per second that `limits.cpu.allowance` allows, if it is a quota.
 fn cpu_quota_ns(view: &basalt_model::StateView, instance: &basalt_model::instance::Instance) -> Option<u64> {
     match LIMITS_CPU_ALLOWANCE.of(&view.expanded_config(&instance.project, &instance.spec))? {
-        Allowance::Quota(run, period) => run.saturating_mul(1_000_000_000).checked_div(period),
+        Allowance::Quota(quota, period) => quota.saturating_mul(1_000_000_000).checked_div(period),
         Allowance::Percent(_) => None,
     }
 }
 
 /// State seen from inside a guest.
 #[derive(Default)]
-struct Inside {
+struct InGuestState {
     /// Interfaces, each with the name of its host end.
     interfaces: Vec<LiveInterface>,
     /// `None` if the host counts the processes.
     processes: Option<u64>,
     /// Empty if the host measures everything.
-    measured: Measured,
+    measured: GuestMetrics,
 }
 
-async fn inside(driver: &dyn InstanceDriver, id: InstanceId, view: &basalt_model::StateView) -> Inside {
+async fn read_in_guest_state(
+    driver: &dyn InstanceDriver,
+    id: InstanceId,
+    view: &basalt_model::StateView,
+) -> InGuestState {
     let (links, processes, measured) = match driver.links(id).await {
         Ok(Links::Reported { links, processes, measured }) => {
             (links.into_iter().map(from_guest_link).collect(), Some(processes), measured.unwrap_or_default())
         }
-        Ok(Links::Namespace(pid)) => (in_namespace(pid).await, None, Measured::default()),
+        Ok(Links::Namespace(pid)) => (list_namespace_interfaces(pid).await, None, GuestMetrics::default()),
         Err(error) => {
             tracing::debug!(instance = %id, %error, "cannot list the guest's interfaces");
-            return Inside::default();
+            return InGuestState::default();
         }
     };
-    let host_names: BTreeMap<Mac, String> = host_names(id, view);
-    let named = |link: LiveInterface| {
+    let host_names: BTreeMap<Mac, String> = host_names_by_mac(id, view);
+    let add_host_name = |link: LiveInterface| {
         let host_name = link.mac.and_then(|mac| host_names.get(&mac).cloned()).unwrap_or_default();
         LiveInterface { host_name, ..link }
     };
-    Inside { interfaces: links.into_iter().map(named).collect(), processes, measured }
+    InGuestState { interfaces: links.into_iter().map(add_host_name).collect(), processes, measured }
 }
 
-async fn in_namespace(pid: u32) -> Vec<LiveInterface> {
+async fn list_namespace_interfaces(pid: u32) -> Vec<LiveInterface> {
     match basalt_net::netns_addresses(pid).await {
         Ok(links) => links.into_iter().map(from_host_link).collect(),
         Err(error) => {
@@ -330,22 +361,22 @@ fn from_guest_link(link: Link) -> LiveInterface {
     }
 }
 
-fn file_system(used: FileSystemUsage) -> LiveFileSystem {
+fn to_live_file_system(used: FileSystemUsage) -> LiveFileSystem {
     let FileSystemUsage { device, kind, path, size, free, available } = used;
     LiveFileSystem { device, kind, path, size, free, available }
 }
 
-fn disk(used: DiskUsage) -> LiveDisk {
+fn to_live_disk(used: DiskUsage) -> LiveDisk {
     let DiskUsage { read_bytes, reads, written_bytes, writes } = used;
     LiveDisk { read_bytes, reads, written_bytes, writes }
 }
 
 /// Maps the MAC address of each interface to the name of its host end.
-fn host_names(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
+fn host_names_by_mac(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
     let Some(instance) = view.instances.get(&id) else { return BTreeMap::new() };
     let pair = |(device, parsed): (String, Device)| {
         let mac = parsed.nic().filter(|nic| nic.parent.has_host_peer())?.mac;
-        Some((instance.spec.mac(&device, mac)?, nic::host_interface(id, &device)))
+        Some((instance.spec.mac(&device, mac)?, nic::host_interface_name(id, &device)))
     };
     view.parsed_devices(&instance.project, &instance.spec).into_iter().filter_map(pair).collect()
 }

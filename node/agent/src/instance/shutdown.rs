@@ -20,8 +20,8 @@ use futures_util::future::join_all;
 
 use super::memory;
 
-/// How long the service manager may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the service manager, or the cluster, may take to answer.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a guest may take to exit after it has been killed.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
@@ -35,8 +35,9 @@ pub const LEASE_TASK: &str = "lease of guests";
 /// reboot counts, too: systemd would kill the guests without waiting for them.
 pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
     // Unlike `is-system-running`, this succeeds in every state.
-    let ask = Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(TIMEOUT);
-    match runner.run(ask).await {
+    let query =
+        Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(RESPONSE_TIMEOUT);
+    match runner.run(query).await {
         Ok(output) => output.text().trim() == "stopping",
         Err(error) => {
             tracing::info!(%error, "cannot determine whether the host is shutting down: leaving its guests running");
@@ -48,17 +49,17 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// Keeps instances on this member while its agent is stopped or its host reboots: no other member takes over, and their
 /// guests need no lease. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
 /// changes.
-pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
+pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
         // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.
-        shutdown.gate().without(REPORT_TASK).await;
-        shutdown.gate().without(LEASE_TASK).await;
-        let is_guarded = cluster.view().assigned_to(cluster.standing().me).any(Instance::is_guarded);
+        shutdown.gate().wait_until_released(REPORT_TASK).await;
+        shutdown.gate().wait_until_released(LEASE_TASK).await;
+        let is_guarded = cluster.view().assigned_to(cluster.raft_status().me).any(Instance::is_guarded);
         // Without a guard there is nothing to revoke, and no reason to wait for a majority.
         let has_no_guard = !is_guarded && guard::presence(state_dir).await == Presence::Dismissed;
-        has_no_guard || release(cluster).await
+        has_no_guard || release_guarded_instances(cluster).await
     };
-    if !matches!(tokio::time::timeout(TIMEOUT, released).await, Ok(true)) {
+    if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, released).await, Ok(true)) {
         tracing::warn!("cannot notify the cluster that this agent stops: guests with failover end with their lease");
     } else if let Err(error) = guard::dismiss(state_dir).await {
         tracing::error!(%error, "cannot terminate the guard process, which kills the guests that others could take over");
@@ -66,27 +67,29 @@ pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir
 }
 
 /// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster has recorded that.
-async fn release(cluster: &dyn Cluster) -> bool {
-    let me = cluster.standing().me;
-    let mut is_first = true;
+async fn release_guarded_instances(cluster: &dyn Cluster) -> bool {
+    let me = cluster.raft_status().me;
+    let mut is_first_round = true;
     while let Ok(view) = cluster.linearizable().await {
         // If the agent got no answer, its last proposal may still be in flight. So this revokes what it may have
         // proposed, and then checks again.
-        let is_guarded = |instance: &&Instance| instance.is_guarded() || is_first && view.wants_failover(instance);
-        let owners = view.assigned_to(me).filter(is_guarded);
-        let owners = owners.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
+        let is_guarded =
+            |instance: &&Instance| instance.is_guarded() || is_first_round && view.wants_failover(instance);
+        let guarded_instances = view.assigned_to(me).filter(is_guarded);
+        let guarded_instances =
+            guarded_instances.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
         let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
-        let released = join_all(owners.map(release)).await;
+        let released = join_all(guarded_instances.map(release)).await;
         if released.is_empty() {
             // A fenced member's instances fail over regardless of its reports, so its guard process must stay.
             return !view.is_fenced(me);
         }
         // A rejection is a definite answer: the instance may have another owner by now.
-        let is_unknown = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
-        if released.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
+        let has_unknown_outcome = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
+        if released.iter().any(|outcome| outcome.as_ref().is_err_and(has_unknown_outcome)) {
             break;
         }
-        is_first = false;
+        is_first_round = false;
     }
     false
 }
@@ -108,14 +111,16 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
             Vec::new()
         });
         for guest in guests.into_iter().filter(|guest| guest.state != State::Stopped) {
-            let known = state.instances.get(&guest.id);
-            let config = known.map(|found| state.expanded_config(&found.project, &found.spec)).unwrap_or_default();
+            let record = state.instances.get(&guest.id);
+            let config = record
+                .map(|record_of_guest| state.expanded_config(&record_of_guest.project, &record_of_guest.spec))
+                .unwrap_or_default();
             let wave_key =
                 (Reverse(instance::BOOT_STOP_PRIORITY.of(&config)), instance::BOOT_AUTOSTART_PRIORITY.of(&config));
-            let saved = if is_saved(&config) { known } else { None };
+            let instance_to_save = if should_save_memory(&config) { record } else { None };
             waves.entry(wave_key).or_default().push(async move {
-                if !suspend(&**driver, state, saved).await {
-                    stop(&**driver, guest.id, timeout(&config)).await;
+                if !try_suspend(&**driver, state, instance_to_save).await {
+                    stop_or_kill(&**driver, guest.id, shutdown_timeout_secs(&config)).await;
                 }
             });
         }
@@ -126,19 +131,19 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
 }
 
 /// Returns how many seconds a guest has to shut down; `None` if it is ended at once.
-fn timeout(config: &Config) -> Option<u32> {
+fn shutdown_timeout_secs(config: &Config) -> Option<u32> {
     let seconds = instance::BOOT_HOST_SHUTDOWN_TIMEOUT.of(config).max(1);
-    let asked = instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) != "force-stop";
-    asked.then(|| u32::try_from(seconds).unwrap_or(u32::MAX))
+    let is_graceful = instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) != "force-stop";
+    is_graceful.then(|| u32::try_from(seconds).unwrap_or(u32::MAX))
 }
 
-fn is_saved(config: &Config) -> bool {
+fn should_save_memory(config: &Config) -> bool {
     instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) == "stateful-stop" && instance::MIGRATION_STATEFUL.of(config)
 }
 
 /// Stops a guest whose memory should be saved. Returns whether that succeeded.
-async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Option<&Instance>) -> bool {
-    let Some(instance) = saved else { return false };
+async fn try_suspend(driver: &dyn InstanceDriver, state: &ClusterState, instance_to_save: Option<&Instance>) -> bool {
+    let Some(instance) = instance_to_save else { return false };
     match tokio::time::timeout(SAVE_TIMEOUT, memory::suspend(driver, state, instance, None)).await {
         Ok(Ok(())) => {
             tracing::info!(instance = %instance.name, "saved at host shutdown");
@@ -150,7 +155,7 @@ async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Optio
     false
 }
 
-async fn stop(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>) {
+async fn stop_or_kill(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>) {
     let stopping = async {
         if timeout.is_some() {
             let Err(error) = driver.stop(id, StopMode { force: false, timeout_secs: timeout }).await else {
@@ -175,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_guest_is_ended_at_once_only_if_it_is_so_configured() {
-        let of = |pairs: &[(&str, &str)]| timeout(&map(pairs));
+        let of = |pairs: &[(&str, &str)]| shutdown_timeout_secs(&map(pairs));
         assert_eq!((of(&[]), of(&[("boot.host_shutdown_timeout", "0")])), (Some(30), Some(1)));
         assert_eq!(of(&[("boot.host_shutdown_action", "force-stop"), ("boot.host_shutdown_timeout", "60")]), None);
     }

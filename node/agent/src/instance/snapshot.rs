@@ -12,7 +12,7 @@ use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 
 use super::memory;
-use crate::volume::execute::{check_reserve, store, take_snapshot};
+use crate::volume::execute::{check_reserve, store_of, take_snapshot};
 use crate::{Agent, Context};
 
 /// Takes a snapshot of any volume. The guests that write to it are paused if it is the root disk of a virtual machine,
@@ -30,69 +30,73 @@ pub(crate) async fn take(agent: &Arc<Agent>, volume: Volume<'_>, id: SnapshotId)
             check_reserve(ctx, attached, *snapshot).await?;
         }
     }
-    if !group.is_empty() || vm.is_none() && is_copied(volume) {
+    if !group.is_empty() || vm.is_none() && snapshots_by_copying(volume) {
         group.push((volume.id, id));
-        let take = LockedVolumes::lock(&agent.migration, state, &group).await?.take(&migration);
+        let take = LockedVolumes::lock(&agent.migration, state, &group).await?.take_snapshots(&migration);
         return match vm {
-            Some(vm) => quiesced(ctx, state, vm, id, take).await,
+            Some(vm) => take_while_quiesced(ctx, state, vm, id, take).await,
             None => take.await,
         };
     }
     // Lock first: a copy may hold the volume for a long time, and a VM must not stay paused that long.
-    let _guard = ctx.pools.lock(volume.id).snapshot().await;
+    let _guard = ctx.pools.lock(volume.id).lock_for_snapshot().await;
     let take = take_snapshot(ctx, volume, id);
     let Some(vm) = vm else { return take.await };
-    match memory::of_snapshot(state, vm, id) {
+    match memory::name_for_snapshot(state, vm, id) {
         Some(name) => memory::while_saved(agent, state, vm, name, take).await,
-        None => quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], take)).await,
+        None => take_while_quiesced(ctx, state, vm, id, while_paused(&migration, &[vm], take)).await,
     }
 }
 
 /// Whether the pool takes a snapshot of the volume by copying its data while guests can write to it.
-fn is_copied(volume: Volume<'_>) -> bool {
+fn snapshots_by_copying(volume: Volume<'_>) -> bool {
     volume.pool().is_some_and(|pool| match volume.content() {
-        Content::Block => !pool.kind.copies_at_once(),
+        Content::Block => !pool.kind.has_instant_clones(),
         Content::Files => !pool.kind.has_atomic_file_snapshots(),
         Content::Iso => false,
     })
 }
 
 /// Takes a snapshot while the file systems of the guest are frozen, if it can do that, and records whether they were.
-async fn quiesced(
+async fn take_while_quiesced(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
     snapshot: SnapshotId,
     take: impl Future<Output = Result<(), StepError>>,
 ) -> Result<(), StepError> {
-    let frozen = match ctx.drivers.of(instance).and_then(|driver| driver.files()) {
+    let frozen = match ctx.drivers.for_instance(instance).and_then(|driver| driver.files()) {
         Some(guest) => guest.quiesce(instance.id).await,
         None => None,
     };
-    let taken = take.await;
-    let Some(frozen) = frozen else { return taken };
-    let stayed = frozen.end().await;
+    let snapshot_result = take.await;
+    let Some(frozen) = frozen else { return snapshot_result };
+    let stayed_frozen = frozen.thaw().await;
     // The temporary snapshot of a backup has no record.
     let is_recorded = view.snapshots.contains_key(&(instance.id, snapshot));
     if let Some((_, epoch)) = instance.placement.owner()
-        && stayed
+        && stayed_frozen
         && is_recorded
-        && taken.is_ok()
+        && snapshot_result.is_ok()
     {
         let command = SnapshotCommand::Quiesced { instance: instance.id, id: snapshot, epoch };
         if let Err(error) = ctx.cluster.propose(Command::Snapshot(command)).await {
             tracing::debug!(instance = %instance.name, %error, "cannot record that the file systems were frozen");
         }
     }
-    taken
+    snapshot_result
 }
 
 /// Takes the snapshot that `snapshots.schedule` wants at each start. The caller must hold the volume's lock.
 ///
 /// # Errors
 /// If the snapshot was recorded but could not be taken, the next pass takes it while the guest runs.
-pub(super) async fn of_start(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
-    let Some(create) = snapshot_schedule::at_start(view, instance, ctx.clock.now()) else { return Ok(()) };
+pub(super) async fn take_scheduled_at_start(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+) -> Result<(), StepError> {
+    let Some(create) = snapshot_schedule::startup_snapshot(view, instance, ctx.clock.now()) else { return Ok(()) };
     let Command::Snapshot(SnapshotCommand::Create { id, .. }) = create else { return Ok(()) };
     ctx.cluster.propose(create).await?;
     check_reserve(ctx, Volume::root(&ctx.cluster.view(), instance), id).await?;
@@ -100,12 +104,16 @@ pub(super) async fn of_start(ctx: &Context, view: &StateView, instance: &Instanc
 }
 
 /// Checks that the pool has a snapshot.
-pub(super) async fn check(
+pub(super) async fn check_exists(
     ctx: &Context,
     view: &ClusterState,
     instance: &Instance,
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
-    let taken = store(ctx, Volume::root(view, instance))?.snapshots.list(instance.id.into()).await?;
-    if taken.contains(&snapshot) { Ok(()) } else { Err("the snapshot is missing from the storage pool".into()) }
+    let snapshots_in_pool = store_of(ctx, Volume::root(view, instance))?.snapshots.list(instance.id.into()).await?;
+    if snapshots_in_pool.contains(&snapshot) {
+        Ok(())
+    } else {
+        Err("the snapshot is missing from the storage pool".into())
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_driver::{GuestStatus, State};
-use basalt_migration::failover::fencing::{self, Verdict};
+use basalt_migration::failover::fencing::{self, LeaseVerdict};
 use basalt_migration::failover::preserve;
 use basalt_migration::{source, target};
 use basalt_model::command::InstanceCommand;
@@ -14,8 +14,8 @@ use basalt_model::{ClusterState, Command, Epoch, Generation, InstanceId, NodeId,
 use basalt_step::{Pass, StepError};
 use tokio::sync::{Notify, Semaphore};
 
-use super::plan::{self, Actual, Desired, HostStep, Leftover, Step, settled};
-use super::revive::revive;
+use super::plan::{self, Actual, Desired, HostStep, Leftover, Step, is_request_settled};
+use super::revive::restart_if_killed_while_paused;
 use super::{desired, end, execute, observe};
 use crate::volume::execute::defer_removals;
 use crate::volume::plan::VolumeStep;
@@ -25,185 +25,198 @@ use crate::{Agent, Context, tasks};
 pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) {
     tasks::run(
         agent,
-        |agent| &agent.tasks,
+        |agent| &agent.instance_tasks,
         id,
         notify,
         |agent, id, may_retry| async move {
-            if agent.migration.paused.contains(id) {
+            if agent.migration.paused.is_locked(id) {
                 // The task is woken when the pause ends. Until then, changes remain pending.
                 return Pass::Done;
             }
-            let seen = agent.ctx.cluster.view().version;
-            let ended = pass(&agent, id, may_retry).await;
-            if matches!(ended, Pass::Done | Pass::Gone) {
-                agent.guests.done(id, seen);
+            let version_at_start = agent.ctx.cluster.view().version;
+            let outcome = reconcile_once(&agent, id, may_retry).await;
+            if matches!(outcome, Pass::Done | Pass::Gone) {
+                agent.pending_updates.mark_applied(id, version_at_start);
             }
-            if matches!(ended, Pass::Gone) {
+            if matches!(outcome, Pass::Gone) {
                 agent.root_sizes.forget(id);
             }
-            ended
+            outcome
         },
     )
     .await;
 }
 
-async fn pass(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> Pass {
+async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> Pass {
     let ctx = &agent.ctx;
-    if agent.pending_starts.contains(id) {
+    if agent.pending_starts.is_on_hold(id) {
         return Pass::Done;
     }
     let view = ctx.cluster.view();
-    if let Some(pool) = crate::background::unknown_shared_pool(ctx, &view, id).or_else(|| pool(&view, id, ctx.me)) {
+    if let Some(pool) =
+        crate::background::find_untried_shared_pool(ctx, &view, id).or_else(|| local_root_pool(&view, id, ctx.me))
+    {
         agent.background.wait_for_pool(ctx, pool).await;
     }
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
     if let Some(instance) = instance
-        && let Some(ended) = moving(agent, &view, instance).await
+        && let Some(outcome) = reconcile_if_moving(agent, &view, instance).await
     {
-        return ended;
+        return outcome;
     }
-    let wanted = instance.and_then(|i| desired::desired(&view, i, ctx.me, agent.restart_budget(id)));
-    let Some(mut wanted) = wanted.map(|wanted| agent.pending_starts.with_boot_status(wanted)) else {
-        return orphan(agent, id).await;
+    let desired_state = instance.and_then(|i| desired::for_instance(&view, i, ctx.me, agent.has_restart_budget(id)));
+    let Some(mut desired_state) =
+        desired_state.map(|desired_state| agent.pending_starts.with_boot_status(desired_state))
+    else {
+        return clean_up_orphan(agent, id).await;
     };
-    defer_removals(ctx, &view, id.into(), &mut wanted.snapshots);
+    defer_removals(ctx, &view, id.into(), &mut desired_state.snapshots);
     if let Some(instance) = instance
-        && let Some(ended) = under_lease(agent, &view, instance, &wanted).await
+        && let Some(outcome) = apply_lease(agent, &view, instance, &desired_state).await
     {
-        return ended;
+        return outcome;
     }
-    let settled = settled(&wanted);
-    let mut actual = match observed(ctx, &wanted, instance, may_retry).await {
+    let settled = is_request_settled(&desired_state);
+    let mut actual = match observe_or_end_pass(ctx, &desired_state, instance, may_retry).await {
         Ok(actual) => actual,
-        Err(ended) => return ended,
+        Err(outcome) => return outcome,
     };
-    if agent.migration.paused.contains(id) {
+    if agent.migration.paused.is_locked(id) {
         // The pause has begun during this pass, and must not be reported.
         return Pass::Done;
     }
-    ctx.samples.guest(id, actual.guest.as_ref());
+    ctx.samples.track_guest(id, actual.guest.as_ref());
     if let Some(instance) = instance
-        && ctx.host_network
+        && ctx.manages_host_network
     {
-        follow_network(ctx, &view, instance, actual.guest.as_mut()).await;
+        repair_network(ctx, &view, instance, actual.guest.as_mut()).await;
     }
-    let runs = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
-    let has_current = |guest: &GuestStatus| guest.generation == wanted.configuration;
-    let is_current = runs && actual.guest.as_ref().is_some_and(has_current);
+    let is_running = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
+    let has_current_config = |guest: &GuestStatus| guest.generation == desired_state.combined_generation;
+    let is_current = is_running && actual.guest.as_ref().is_some_and(has_current_config);
     if let Some(overlay) = &ctx.overlay {
         // The rest of the pass does not depend on the switch.
-        if let Err(why) = overlay.follow(&view, instance, id, runs).await {
+        if let Err(why) = overlay.reconcile_ports(&view, instance, id, is_running).await {
             tracing::warn!(instance = %id, why, "cannot update its switch ports; trying again");
         }
     }
     if is_current {
         // Do not make clients wait for the remaining steps: removing a snapshot may be slow or fail repeatedly.
-        agent.guests.done(id, view.version);
+        agent.pending_updates.mark_applied(id, view.version);
     }
     if let Some(instance) = instance {
-        agent.root_sizes.follow(ctx, &view, instance, &wanted, &actual).await;
+        agent.root_sizes.resize_if_stopped(ctx, &view, instance, &desired_state, &actual).await;
     }
-    let steps = plan::plan(&wanted, &actual);
+    let steps = plan::plan(&desired_state, &actual);
     if steps.is_empty() {
         return Pass::Done;
     }
     if settled && steps.contains(&Step::Host(HostStep::Start)) {
-        agent.note_restart(id);
+        agent.record_restart(id);
     }
-    work(agent, &view, &wanted, &actual, &steps, may_retry).await
+    execute_plan(agent, &view, &desired_state, &actual, &steps, may_retry).await
 }
 
 /// Executes the steps of a pass.
-async fn work(
+async fn execute_plan(
     agent: &Arc<Agent>,
     view: &StateView,
-    wanted: &Desired,
+    desired: &Desired,
     actual: &Actual,
     steps: &[Step],
     may_retry: bool,
 ) -> Pass {
     let ctx = &agent.ctx;
-    let id = wanted.id;
+    let id = desired.id;
     tracing::debug!(instance = %id, ?steps, "working");
     // A guest may take any time to stop, or never stop. A clean stop needs no permit, because a few slow ones would
     // block all other instances.
-    let asks_first = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
-    let (ask, rest) = steps.split_at(usize::from(asks_first));
-    if let Err(stopped) = execute::all(agent, wanted, actual, ask, may_retry).await {
-        return ended(stopped);
+    let starts_with_clean_stop = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
+    let (clean_stop, rest) = steps.split_at(usize::from(starts_with_clean_stop));
+    if let Err(abort_reason) = execute::run_steps(agent, desired, actual, clean_stop, may_retry).await {
+        return outcome_after_abort(abort_reason);
     }
-    let _permit = match semaphore(agent, view.volume(id), steps) {
+    let _permit = match semaphore_for_steps(agent, view.volume(id), steps) {
         Some(semaphore) => semaphore.acquire().await.ok(),
         None => None,
     };
-    if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != wanted.run) {
+    if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != desired.run) {
         // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
         return Pass::Again;
     }
-    let outcome = execute::all(agent, wanted, actual, rest, may_retry).await;
+    let outcome = execute::run_steps(agent, desired, actual, rest, may_retry).await;
     // Publish the event only after the report: until then, the next pass would detect the same stop again.
-    if matches!(outcome, Ok(()) | Err(execute::Stopped::Reported))
+    if matches!(outcome, Ok(()) | Err(execute::PassAborted::FailureReported))
         && let Some(instance) = view.instances.get(&id)
-        && let Some(end) = end::of(view, ctx.me, instance, wanted, actual, steps)
+        && let Some(end) = end::detect_shutdown_or_crash(view, ctx.me, instance, desired, actual, steps)
     {
         // Sending fails only if there is no subscriber.
-        let _ = agent.ends.send(end);
+        let _ = agent.guest_exits.send(end);
     }
     if outcome.is_ok()
-        && let Some(deletion) = view.instances.get(&id).and_then(|instance| end::deletion(instance, steps))
-        && ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != wanted.run)
+        && let Some(deletion) =
+            view.instances.get(&id).and_then(|instance| end::detect_ephemeral_deletion(instance, steps))
+        && ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != desired.run)
     {
-        let _ = agent.ends.send(deletion);
+        let _ = agent.guest_exits.send(deletion);
     }
     match outcome {
         Ok(()) => Pass::Again,
-        Err(execute::Stopped::Unchanged) => free_space(agent, wanted, actual, steps, Pass::Done).await,
-        Err(execute::Stopped::Later(why)) if !why.is_transient() => {
-            free_space(agent, wanted, actual, steps, Pass::Later(why)).await
+        Err(execute::PassAborted::RetryIsFutile) => {
+            run_blocked_removals(agent, desired, actual, steps, Pass::Done).await
         }
-        Err(stopped) => ended(stopped),
+        Err(execute::PassAborted::RetryLater(why)) if !why.is_transient() => {
+            run_blocked_removals(agent, desired, actual, steps, Pass::Later(why)).await
+        }
+        Err(abort_reason) => outcome_after_abort(abort_reason),
     }
 }
 
-/// Executes the removals that the `failed` steps would block forever. If there are none, returns `otherwise`.
-async fn free_space(agent: &Arc<Agent>, wanted: &Desired, actual: &Actual, failed: &[Step], otherwise: Pass) -> Pass {
+/// Executes the removals that the `failed_steps` would block forever. If there are none, returns `otherwise`.
+async fn run_blocked_removals(
+    agent: &Arc<Agent>,
+    desired: &Desired,
+    actual: &Actual,
+    failed_steps: &[Step],
+    otherwise: Pass,
+) -> Pass {
     let mut pass = otherwise;
-    for removal in plan::plan_removals(wanted, actual).iter().filter(|removal| !failed.starts_with(removal)) {
-        match execute::all(agent, wanted, actual, removal, true).await {
+    for removal in plan::plan_removals(desired, actual).iter().filter(|removal| !failed_steps.starts_with(removal)) {
+        match execute::run_steps(agent, desired, actual, removal, true).await {
             Ok(()) => return Pass::Again,
-            Err(stopped) => pass = ended(stopped),
+            Err(abort_reason) => pass = outcome_after_abort(abort_reason),
         }
     }
     pass
 }
 
 /// Returns the semaphore that limits the concurrency of these steps, if any.
-fn semaphore<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> Option<&'a Semaphore> {
+fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[Step]) -> Option<&'a Semaphore> {
     let is_long =
         |step: &Step| matches!(step, Step::Host(HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_))));
     // A guest waits for its restore, which must not queue behind copies.
-    let restores = root.and_then(Volume::job).as_ref().and_then(Job::restores).is_some();
+    let restores = root.and_then(Volume::job).as_ref().and_then(Job::restored_snapshot).is_some();
     match steps.iter().any(is_long) && !restores {
         // An external upload can take arbitrarily long, so it must not hold a permit.
         true if root.is_some_and(Volume::awaits_content) => None,
         true => Some(&agent.creation_permits),
-        false if steps.contains(&Step::Host(HostStep::Prepare)) => Some(&agent.update_permits),
+        false if steps.contains(&Step::Host(HostStep::UpdateRunning)) => Some(&agent.update_permits),
         false => Some(&agent.step_permits),
     }
 }
 
 /// Applies this member's lease to a guest. Returns `None` if its pass continues as usual.
-async fn under_lease(agent: &Agent, view: &StateView, instance: &Instance, wanted: &Desired) -> Option<Pass> {
-    match fencing::hold(&agent.migration, view, instance).await {
-        Verdict::Unbound => None,
-        Verdict::Leased => revive(&agent.ctx, instance, wanted).await,
-        Verdict::Held(pass) => Some(pass),
+async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desired: &Desired) -> Option<Pass> {
+    match fencing::enforce_lease(&agent.migration, view, instance).await {
+        LeaseVerdict::NoLeaseNeeded => None,
+        LeaseVerdict::Leased => restart_if_killed_while_paused(&agent.ctx, instance, desired).await,
+        LeaseVerdict::MustNotRun(pass) => Some(pass),
     }
 }
 
 /// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
-async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
+async fn reconcile_if_moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
     let ctx = &agent.ctx;
     let active_move = instance.placement.moving()?;
     match active_move.to == Some(ctx.me) {
@@ -211,32 +224,34 @@ async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Op
         false if active_move.from == ctx.me && instance.placement.is_supervised() => None,
         false if active_move.from == ctx.me => Some(source::pass(&agent.migration, view, instance, active_move).await),
         // Any other member removes the leftovers of an earlier placement.
-        false => Some(orphan(agent, instance.id).await),
+        false => Some(clean_up_orphan(agent, instance.id).await),
     }
 }
 
 /// Observes an instance placed on this member. An error ends the pass.
-async fn observed(
+async fn observe_or_end_pass(
     ctx: &Context,
-    wanted: &Desired,
+    desired: &Desired,
     instance: Option<&Instance>,
     may_retry: bool,
 ) -> Result<Actual, Pass> {
-    let why = match observe::actual(ctx, wanted.id, instance).await {
+    let why = match observe::read_actual_state(ctx, desired.id, instance).await {
         Ok(actual) => return Ok(actual),
         Err(why) if may_retry => return Err(Pass::Later(why)),
         Err(why) => why,
     };
     match instance {
-        _ if wanted.run.intent == Intent::Deleted => {
-            let guest = observe::guest(ctx, wanted.id, instance).await.map_err(Pass::Later)?;
+        _ if desired.run.intent == Intent::Deleted => {
+            let guest = observe::inspect_guest(ctx, desired.id, instance).await.map_err(Pass::Later)?;
             // If its pool comes back, a later pass removes the volume, as after a deletion while this member was away.
-            tracing::warn!(instance = %wanted.id, %why, "deleting it without its volume");
+            tracing::warn!(instance = %desired.id, %why, "deleting it without its volume");
             Ok(Actual { guest, ..Actual::default() })
         }
-        Some(instance) if !settled(wanted) => Err(ended(execute::give_up(ctx, wanted, instance, why).await)),
+        Some(instance) if !is_request_settled(desired) => {
+            Err(outcome_after_abort(execute::fail_pending_request(ctx, desired, instance, why).await))
+        }
         Some(instance) => {
-            execute::report_down_since_boot(ctx, wanted, instance, &why).await.map_err(Pass::Later)?;
+            execute::report_down_since_boot(ctx, desired, instance, &why).await.map_err(Pass::Later)?;
             Err(Pass::Later(why))
         }
         None => Err(Pass::Later(why)),
@@ -245,33 +260,33 @@ async fn observed(
 
 /// Repairs the host's networking for an instance. If the NAT proxies of a running `guest` are missing, resets its
 /// generation, so that the planner reapplies the configuration and reports any failure.
-async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
-    if ctx.networks.unknown_guests.check(ctx).await.is_err() {
+async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
+    if ctx.networks.unknown_guests.require_none(ctx).await.is_err() {
         return;
     }
-    if let Err(why) = ctx.networks.admit(ctx, view, instance).await
+    if let Err(why) = ctx.networks.confine_instance(ctx, view, instance).await
         && instance.runs()
     {
         tracing::warn!(instance = %instance.id, why, "the guest cannot use its networks as configured");
     }
-    let held = ctx.networks.apply_interface_rules(ctx, view, instance).await;
-    if let Err(why) = held.and(ctx.networks.apply_acls(ctx, view, instance).await) {
+    let rules_result = ctx.networks.apply_interface_rules(ctx, view, instance).await;
+    if let Err(why) = rules_result.and(ctx.networks.apply_acls(ctx, view, instance).await) {
         tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");
     }
-    let proxies = &ctx.networks.proxies;
+    let proxies = &ctx.networks.nat_proxies;
     let Some(guest) = guest.filter(|guest| guest.state != State::Stopped) else {
-        if let Err(why) = proxies.release(instance.id).await {
+        if let Err(why) = proxies.remove_for_instance(instance.id).await {
             tracing::warn!(instance = %instance.id, %why, "cannot remove its proxies from the firewall; trying again");
         }
         return;
     };
-    if !proxies.applied(view, instance).await {
+    if !proxies.are_rules_current(view, instance).await {
         guest.generation = Generation::default();
     }
 }
 
 /// Returns the pool that holds the instance's volume, or will hold it here after a move.
-fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
+fn local_root_pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
     let instance = view.instances.get(&id)?;
     let name = match instance.placement.moving() {
         Some(active_move) if active_move.to == Some(me) => {
@@ -282,11 +297,11 @@ fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<&Pool> {
     view.pools.get(&name?)
 }
 
-fn ended(stopped: execute::Stopped) -> Pass {
-    match stopped {
-        execute::Stopped::Reported | execute::Stopped::Overtaken => Pass::Again,
-        execute::Stopped::Later(why) => Pass::Later(why),
-        execute::Stopped::Unchanged => Pass::Done,
+fn outcome_after_abort(abort_reason: execute::PassAborted) -> Pass {
+    match abort_reason {
+        execute::PassAborted::FailureReported | execute::PassAborted::Superseded => Pass::Again,
+        execute::PassAborted::RetryLater(why) => Pass::Later(why),
+        execute::PassAborted::RetryIsFutile => Pass::Done,
     }
 }
 
@@ -294,42 +309,43 @@ fn ended(stopped: execute::Stopped) -> Pass {
 /// Anything that the cluster has neither deleted nor placed elsewhere is kept: its state was lost, and `basalt recover`
 /// may restore it. So is a copy that is newer than the one the cluster knows, and a user's volume with a damaged stamp:
 /// it looks like an instance's root volume.
-async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
+async fn clean_up_orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     let ctx = &agent.ctx;
-    let actual = match observe::actual(ctx, id, None).await {
+    let actual = match observe::read_actual_state(ctx, id, None).await {
         Ok(actual) => actual,
         Err(why) => return Pass::Later(why),
     };
     let leftovers = plan::plan_orphan(&actual);
-    let stays = |state: &ClusterState| {
-        state.volumes.contains_key(&VolumeId::from(id)) || !state.may_remove(id.into(), actual.epoch())
+    let must_keep = |state: &ClusterState| {
+        state.volumes.contains_key(&VolumeId::from(id))
+            || !state.may_remove_volume_data(id.into(), actual.highest_epoch())
     };
     let view = ctx.cluster.view();
-    if leftovers.is_empty() && is_gone(ctx, &view, id).await {
-        return forget(ctx, id, actual.epoch()).await;
+    if leftovers.is_empty() && is_deleted_and_diskless(ctx, &view, id).await {
+        return propose_forget(ctx, id, actual.highest_epoch()).await;
     }
-    if leftovers.is_empty() || stays(&view) {
+    if leftovers.is_empty() || must_keep(&view) {
         ctx.samples.forget(id);
         return Pass::Gone;
     }
-    let fresh = match ctx.cluster.linearizable().await {
-        Ok(fresh) => fresh,
+    let latest_state = match ctx.cluster.linearizable().await {
+        Ok(latest_state) => latest_state,
         Err(error) => return Pass::Later(StepError::NoQuorum(error.to_string())),
     };
-    if fresh.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
+    if latest_state.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
         return Pass::Again;
     }
     // The answer can differ now, for example after a forced removal of the owner: this may be the last copy.
-    if stays(&fresh) {
+    if must_keep(&latest_state) {
         ctx.samples.forget(id);
         return Pass::Gone;
     }
     tracing::warn!(instance = %id, "no longer placed on this member; removing its leftovers");
-    ctx.metrics.orphans.inc();
+    ctx.metrics.removed_orphans.inc();
     for leftover in leftovers {
         if leftover == Leftover::Volume
-            && let Some(instance) = fresh.instances.get(&id)
-            && let Err(why) = preserve::root(&agent.migration, &fresh, instance).await
+            && let Some(instance) = latest_state.instances.get(&id)
+            && let Err(why) = preserve::preserve_root(&agent.migration, &latest_state, instance).await
         {
             return Pass::Later(why);
         }
@@ -342,7 +358,7 @@ async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
 
 /// Whether an instance was deleted while this member was off, and its disk is no longer here. An open pool may be
 /// unable to determine that, for example because its file system is no longer mounted.
-async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
+async fn is_deleted_and_diskless(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
     match ctx.pools.get(pool) {
         Ok(store) => matches!(store.volumes.find(id.into()).await, Ok(None)),
@@ -352,7 +368,7 @@ async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
 }
 
 /// Notifies the cluster that nothing is left of an instance that was deleted while this member was off.
-async fn forget(ctx: &Context, id: InstanceId, epoch: Epoch) -> Pass {
+async fn propose_forget(ctx: &Context, id: InstanceId, epoch: Epoch) -> Pass {
     match ctx.cluster.propose(Command::Instance(InstanceCommand::Forget { id, epoch })).await {
         Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Gone,
         Err(error) => Pass::Later(error.into()),

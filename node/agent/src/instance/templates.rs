@@ -28,7 +28,7 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::{Command, InstanceId, StateView, cloud_init, keys};
 use basalt_port::PortError;
 use basalt_port::files::{FileError, Files, OpenOptions, Tree};
-use basalt_port::parts::{ImageParts, MAX_TEMPLATE};
+use basalt_port::parts::{ImageParts, MAX_TEMPLATE_SIZE};
 use basalt_types::image_metadata::ImageTemplate;
 use bytes::Bytes;
 use minijinja::syntax::SyntaxConfig;
@@ -36,10 +36,10 @@ use minijinja::{Environment, Value, context};
 
 use crate::Context;
 use crate::guest::files::NodeFiles;
-use crate::guest::metadata::{NodeMetadata, RENDERED};
+use crate::guest::metadata::{NodeMetadata, RENDERED_DIRECTORY};
 
 /// Maximum number of steps of one template.
-const FUEL: u64 = 200_000;
+const MAX_RENDER_STEPS: u64 = 200_000;
 
 /// Renders the files that are due at this start of `guest`, whose root volume is open.
 ///
@@ -51,44 +51,52 @@ pub(super) async fn render(
     instance: &Instance,
     guest: &GuestSpec,
 ) -> Result<(), String> {
-    let opened = match &guest.guest {
+    let volume_directory = match &guest.guest {
         Guest::Container(container) => container.root.path.parent(),
-        Guest::Vm(vm) => vm.state.parent(),
+        Guest::Vm(vm) => vm.state_directory.parent(),
     };
-    let opened = opened.map(Path::to_owned);
-    let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened };
-    let metadata = image.metadata(instance.id).await.map_err(|e| e.to_string())?;
+    let volume_directory = volume_directory.map(Path::to_owned);
+    let volume_files =
+        NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: volume_directory };
+    let metadata = volume_files.metadata(instance.id).await.map_err(|e| e.to_string())?;
     if metadata.templates.is_empty() {
-        forget_request(ctx, instance).await;
+        clear_requested_trigger(ctx, instance).await;
         return Ok(());
     }
-    let first_of = image.first_start(instance.id).await.map_err(|e| e.to_string())?;
+    let first_started_instance =
+        volume_files.read_first_started_instance(instance.id).await.map_err(|e| e.to_string())?;
     let name = instance.name.to_string();
-    let named = image.note(instance.id, LAST_NAME).await.map_err(|e| e.to_string())?;
-    let event = match first_of {
+    let recorded_name = volume_files.read_side_file(instance.id, LAST_NAME_FILE).await.map_err(|e| e.to_string())?;
+    let event = match first_started_instance {
         None => "create",
         Some(id) if id != instance.id => "copy",
         // Volumes of earlier releases have no recorded name.
-        Some(_) if named.as_ref().is_some_and(|named| *named != name.as_bytes()) => "rename",
+        Some(_) if recorded_name.as_ref().is_some_and(|recorded_name| *recorded_name != name.as_bytes()) => "rename",
         Some(_) => "start",
     };
-    let asked = keys::instance::VOLATILE_APPLY_TEMPLATE.of(&instance.spec.config);
-    let due = [asked.unwrap_or(event), event, "start"];
+    let requested_trigger = keys::instance::VOLATILE_APPLY_TEMPLATE.of(&instance.spec.config);
+    let due_triggers = [requested_trigger.unwrap_or(event), event, "start"];
     let files = NodeFiles { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), pools: ctx.pools.clone() };
     let guest = Tree::Instance(instance.id);
-    let mut offered = BTreeMap::new();
+    let mut files_for_guest_agent = BTreeMap::new();
     for (path, template) in &metadata.templates {
-        let Some(trigger) = due.iter().find(|trigger| template.when.iter().any(|w| w == *trigger)) else { continue };
-        let failed = |why: String| format!("template {:?} for {path}: {why}", template.template);
+        let Some(trigger) = due_triggers.iter().find(|trigger| template.when.iter().any(|w| w == *trigger)) else {
+            continue;
+        };
+        let template_error = |why: String| format!("template {:?} for {path}: {why}", template.template);
         // The host cannot look into a virtual machine; the agent there checks.
-        let visible = instance.spec.kind == Kind::Container;
-        if visible && template.create_only && exists(&files, guest, Path::new(path)).await.map_err(failed)? {
+        let can_inspect_files = instance.spec.kind == Kind::Container;
+        if can_inspect_files
+            && template.create_only
+            && exists_in_guest(&files, guest, Path::new(path)).await.map_err(template_error)?
+        {
             continue;
         }
-        let source = image.template(instance.id, &template.template).await.map_err(|e| failed(e.to_string()))?;
-        let source = String::from_utf8(source).map_err(|_| failed("is not UTF-8".into()))?;
-        let subject = TemplateInput { view, instance, template, path, trigger };
-        let output = subject.rendered(&source).map_err(failed)?;
+        let source =
+            volume_files.template(instance.id, &template.template).await.map_err(|e| template_error(e.to_string()))?;
+        let source = String::from_utf8(source).map_err(|_| template_error("is not UTF-8".into()))?;
+        let input = TemplateInput { view, instance, template, path, trigger };
+        let output = input.render(&source).map_err(template_error)?;
         match instance.spec.kind {
             Kind::Container => {
                 // Only the files of `start` are rendered again after a power failure.
@@ -100,51 +108,51 @@ pub(super) async fn render(
                     // A copy or a renamed container would otherwise run with the identity of another.
                     Err(FileError::Permission) => {
                         if !has_content(&files, guest, Path::new(path), &output).await {
-                            return Err(failed(format!(
+                            return Err(template_error(format!(
                                 "the file is immutable: to keep it, remove its template with `basalt config metadata \
                                  edit {name}`"
                             )));
                         }
                     }
-                    Err(error) => return Err(failed(error.to_string())),
+                    Err(error) => return Err(template_error(error.to_string())),
                 }
             }
-            Kind::VirtualMachine => drop(offered.insert(template.template.clone(), output)),
+            Kind::VirtualMachine => drop(files_for_guest_agent.insert(template.template.clone(), output)),
         }
     }
     if instance.spec.kind == Kind::VirtualMachine {
-        image.offer(instance.id, offered).await.map_err(|e| e.to_string())?;
+        volume_files.store_rendered_templates(instance.id, files_for_guest_agent).await.map_err(|e| e.to_string())?;
     }
-    let is_noted = first_of == Some(instance.id) && named.as_deref() == Some(name.as_bytes());
+    let is_recorded = first_started_instance == Some(instance.id) && recorded_name.as_deref() == Some(name.as_bytes());
     match instance.spec.kind {
-        // The usual case: the notes are already up to date.
-        Kind::Container if is_noted => {
-            forget_request(ctx, instance).await;
+        // The usual case: the recorded ID and name are already up to date.
+        Kind::Container if is_recorded => {
+            clear_requested_trigger(ctx, instance).await;
             Ok(())
         }
-        Kind::Container => delivered(ctx, instance).await,
+        Kind::Container => record_delivery(ctx, instance).await,
         // The agent in the guest takes the files once it has started.
         Kind::VirtualMachine => Ok(()),
     }
 }
 
 /// Records that this start's files were delivered, so that the next start does not count as a creation, copy or rename.
-pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), String> {
-    let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: None };
+pub(super) async fn record_delivery(ctx: &Context, instance: &Instance) -> Result<(), String> {
+    let volume_files = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: None };
     let id = instance.id;
     let name = instance.name.to_string().into_bytes();
-    if image.note(id, LAST_NAME).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
-        image.set_note(id, LAST_NAME, name).await.map_err(|e| e.to_string())?;
+    if volume_files.read_side_file(id, LAST_NAME_FILE).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
+        volume_files.write_side_file(id, LAST_NAME_FILE, name).await.map_err(|e| e.to_string())?;
     }
-    if image.first_start(id).await.map_err(|e| e.to_string())? != Some(id) {
-        image.set_first_start(id).await.map_err(|e| e.to_string())?;
+    if volume_files.read_first_started_instance(id).await.map_err(|e| e.to_string())? != Some(id) {
+        volume_files.record_first_start(id).await.map_err(|e| e.to_string())?;
     }
-    forget_request(ctx, instance).await;
+    clear_requested_trigger(ctx, instance).await;
     Ok(())
 }
 
 /// Clears `volatile.apply_template`.
-async fn forget_request(ctx: &Context, instance: &Instance) {
+async fn clear_requested_trigger(ctx: &Context, instance: &Instance) {
     let key = keys::instance::VOLATILE_APPLY_TEMPLATE.name();
     if !instance.spec.config.contains_key(key) {
         return;
@@ -167,12 +175,12 @@ struct TemplateInput<'a> {
 }
 
 impl TemplateInput<'_> {
-    fn rendered(&self, source: &str) -> Result<Vec<u8>, String> {
+    fn render(&self, source: &str) -> Result<Vec<u8>, String> {
         let instance = self.instance;
         let view = self.view;
         let config = cloud_init::for_templates(view.expanded_config(&instance.project, &instance.spec));
         let devices = view.expanded_devices(&instance.project, &instance.spec);
-        let about = context! {
+        let instance_values = context! {
             name => instance.name.to_string(),
             type => instance.spec.kind.as_str(),
             architecture => instance.spec.architecture.clone(),
@@ -183,33 +191,36 @@ impl TemplateInput<'_> {
         let source = pongo::translate(source);
         let mut environment = Environment::new();
         pongo::configure(&mut environment);
-        environment.set_fuel(Some(FUEL));
-        let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(|error| chain(&error))?;
+        environment.set_fuel(Some(MAX_RENDER_STEPS));
+        let syntax =
+            SyntaxConfig::builder().keep_trailing_newline(true).build().map_err(|error| format_error_chain(&error))?;
         environment.set_syntax(syntax);
         // The files are not HTML.
         environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
-        let known = config.clone();
-        environment.add_function("config_get", move |key: String, default: Option<Value>| match known.get(&key) {
-            Some(value) => Value::from(value.clone()),
-            None => default.unwrap_or_else(|| Value::from("")),
+        let config_for_lookup = config.clone();
+        environment.add_function("config_get", move |key: String, default: Option<Value>| {
+            match config_for_lookup.get(&key) {
+                Some(value) => Value::from(value.clone()),
+                None => default.unwrap_or_else(|| Value::from("")),
+            }
         });
         let context = context! {
             trigger => self.trigger,
             path => self.path,
-            container => about.clone(),
-            instance => about,
+            container => instance_values.clone(),
+            instance => instance_values,
             config => config,
             devices => devices,
             properties => self.template.properties.clone(),
         };
-        let template = environment.template_from_str(&source).map_err(|error| chain(&error))?;
+        let template = environment.template_from_str(&source).map_err(|error| format_error_chain(&error))?;
         let mut output = BoundedBuffer(Vec::new());
-        template.render_captured_to(context, &mut output).map_err(|error| chain(&error))?;
+        template.render_captured_to(context, &mut output).map_err(|error| format_error_chain(&error))?;
         Ok(output.0)
     }
 }
 
-fn chain(error: &minijinja::Error) -> String {
+fn format_error_chain(error: &minijinja::Error) -> String {
     basalt_runtime::chain(error)
 }
 
@@ -218,11 +229,11 @@ struct BoundedBuffer(Vec<u8>);
 
 impl Write for BoundedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() <= MAX_TEMPLATE {
+        if self.0.len() + bytes.len() <= MAX_TEMPLATE_SIZE {
             self.0.extend_from_slice(bytes);
             Ok(bytes.len())
         } else {
-            Err(io::Error::other(format!("produces more than {MAX_TEMPLATE} bytes")))
+            Err(io::Error::other(format!("produces more than {MAX_TEMPLATE_SIZE} bytes")))
         }
     }
 
@@ -231,7 +242,7 @@ impl Write for BoundedBuffer {
     }
 }
 
-async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, String> {
+async fn exists_in_guest(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, String> {
     match files.stat(guest, path, false).await {
         Ok(_) => Ok(true),
         Err(FileError::NotFound | FileError::NotDir) => Ok(false),
@@ -240,8 +251,8 @@ async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, Str
 }
 
 async fn has_content(files: &NodeFiles, guest: Tree, path: &Path, content: &[u8]) -> bool {
-    let how = OpenOptions { read: true, ..OpenOptions::default() };
-    let Ok(file) = files.open(guest, path, how).await else { return false };
+    let options = OpenOptions { read: true, ..OpenOptions::default() };
+    let Ok(file) = files.open(guest, path, options).await else { return false };
     file.read_at(0, content.len() + 1).await.is_ok_and(|found| found == content)
 }
 
@@ -259,30 +270,30 @@ async fn write(
             Err(error) => return Err(FileError::Other(format!("{}: {error}", directory.display()))),
         }
     }
-    let how = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
-    let file = files.open(guest, path, how).await?;
+    let options = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
+    let file = files.open(guest, path, options).await?;
     file.write_at(0, Bytes::from(content)).await?;
     if needs_sync { file.sync().await } else { Ok(()) }
 }
 
-/// Notes in the volume's directory that [`render`] needs in addition to the API's own port.
+/// Small files in the volume's directory that [`render`] needs in addition to the API's own port.
 impl NodeMetadata {
     /// Returns the instance that last completed its first start on this volume.
-    async fn first_start(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
-        let text = self.note(id, FIRST_START).await?;
+    async fn read_first_started_instance(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
+        let text = self.read_side_file(id, FIRST_START_FILE).await?;
         Ok(text.and_then(|text| String::from_utf8(text).ok()?.trim().parse().ok()))
     }
 
-    async fn set_first_start(&self, id: InstanceId) -> Result<(), PortError> {
-        self.set_note(id, FIRST_START, format!("{id}\n").into_bytes()).await
+    async fn record_first_start(&self, id: InstanceId) -> Result<(), PortError> {
+        self.write_side_file(id, FIRST_START_FILE, format!("{id}\n").into_bytes()).await
     }
 }
 
-const FIRST_START: &str = "templated";
+const FIRST_START_FILE: &str = "templated";
 /// Name of the instance at its last start.
-const LAST_NAME: &str = "named";
+const LAST_NAME_FILE: &str = "named";
 
-/// Returns the directory with the files for a virtual machine's agent, next to its `state` directory.
-pub(super) fn directory(state: &Path) -> PathBuf {
-    state.parent().unwrap_or(state).join(RENDERED)
+/// Returns the directory with the files for a virtual machine's agent, next to its `state_directory`.
+pub(super) fn rendered_directory(state_directory: &Path) -> PathBuf {
+    state_directory.parent().unwrap_or(state_directory).join(RENDERED_DIRECTORY)
 }

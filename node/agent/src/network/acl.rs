@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use basalt_model::acl::{Acl, Action, Defaults, Direction, Rule, RuleState, terms};
-use basalt_model::device::Logical;
+use basalt_model::acl::{Acl, Action, Defaults, Direction, Rule, RuleState, parse_rule};
+use basalt_model::device::ManagedSettings;
 use basalt_model::network::balance::Transport;
 use basalt_model::network::{Network, cluster_ports};
 use basalt_model::{AclKey, AclName, ClusterState};
@@ -14,7 +14,7 @@ use super::filter::Interface;
 
 /// The policy of the interfaces that have these ACLs and defaults of their own.
 #[derive(Debug)]
-pub(super) struct Resolved {
+pub(super) struct CachedPolicy {
     acls: Vec<AclName>,
     defaults: Defaults,
     policy: Option<Arc<AclPolicy>>,
@@ -24,7 +24,7 @@ pub(super) struct Resolved {
 pub(super) struct Policies<'a> {
     state: &'a ClusterState,
     network: &'a Network,
-    resolved: Vec<Resolved>,
+    resolved: Vec<CachedPolicy>,
 }
 
 impl<'a> Policies<'a> {
@@ -33,27 +33,27 @@ impl<'a> Policies<'a> {
     }
 
     /// Reuses the policies that were resolved earlier for the same network, ACLs and address sets.
-    pub(super) fn reusing(self, resolved: Vec<Resolved>) -> Self {
+    pub(super) fn with_cache(self, resolved: Vec<CachedPolicy>) -> Self {
         Policies { resolved, ..self }
     }
 
-    pub(super) fn into_resolved(self) -> Vec<Resolved> {
+    pub(super) fn into_cache(self) -> Vec<CachedPolicy> {
         self.resolved
     }
 
     /// Returns the policy of the network; `None` if it has no ACLs.
     pub(super) fn of_network(&mut self) -> Option<Arc<AclPolicy>> {
-        self.of(&Logical::default())
+        self.get_or_resolve(&ManagedSettings::default())
     }
 
     /// Returns the policy of each of `interfaces` that is on this network and has one.
     pub(super) fn of_interfaces(&mut self, interfaces: &[Interface<'_>]) -> Vec<NicAcl> {
-        let mut all = Vec::new();
+        let mut nic_acls = Vec::new();
         for interface in interfaces {
-            if interface.network.is(self.network)
-                && let Some(policy) = self.of(&interface.logical)
+            if interface.network.is_same_network(self.network)
+                && let Some(policy) = self.get_or_resolve(&interface.logical)
             {
-                all.push(NicAcl {
+                nic_acls.push(NicAcl {
                     port: interface.port.clone(),
                     mac: interface.mac,
                     addresses: interface.addresses.clone(),
@@ -62,108 +62,126 @@ impl<'a> Policies<'a> {
                 });
             }
         }
-        all
+        nic_acls
     }
 
-    fn of(&mut self, own: &Logical) -> Option<Arc<AclPolicy>> {
-        if let Some(known) = self.resolved.iter().find(|known| known.acls == own.acls && known.defaults == own.defaults)
+    fn get_or_resolve(&mut self, nic_settings: &ManagedSettings) -> Option<Arc<AclPolicy>> {
+        if let Some(cached) = self
+            .resolved
+            .iter()
+            .find(|cached| cached.acls == nic_settings.acls && cached.defaults == nic_settings.defaults)
         {
-            return known.policy.clone();
+            return cached.policy.clone();
         }
-        let policy = of_nic(self.state, self.network, own).map(Arc::new);
-        self.resolved.push(Resolved { acls: own.acls.clone(), defaults: own.defaults, policy: policy.clone() });
+        let policy = resolve_nic_policy(self.state, self.network, nic_settings).map(Arc::new);
+        self.resolved.push(CachedPolicy {
+            acls: nic_settings.acls.clone(),
+            defaults: nic_settings.defaults,
+            policy: policy.clone(),
+        });
         policy
     }
 }
 
 /// Returns the ACL policy of an interface, which replaces the network's: it has the ACLs of both, and the interface's
 /// defaults take precedence.
-fn of_nic(state: &ClusterState, network: &Network, own: &Logical) -> Option<AclPolicy> {
-    let (mut names, of_network) = network.acls();
-    let of_nic = own.acls.iter().map(|name| network.in_same_project(name.clone()));
+fn resolve_nic_policy(state: &ClusterState, network: &Network, nic_settings: &ManagedSettings) -> Option<AclPolicy> {
+    let (mut names, network_defaults) = network.acls();
+    let of_nic = nic_settings.acls.iter().map(|name| network.in_same_project(name.clone()));
     names.extend(of_nic.filter(|id| !network.acls().0.contains(id)));
     let defaults = Defaults {
-        ingress: own.defaults.ingress.or(of_network.ingress),
-        egress: own.defaults.egress.or(of_network.egress),
-        ingress_logged: own.defaults.ingress_logged.or(of_network.ingress_logged),
-        egress_logged: own.defaults.egress_logged.or(of_network.egress_logged),
+        ingress: nic_settings.defaults.ingress.or(network_defaults.ingress),
+        egress: nic_settings.defaults.egress.or(network_defaults.egress),
+        ingress_logged: nic_settings.defaults.ingress_logged.or(network_defaults.ingress_logged),
+        egress_logged: nic_settings.defaults.egress_logged.or(network_defaults.egress_logged),
     };
-    resolved(state, network, &names, defaults)
+    build_policy(state, network, &names, defaults)
 }
 
-fn resolved(state: &ClusterState, network: &Network, names: &[AclKey], defaults: Defaults) -> Option<AclPolicy> {
+fn build_policy(state: &ClusterState, network: &Network, names: &[AclKey], defaults: Defaults) -> Option<AclPolicy> {
     if names.is_empty() {
         return None;
     }
-    let rest = |action: Option<Action>, logged: Option<bool>, direction| Verdict {
+    let default_verdict = |action: Option<Action>, logged: Option<bool>, direction| Verdict {
         action: action.unwrap_or(Action::Reject),
-        logged: logged.unwrap_or(false).then(|| format!("{}-{direction}", network.name)),
+        log_prefix: logged.unwrap_or(false).then(|| format!("{}-{direction}", network.name)),
     };
     Some(AclPolicy {
-        rules: names.iter().filter_map(|name| state.acls.get(name)).flat_map(|acl| rules(state, acl)).collect(),
-        ingress: rest(defaults.ingress, defaults.ingress_logged, "ingress"),
-        egress: rest(defaults.egress, defaults.egress_logged, "egress"),
+        rules: names.iter().filter_map(|name| state.acls.get(name)).flat_map(|acl| enabled_rules(state, acl)).collect(),
+        ingress_default: default_verdict(defaults.ingress, defaults.ingress_logged, "ingress"),
+        egress_default: default_verdict(defaults.egress, defaults.egress_logged, "egress"),
     })
 }
 
 /// Returns the rules of an ACL that are not disabled.
-fn rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRule> + use<> {
-    let each = |direction, word: &'static str, rules: &[Rule]| {
-        let one = |(at, rule): (usize, &Rule)| {
+fn enabled_rules(state: &ClusterState, acl: &Acl) -> impl Iterator<Item = AclRule> + use<> {
+    let convert_rules = |direction, direction_name: &'static str, rules: &[Rule]| {
+        let convert_rule = |(index, rule): (usize, &Rule)| {
             let logged = match rule.state {
                 RuleState::Disabled => return None,
                 RuleState::Enabled => None,
-                RuleState::Logged => Some(format!("{}-{word}-{at}", acl.name)),
+                RuleState::Logged => Some(format!("{}-{direction_name}-{index}", acl.name)),
             };
-            let verdict = Verdict { action: rule.action, logged };
-            Some(AclRule { direction, verdict, terms: terms(rule, direction).ok()?.with_sets(state, &acl.project) })
+            let verdict = Verdict { action: rule.action, log_prefix: logged };
+            Some(AclRule {
+                direction,
+                verdict,
+                terms: parse_rule(rule, direction).ok()?.expand_address_sets(state, &acl.project),
+            })
         };
-        rules.iter().enumerate().filter_map(one).collect::<Vec<_>>()
+        rules.iter().enumerate().filter_map(convert_rule).collect::<Vec<_>>()
     };
-    let ingress = each(Direction::Ingress, "ingress", &acl.ingress);
-    ingress.into_iter().chain(each(Direction::Egress, "egress", &acl.egress))
+    let ingress = convert_rules(Direction::Ingress, "ingress", &acl.ingress);
+    ingress.into_iter().chain(convert_rules(Direction::Egress, "egress", &acl.egress))
 }
 
 /// Returns all forwards of the network, without the ports that the cluster uses, which may have changed since a forward
 /// was created.
 pub(crate) fn forwards(state: &ClusterState, network: &Network) -> Vec<Forward> {
-    let mut all = Vec::new();
+    let mut host_forwards = Vec::new();
     for forward in network.forwards.values() {
-        let mut used = cluster_ports::all(state);
-        used.retain(|used| used.ip() == Some(forward.listen));
-        let mut mapped = forward.mapped();
-        mapped.retain(|(transport, port, ..)| !used.iter().any(|used| used.is_within(*transport, *port, *port)));
-        all.append(&mut runs(forward.listen, mapped));
-        let rest = |target: IpAddr| Forward { listen: forward.listen, ports: None, target, port: None };
-        all.extend(forward.default_target().map(rest));
+        let mut cluster_port = cluster_ports::all(state);
+        cluster_port.retain(|cluster_port| cluster_port.ip() == Some(forward.listen));
+        let mut mapped = forward.port_mappings();
+        mapped.retain(|(transport, port, ..)| {
+            !cluster_port.iter().any(|cluster_port| cluster_port.is_within(*transport, *port, *port))
+        });
+        host_forwards.append(&mut merge_into_port_ranges(forward.listen, mapped));
+        let default_forward =
+            |target: IpAddr| Forward { listen: forward.listen, ports: None, target, target_port: None };
+        host_forwards.extend(forward.default_target().map(default_forward));
     }
-    all
+    host_forwards
 }
 
-/// Builds the forwards of address `from`. Each entry of `mapped` is (transport, listen port, target address, target
+/// Builds the forwards of `listen_address`. Each entry of `mapped` is (transport, listen port, target address, target
 /// port). Consecutive ports with the same target are merged.
-pub(super) fn runs(from: IpAddr, mut mapped: Vec<(Transport, u16, IpAddr, u16)>) -> Vec<Forward> {
+pub(super) fn merge_into_port_ranges(
+    listen_address: IpAddr,
+    mut mapped: Vec<(Transport, u16, IpAddr, u16)>,
+) -> Vec<Forward> {
     mapped.sort_unstable();
     let mut runs: Vec<Forward> = Vec::new();
-    for (transport, listen, target, to) in mapped {
-        let joins = |run: &Forward| run.target == target && follows(run, transport, listen, to);
-        match runs.last_mut().filter(|run| joins(run)) {
-            Some(run) => run.ports = run.ports.map(|(transport, first, _)| (transport, first, listen)),
+    for (transport, listen, target, target_port) in mapped {
+        let joins = |range: &Forward| range.target == target && continues_range(range, transport, listen, target_port);
+        match runs.last_mut().filter(|range| joins(range)) {
+            Some(range) => range.ports = range.ports.map(|(transport, first, _)| (transport, first, listen)),
             None => runs.push(Forward {
-                listen: from,
+                listen: listen_address,
                 ports: Some((transport, listen, listen)),
                 target,
-                port: (to != listen).then_some(to),
+                target_port: (target_port != listen).then_some(target_port),
             }),
         }
     }
     runs
 }
 
-/// Whether a port continues a run: either all ports keep their numbers, or all map to the same port.
-fn follows(run: &Forward, transport: Transport, listen: u16, to: u16) -> bool {
-    let next = run.ports.is_some_and(|(kind, _, last)| kind == transport && last.checked_add(1) == Some(listen));
-    next && run.port.unwrap_or(listen) == to
+/// Whether a port continues a range: either all ports keep their numbers, or all map to the same port.
+fn continues_range(range: &Forward, transport: Transport, listen_port: u16, target_port: u16) -> bool {
+    let is_next_port =
+        range.ports.is_some_and(|(kind, _, last)| kind == transport && last.checked_add(1) == Some(listen_port));
+    is_next_port && range.target_port.unwrap_or(listen_port) == target_port
 }
 
 #[cfg(test)]
@@ -206,7 +224,7 @@ mod tests {
         let mut member = testing::member(NodeId(1), "node1");
         member.announced.cluster_address = "192.0.2.1:8444".into();
         state.members.insert(member.id, member);
-        let reported: Vec<_> = forwards(&state, &network).into_iter().map(|f| (f.ports, f.port)).collect();
+        let reported: Vec<_> = forwards(&state, &network).into_iter().map(|f| (f.ports, f.target_port)).collect();
         let tcp = |first, last, to| (Some((Transport::Tcp, first, last)), to);
         assert_eq!(
             reported,
@@ -248,12 +266,17 @@ mod tests {
         network.config.insert("security.acls".into(), "web".into());
         network.config.insert("security.acls.default.egress.action".into(), "allow".into());
         let guard = Policies::new(&state, &network).of_network().unwrap();
-        let logged: Vec<_> = guard.rules.iter().map(|rule| rule.verdict.logged.as_deref()).collect();
+        let logged: Vec<_> = guard.rules.iter().map(|rule| rule.verdict.log_prefix.as_deref()).collect();
         assert_eq!(logged, [None, Some("web-ingress-2")]);
-        assert_eq!((guard.ingress.action, guard.egress.action), (Action::Reject, Action::Allow));
+        assert_eq!((guard.ingress_default.action, guard.egress_default.action), (Action::Reject, Action::Allow));
         let defaults = Defaults { ingress: Some(Action::Drop), ..Defaults::default() };
-        let own = of_nic(&state, &network, &Logical { defaults, ..Logical::default() }).unwrap();
-        assert_eq!((own.ingress.action, own.egress.action), (Action::Drop, Action::Allow), "its own come first");
+        let own =
+            resolve_nic_policy(&state, &network, &ManagedSettings { defaults, ..ManagedSettings::default() }).unwrap();
+        assert_eq!(
+            (own.ingress_default.action, own.egress_default.action),
+            (Action::Drop, Action::Allow),
+            "its own come first"
+        );
         assert_eq!(own.rules, guard.rules);
     }
 
@@ -272,7 +295,7 @@ mod tests {
         acl.ingress = vec![rule(RuleState::Enabled), rule(RuleState::Enabled)];
         acl.ingress[0].source = "$office,10.0.0.1".into();
         acl.ingress[1].source = "$nobody".into();
-        let reported: Vec<Vec<Subject>> = rules(&state, &acl).map(|rule| rule.terms.sources).collect();
+        let reported: Vec<Vec<Subject>> = enabled_rules(&state, &acl).map(|rule| rule.terms.sources).collect();
         let net = |text: &str| Subject::Net(text.parse().unwrap());
         let office = vec![net("192.0.2.9/32"), net("2001:db8::/32"), net("10.0.0.1/32")];
         // A rule for an empty address set must not become a rule for every address.

@@ -22,12 +22,12 @@ use basalt_net::{BridgeSpec, Host, IfName, PortRules};
 use parking_lot::Mutex;
 
 use super::filter;
-use super::proxies::Translations;
+use super::proxies::NatProxies;
 use super::unknown_guests::UnknownGuests;
 use crate::Context;
 use crate::applied::AppliedVersions;
 use crate::device::nic;
-use spec::wanted;
+use spec::desired_bridge_spec;
 
 /// Managed bridges of this host.
 #[derive(Debug)]
@@ -37,23 +37,23 @@ pub struct Networks {
     applied_specs: Mutex<BTreeMap<NetworkName, (BridgeSpec, Option<String>)>>,
     /// Held from reading the state until a bridge matches it: an older state would remove the DHCP leases of newer
     /// guests.
-    lock: tokio::sync::Mutex<()>,
+    update_lock: tokio::sync::Mutex<()>,
     /// Locations of the guests on bridges that span the cluster. Locked during a pass, so that no bridge is updated
     /// after it was removed.
-    known: tokio::sync::Mutex<follow::GuestLocations>,
+    guest_locations: tokio::sync::Mutex<follow::GuestLocations>,
     /// Locked while the rules are applied, so that the latest ones win.
     interface_rules: tokio::sync::Mutex<InterfaceRules>,
     /// Instances that may have interface rules on the host; `None` before the first load. Other instances need not wait
     /// for a load.
-    with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
+    instances_with_rules: Mutex<Option<BTreeSet<InstanceId>>>,
     acls: acls::Acls,
-    forwards: tokio::sync::Mutex<forwards::Applied>,
-    owners: Mutex<BTreeMap<IfName, owners::Owners>>,
-    enforcement: tokio::sync::Mutex<confine::Enforcement>,
-    pub(crate) upkeep: confine::Upkeep,
-    pub(crate) proxies: Translations,
+    forwards: tokio::sync::Mutex<forwards::AppliedForwarding>,
+    address_assignments: Mutex<BTreeMap<IfName, owners::MacByAddress>>,
+    confinement: tokio::sync::Mutex<confine::Enforcement>,
+    pub(crate) confinement_upkeep: confine::Upkeep,
+    pub(crate) nat_proxies: NatProxies,
     pub(crate) unknown_guests: UnknownGuests,
-    pub applied: AppliedVersions,
+    pub applied_versions: AppliedVersions,
 }
 
 /// Rate limits and filters of the interfaces of each instance here.
@@ -61,18 +61,20 @@ pub struct Networks {
 struct InterfaceRules {
     rules: BTreeMap<InstanceId, Vec<PortRules>>,
     /// Whether the host has applied all rules.
-    applied: bool,
+    is_applied: bool,
     /// The latest version of the state that any of the rules are from.
     version: Version,
 }
 
 impl InterfaceRules {
     /// Rebuilds the rules of all local instances from the latest state.
-    fn read_all(&mut self, ctx: &Context) {
+    fn rebuild_from_state(&mut self, ctx: &Context) {
         let view = ctx.cluster.view();
         self.version = view.version;
         // A guest that is moving here, or being deleted, may be running too.
-        let all = view.concerning(ctx.me).map(|instance| (instance.id, filter::of(&view, instance)));
+        let all = view
+            .instances_on_or_moving_to(ctx.me)
+            .map(|instance| (instance.id, filter::rules_for_instance(&view, instance)));
         self.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
     }
 }
@@ -81,20 +83,20 @@ impl Networks {
     /// Does not create any bridge yet.
     pub fn new(host: Arc<Host>) -> Self {
         Networks {
-            proxies: Translations::new(Arc::clone(&host)),
-            enforcement: tokio::sync::Mutex::new(confine::Enforcement::new(Arc::clone(&host))),
-            upkeep: confine::Upkeep::new(&host),
+            nat_proxies: NatProxies::new(Arc::clone(&host)),
+            confinement: tokio::sync::Mutex::new(confine::Enforcement::new(Arc::clone(&host))),
+            confinement_upkeep: confine::Upkeep::new(&host),
             host,
             applied_specs: Mutex::default(),
-            lock: tokio::sync::Mutex::default(),
-            known: tokio::sync::Mutex::default(),
+            update_lock: tokio::sync::Mutex::default(),
+            guest_locations: tokio::sync::Mutex::default(),
             interface_rules: tokio::sync::Mutex::default(),
-            with_rules: Mutex::default(),
+            instances_with_rules: Mutex::default(),
             acls: acls::Acls::default(),
             forwards: tokio::sync::Mutex::default(),
-            owners: Mutex::default(),
+            address_assignments: Mutex::default(),
             unknown_guests: UnknownGuests::default(),
-            applied: AppliedVersions::default(),
+            applied_versions: AppliedVersions::default(),
         }
     }
 
@@ -115,44 +117,51 @@ impl Networks {
 
     /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.
     pub(crate) async fn check_dnsmasq(&self, ctx: &Context, network: &Network) -> Result<Option<String>, String> {
-        let spec = wanted(network, &ctx.cluster.view(), ctx.me)?;
+        let spec = desired_bridge_spec(network, &ctx.cluster.view(), ctx.me)?;
         self.host.check_dnsmasq(&spec).await.map_err(|error| basalt_runtime::chain(&error))
     }
 
     /// Creates or updates the defined bridges, and removes those that are no longer defined. Returns the networks that
     /// cannot be set up, each with the reason.
-    pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) -> BTreeMap<NetworkName, String> {
-        let mut known = self.known.lock().await;
+    pub(crate) async fn reconcile_all(&self, ctx: &Context, view: &StateView) -> BTreeMap<NetworkName, String> {
+        let mut locations = self.guest_locations.lock().await;
         // Remove undefined bridges first, as a renamed or replaced bridge may have the same addresses.
-        self.remove_strays(ctx, view).await;
+        self.remove_undefined_bridges(ctx, view).await;
         let mut errors = BTreeMap::new();
         for network in defined_bridges(view) {
-            let filtered = self.ensure_acls(ctx, network).await;
-            let done = self.ensure(ctx, network).await.and(filtered);
-            errors.extend(done.err().map(|why| (network.name.clone(), why)));
+            let acl_result = self.ensure_acls(ctx, network).await;
+            let result = self.reconcile_bridge(ctx, network).await.and(acl_result);
+            errors.extend(result.err().map(|why| (network.name.clone(), why)));
         }
         if let Err(why) = self.repair_forwards(ctx).await {
-            for network in defined_bridges(view).filter(|network| network.spans() && !network.forwards.is_empty()) {
+            for network in
+                defined_bridges(view).filter(|network| network.spans_cluster() && !network.forwards.is_empty())
+            {
                 errors.entry(network.name.clone()).or_insert_with(|| why.clone());
             }
         }
-        self.follow_guests(ctx, &mut known).await;
-        drop(known);
-        self.reconnect(ctx, view).await;
+        self.update_spanning_bridges(ctx, &mut locations).await;
+        drop(locations);
+        self.reconnect_guests(ctx, view).await;
         self.apply_all_interface_rules(ctx).await;
-        self.proxies.pass(view, ctx.me).await;
+        self.nat_proxies.repair(view, ctx.me).await;
         self.remove_leaked_ports(ctx).await;
         errors
     }
 
     /// Makes sure, before an instance starts, that its networks are up to date, including its static leases.
-    pub(crate) async fn ready_for(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn prepare_for_instance(
+        &self,
+        ctx: &Context,
+        view: &StateView,
+        instance: &Instance,
+    ) -> Result<(), String> {
         for (_, device) in view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = device.nic() else { continue };
             if let Some((link, parent, vlan)) = nic.shared_vlan() {
-                self.vlan(link, parent, vlan).await?;
+                self.ensure_vlan_interface(link, parent, vlan).await?;
             }
-            let Some(network) = view.network_on(&instance.project, nic) else {
+            let Some(network) = view.network_of_nic(&instance.project, nic) else {
                 match nic.network() {
                     Some(name) => return Err(format!("network {name} does not exist")),
                     None => continue,
@@ -162,11 +171,14 @@ impl Networks {
                 continue;
             }
             let name = &network.name;
-            let wanted = wanted(network, view, ctx.me)?;
-            let done =
-                self.applied_specs.lock().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
-            if !done
-                && let Err(error) = self.update(ctx, view, network).await
+            let wanted = desired_bridge_spec(network, view, ctx.me)?;
+            let is_up_to_date = self
+                .applied_specs
+                .lock()
+                .get(name)
+                .is_some_and(|(applied_spec, error)| *applied_spec == wanted && error.is_none());
+            if !is_up_to_date
+                && let Err(error) = self.update_bridge(ctx, view, network).await
                 && !self.is_usable(name)
             {
                 return Err(format!("network {name} is not available on this member: {error}"));
@@ -176,7 +188,7 @@ impl Networks {
     }
 
     /// Makes sure that an interface of this host for a VLAN exists.
-    async fn vlan(&self, name: &str, parent: &str, vlan: u16) -> Result<(), String> {
+    async fn ensure_vlan_interface(&self, name: &str, parent: &str, vlan: u16) -> Result<(), String> {
         let [name, parent] = [name, parent].map(|name| IfName::new(name).map_err(|e| basalt_runtime::chain(&e)));
         self.host.ensure_vlan(&name?, &parent?, vlan).await.map_err(|e| basalt_runtime::chain(&e))
     }
@@ -187,63 +199,63 @@ impl Networks {
     }
 
     /// Fully reconciles a bridge with the latest state.
-    async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
+    async fn reconcile_bridge(&self, ctx: &Context, network: &Network) -> Result<(), String> {
         let has_acls = self.acls.applied.lock().contains_key(&network.name);
         if !has_acls {
             // Load the ACLs before any guest can join the bridge. A failure is logged, and keeps the guests that need
             // the ACLs from starting.
             let _ = self.ensure_acls(ctx, network).await;
         }
-        let _guard = self.lock.lock().await;
-        let wanted = latest(ctx, network)?;
-        let done = self.host.ensure_bridge(&wanted).await;
-        self.record_result(network, wanted, done)
+        let _guard = self.update_lock.lock().await;
+        let desired_spec = latest_bridge_spec(ctx, network)?;
+        let result = self.host.ensure_bridge(&desired_spec).await;
+        self.record_result(network, desired_spec, result)
     }
 
     /// Updates a bridge to the latest state. If only its static leases differ, as for every new instance, skips the
     /// slow full reconciliation.
-    async fn update(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
-        let lock = self.lock.lock().await;
-        let wanted = latest(ctx, network)?;
-        let made = self
+    async fn update_bridge(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
+        let lock = self.update_lock.lock().await;
+        let desired_spec = latest_bridge_spec(ctx, network)?;
+        let applied_spec = self
             .applied_specs
             .lock()
             .get(&network.name)
             .filter(|(_, error)| error.is_none())
-            .map(|(made, _)| made.clone());
-        if made.is_some_and(|made| with_leases_of(&made, &wanted) == wanted) {
-            match self.host.ensure_leases(&wanted).await {
+            .map(|(applied_spec, _)| applied_spec.clone());
+        if applied_spec.is_some_and(|applied_spec| with_leases_of(&applied_spec, &desired_spec) == desired_spec) {
+            match self.host.ensure_leases(&desired_spec).await {
                 // Another program has removed the bridge.
                 Err(basalt_net::Error::NotFound { .. }) => {}
-                done => return self.record_result(network, wanted, done),
+                result => return self.record_result(network, desired_spec, result),
             }
         }
         drop(lock);
-        let done = self.ensure(ctx, network).await;
-        self.reconnect(ctx, view).await;
-        done
+        let result = self.reconcile_bridge(ctx, network).await;
+        self.reconnect_guests(ctx, view).await;
+        result
     }
 
     fn record_result(
         &self,
         network: &Network,
-        wanted: BridgeSpec,
-        done: Result<(), basalt_net::Error>,
+        desired_spec: BridgeSpec,
+        result: Result<(), basalt_net::Error>,
     ) -> Result<(), String> {
-        let is_usable = matches!(done, Ok(()) | Err(basalt_net::Error::Partial { .. }));
-        let done = done.map_err(|e| basalt_runtime::chain(&e));
-        if let Err(error) = &done {
+        let is_usable = matches!(result, Ok(()) | Err(basalt_net::Error::Partial { .. }));
+        let result = result.map_err(|e| basalt_runtime::chain(&e));
+        if let Err(error) = &result {
             tracing::warn!(network = %network.name, %error, "cannot create or update the network; trying again");
         }
-        let error = if is_usable { None } else { done.clone().err() };
-        self.applied_specs.lock().insert(network.name.clone(), (wanted, error));
-        done
+        let error = if is_usable { None } else { result.clone().err() };
+        self.applied_specs.lock().insert(network.name.clone(), (desired_spec, error));
+        result
     }
 
     /// Applies the rate limits and filters of all interfaces of the instances here.
     async fn apply_all_interface_rules(&self, ctx: &Context) {
         let mut interface_rules = self.interface_rules.lock().await;
-        interface_rules.read_all(ctx);
+        interface_rules.rebuild_from_state(ctx);
         if let Err(why) = self.load_rules(&mut interface_rules).await {
             tracing::warn!(why, "cannot apply interface limits and filters; trying again");
         }
@@ -256,18 +268,19 @@ impl Networks {
         view: &StateView,
         instance: &Instance,
     ) -> Result<(), String> {
-        let rules = filter::of(view, instance);
-        if rules.is_empty() && self.with_rules.lock().as_ref().is_some_and(|ids| !ids.contains(&instance.id)) {
+        let rules = filter::rules_for_instance(view, instance);
+        if rules.is_empty() && self.instances_with_rules.lock().as_ref().is_some_and(|ids| !ids.contains(&instance.id))
+        {
             return Ok(());
         }
         let mut interface_rules = self.interface_rules.lock().await;
         if interface_rules.version == Version::default() {
             // A recovery or an incoming migration can come before the first pass. Loading only these rules would remove
             // those of the other guests.
-            interface_rules.read_all(ctx);
+            interface_rules.rebuild_from_state(ctx);
         }
-        let same = interface_rules.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
-        if interface_rules.applied && same {
+        let is_unchanged = interface_rules.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
+        if interface_rules.is_applied && is_unchanged {
             return Ok(());
         }
         // A change to a running guest often comes from a profile or project, so load the rules of all local guests at
@@ -276,9 +289,9 @@ impl Networks {
             && view.version >= interface_rules.version
             && let Some((me, _)) = instance.placement.owner()
         {
-            interface_rules
-                .rules
-                .extend(view.undeleted_instances_on(me).map(|other| (other.id, filter::of(view, other))));
+            interface_rules.rules.extend(
+                view.undeleted_instances_on(me).map(|other| (other.id, filter::rules_for_instance(view, other))),
+            );
         }
         interface_rules.version = interface_rules.version.max(view.version);
         interface_rules.rules.insert(instance.id, rules);
@@ -287,7 +300,7 @@ impl Networks {
     }
 
     /// Removes the rules of an instance that is gone from here.
-    pub(crate) async fn release(&self, id: InstanceId) -> Result<(), String> {
+    pub(crate) async fn remove_interface_rules(&self, id: InstanceId) -> Result<(), String> {
         let mut interface_rules = self.interface_rules.lock().await;
         match interface_rules.rules.remove(&id) {
             Some(_) => self.load_rules(&mut interface_rules).await,
@@ -297,31 +310,32 @@ impl Networks {
 
     async fn load_rules(&self, interface_rules: &mut InterfaceRules) -> Result<(), String> {
         let all: Vec<PortRules> = interface_rules.rules.values().flatten().cloned().collect();
-        if let Some(ids) = self.with_rules.lock().as_mut() {
+        if let Some(ids) = self.instances_with_rules.lock().as_mut() {
             ids.extend(interface_rules.rules.keys());
         }
-        interface_rules.applied = false;
-        self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
-        interface_rules.applied = true;
-        *self.with_rules.lock() = Some(interface_rules.rules.keys().copied().collect());
+        interface_rules.is_applied = false;
+        self.host.ensure_port_rules(&all).await.map_err(|e| basalt_runtime::chain(&e))?;
+        interface_rules.is_applied = true;
+        *self.instances_with_rules.lock() = Some(interface_rules.rules.keys().copied().collect());
         Ok(())
     }
 
     /// Removes our bridges that the cluster does not define; the quorum must confirm this first.
-    async fn remove_strays(&self, ctx: &Context, view: &StateView) {
+    async fn remove_undefined_bridges(&self, ctx: &Context, view: &StateView) {
         let Ok(bridges) = self.host.list_bridges().await else { return };
-        let defined = |view: &StateView, name: &IfName| defined_bridges(view).any(|n| n.name.as_str() == name.as_str());
-        let strays: Vec<IfName> = bridges.into_iter().filter(|name| !defined(view, name)).collect();
+        let is_defined =
+            |view: &StateView, name: &IfName| defined_bridges(view).any(|n| n.name.as_str() == name.as_str());
+        let strays: Vec<IfName> = bridges.into_iter().filter(|name| !is_defined(view, name)).collect();
         if strays.is_empty() {
             return;
         }
-        let Ok(fresh) = ctx.cluster.linearizable().await else { return };
-        for name in strays.into_iter().filter(|name| !defined(&fresh, name)) {
+        let Ok(latest_state) = ctx.cluster.linearizable().await else { return };
+        for name in strays.into_iter().filter(|name| !is_defined(&latest_state, name)) {
             match self.host.remove_bridge(&name).await {
                 Ok(()) => {
                     self.applied_specs.lock().retain(|network, _| network.as_str() != name.as_str());
                     self.acls.applied.lock().retain(|network, _| network.as_str() != name.as_str());
-                    self.owners.lock().remove(&name);
+                    self.address_assignments.lock().remove(&name);
                 }
                 Err(error) => tracing::warn!(bridge = %name, %error, "the bridge could not be removed; trying again"),
             }
@@ -334,13 +348,18 @@ impl Networks {
         // Read after the links: a device may have been plugged in since the pass began.
         let view = ctx.cluster.view();
         // An incoming instance may have its interfaces before it is placed here.
-        let wanted: Vec<String> = view
-            .concerning(ctx.me)
-            .flat_map(|i| view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface(i.id, &d)))
+        let expected_names: Vec<String> = view
+            .instances_on_or_moving_to(ctx.me)
+            .flat_map(|i| {
+                view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface_name(i.id, &d))
+            })
             .collect();
-        let ours = |name: &str| name.starts_with(nic::HOST_PREFIX) && name.len() == nic::HOST_PREFIX.len() + 10;
+        let is_ours = |name: &str| {
+            name.starts_with(nic::HOST_INTERFACE_PREFIX) && name.len() == nic::HOST_INTERFACE_PREFIX.len() + 10
+        };
         let names = links.iter().map(|link| link.name.as_str());
-        let leaked: Vec<&str> = names.filter(|name| ours(name) && !wanted.iter().any(|w| w == name)).collect();
+        let leaked: Vec<&str> =
+            names.filter(|name| is_ours(name) && !expected_names.iter().any(|w| w == name)).collect();
         if leaked.is_empty() || may_have_unknown_guests(ctx, &view).await {
             return;
         }
@@ -358,7 +377,8 @@ impl Networks {
 /// instance.
 async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
     let is_unknown = |guest: &GuestStatus| {
-        let is_known = view.instances.contains_key(&guest.id) || view.may_remove(guest.id.into(), guest.epoch);
+        let is_known =
+            view.instances.contains_key(&guest.id) || view.may_remove_volume_data(guest.id.into(), guest.epoch);
         guest.state != State::Stopped && !is_known
     };
     for driver in ctx.drivers.all() {
@@ -380,8 +400,8 @@ fn defined_bridges(view: &StateView) -> impl Iterator<Item = &Network> {
 }
 
 /// Returns the complete spec of a network's bridge on this node, from the latest state.
-fn latest(ctx: &Context, network: &Network) -> Result<BridgeSpec, String> {
+fn latest_bridge_spec(ctx: &Context, network: &Network) -> Result<BridgeSpec, String> {
     let view = ctx.cluster.view();
-    let spec = wanted(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.me);
+    let spec = desired_bridge_spec(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.me);
     spec.inspect_err(|why| tracing::error!(network = %network.name, %why, "cannot configure the network"))
 }

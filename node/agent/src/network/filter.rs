@@ -2,19 +2,19 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use basalt_model::device::{Device, Logical, Nic, Parent, Rates};
+use basalt_model::device::{Device, ManagedSettings, Nic, Parent, Rates};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind, eui64};
 use basalt_model::restriction::confinement;
 use basalt_model::{ClusterState, Mac};
-use basalt_net::{HwAddr, IfName, PortRules, Source, Unbridged};
+use basalt_net::{HwAddr, IfName, PortRules, SourceFilter, Unbridged};
 
 use crate::device::nic;
 
 /// Returns the rules for those interfaces of an instance that need any. On logical networks, the switch enforces them.
-pub(crate) fn of(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
+pub(crate) fn rules_for_instance(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
     let devices = state.parsed_devices(&instance.project, &instance.spec);
-    devices.iter().filter_map(|(name, device)| port(state, instance, name, device.nic()?)).collect()
+    devices.iter().filter_map(|(name, device)| rules_for_nic(state, instance, name, device.nic()?)).collect()
 }
 
 /// Network and addresses of an interface. Its own addresses are the fixed or assigned ones, and the one derived from
@@ -22,39 +22,40 @@ pub(crate) fn of(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
 struct Addressing<'a> {
     network: Option<&'a Network>,
     mac: Option<Mac>,
-    own: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
+    addresses: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
 }
 
 fn addressing<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic) -> Option<Addressing<'a>> {
-    let network = state.network_on(&instance.project, nic);
+    let network = state.network_of_nic(&instance.project, nic);
     if network.is_some_and(|network| network.kind != NetworkKind::Bridge) {
         return None;
     }
     let mac = instance.spec.mac(name, nic.mac);
     let derived = || if nic.filter.no_ipv6 { None } else { eui64(network.and_then(Network::subnet6)?, mac?) };
-    let assigned = state.addresses.get(&(instance.id, name.to_owned())).and_then(|held| held.ipv4);
+    let assigned = state.addresses.get(&(instance.id, name.to_owned())).and_then(|assignment| assignment.ipv4);
     let own = (assigned.or(nic.ipv4).into_iter().collect(), nic.ipv6.into_iter().chain(derived()).collect());
-    Some(Addressing { network, mac, own })
+    Some(Addressing { network, mac, addresses: own })
 }
 
-fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
-    let Nic { filter, logical, .. } = device;
+fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
+    let Nic { filter, managed: logical, .. } = device;
     let rates = state.enforced_rates(&instance.project, device.rates);
-    let Addressing { network, mac, own: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
-    let guarded = logical.is_guarded();
-    let filtered = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || guarded;
+    let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
+    let has_acl_filters = logical.has_acls();
+    let needs_source_filter = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || has_acl_filters;
     // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
     let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
-    let guarded = guarded && (is_addressed || device.addresses().next().is_some());
+    let has_acl_filters = has_acl_filters && (is_addressed || device.addresses().next().is_some());
     // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
     let is_confined = confinement::of(state, &instance.project).is_some_and(|confined| confined.filters_addresses);
-    let filtered = filtered && !(is_confined && network.is_some() && filter.omitted().is_none());
-    let source = filtered.then(|| Source {
+    let needs_source_filter =
+        needs_source_filter && !(is_confined && network.is_some() && filter.disabled_address_key().is_none());
+    let source = needs_source_filter.then(|| SourceFilter {
         mac: mac.map(|mac| HwAddr(mac.0)),
-        ipv4: (filter.ipv4 || guarded).then_some(ipv4),
-        ipv6: (filter.ipv6 || guarded).then_some(ipv6),
+        ipv4: (filter.ipv4 || has_acl_filters).then_some(ipv4),
+        ipv6: (filter.ipv6 || has_acl_filters).then_some(ipv6),
         routes: logical.routes.clone(),
-        serves_dhcp: !network.is_some_and(Network::spans),
+        serves_dhcp: !network.is_some_and(Network::spans_cluster),
     });
     let unbridged = match device.parent {
         Parent::PointToPoint => Some(Unbridged::PointToPoint),
@@ -64,7 +65,7 @@ fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> 
     if rates == Rates::default() && source.is_none() && !filter.isolated && unbridged.is_none() {
         return None;
     }
-    let name = IfName::new(nic::host_interface(instance.id, name)).ok()?;
+    let name = IfName::new(nic::host_interface_name(instance.id, name)).ok()?;
     Some(PortRules { name, rates, source, isolated: filter.isolated, unbridged })
 }
 
@@ -76,24 +77,24 @@ pub(super) struct Interface<'a> {
     pub(super) mac: HwAddr,
     /// Excludes addresses that a member's DHCP server chooses.
     pub(super) addresses: Vec<IpAddr>,
-    pub(super) logical: Logical,
+    pub(super) logical: ManagedSettings,
     /// Whether its instance has a proxy with `nat=true`.
     pub(super) has_nat_proxy: bool,
 }
 
 /// Returns the interfaces of an instance on managed bridges. One without a MAC address is not in use yet.
-pub(super) fn interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Vec<Interface<'a>> {
+pub(super) fn managed_bridge_interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Vec<Interface<'a>> {
     let devices = state.parsed_devices(&instance.project, &instance.spec);
     let has_nat_proxy = devices.iter().any(|(_, device)| matches!(device, Device::Proxy(proxy) if proxy.nat));
     let interface = |(name, device): &(String, Device)| {
         let device = device.nic()?;
-        let Addressing { network, mac, own: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
+        let Addressing { network, mac, addresses: (ipv4, ipv6) } = addressing(state, instance, name, device)?;
         Some(Interface {
             network: network?,
-            port: IfName::new(nic::host_interface(instance.id, name)).ok()?,
+            port: IfName::new(nic::host_interface_name(instance.id, name)).ok()?,
             mac: HwAddr(mac?.0),
             addresses: ipv4.into_iter().map(IpAddr::V4).chain(ipv6.into_iter().map(IpAddr::V6)).collect(),
-            logical: device.logical.clone(),
+            logical: device.managed.clone(),
             has_nat_proxy,
         })
     };

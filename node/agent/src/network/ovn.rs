@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   [ovn] of the configuration --> system-id, encapsulation, southbound         (chassis)
-//!   view: interfaces here      --> ports of the integration bridge, iface-id    (follow, pass)
+//!   view: interfaces here      --> ports of the integration bridge, iface-id    (this module)
 //!   view: uplinks              --> a bridge to the outside, and its mapping     (uplink)
 //!                                        |
 //!                    the switch's database --> ovs-vswitchd, ovn-controller
@@ -38,14 +38,14 @@ use basalt_model::instance::Instance;
 use basalt_model::network::{NetworkKind, port};
 use basalt_model::{Cluster, ClusterState, InstanceId, StateView, keys};
 use basalt_net::{Host, IfName};
-use basalt_ovn::vswitch::{BoundPort, Facts, MARK, Switch};
+use basalt_ovn::vswitch::{BoundPort, PORT_TAG, Switch, SwitchSettings};
 use basalt_runtime::{CommandRunner, chain, fs};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Context;
 use crate::device::nic;
-use crate::network::ovn::config::Ovn;
+use crate::network::ovn::config::OvnConfig;
 
 /// How long a start waits for the leader to choose the addresses, which it does as soon as it sees the interface.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,9 +53,9 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 const PORT_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for the switch's first answer if there are networks that need it. Responses to changes of
 /// bridges wait for the end of the pass.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Key from which ovn-controller reads the datapath type.
-const DATAPATH: &str = "ovn-bridge-datapath-type";
+const DATAPATH_TYPE_KEY: &str = "ovn-bridge-datapath-type";
 /// Overhead of Geneve per packet, in bytes, over IPv4 and over IPv6.
 const GENEVE_OVERHEAD: (u32, u32) = (58, 78);
 
@@ -63,45 +63,49 @@ const GENEVE_OVERHEAD: (u32, u32) = (58, 78);
 #[derive(Debug)]
 pub struct Overlay {
     switch: Switch,
-    options: Ovn,
+    options: OvnConfig,
     host: Arc<Host>,
     runner: Arc<dyn CommandRunner>,
     chassis: watch::Sender<Option<String>>,
     fault: watch::Sender<Option<String>>,
-    created: Instant,
+    created_at: Instant,
 }
 
 impl Overlay {
     /// Does nothing until [`Overlay::run`] or a pass of the agent.
-    pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
+    pub fn new(switch: Switch, options: OvnConfig, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
         let chassis = watch::Sender::new(None);
         let fault = watch::Sender::new(None);
-        Overlay { switch, options, host, runner, chassis, fault, created: Instant::now() }
+        Overlay { switch, options, host, runner, chassis, fault, created_at: Instant::now() }
     }
 
     /// Returns the name of this host in OVN, once the switch has reported it.
-    pub fn chassis(&self) -> watch::Receiver<Option<String>> {
+    pub fn subscribe_to_chassis_name(&self) -> watch::Receiver<Option<String>> {
         self.chassis.subscribe()
     }
 
     /// Binds the ports of an instance that is about to start, once their addresses are chosen.
-    pub(crate) async fn ready_for(&self, cluster: &dyn Cluster, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn wait_for_addresses_and_bind(
+        &self,
+        cluster: &dyn Cluster,
+        instance: &Instance,
+    ) -> Result<(), String> {
         let view = wait_for_addresses(cluster, instance.id).await;
         let Some(instance) = view.instances.get(&instance.id) else { return Ok(()) };
-        self.bind(&view, instance).await
+        self.bind_ports(&view, instance).await
     }
 
     /// Binds the ports of an instance whose guest is about to be made here.
-    pub(crate) async fn bind(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn bind_ports(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
         if let Some(unmet_requirement) = self.unmet_requirement(view, instance).await {
             return Err(unmet_requirement);
         }
-        self.follow(view, Some(instance), instance.id, true).await
+        self.reconcile_ports(view, Some(instance), instance.id, true).await
     }
 
     /// Returns the reason why a start of this instance would fail, if there is one.
     async fn unmet_requirement(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
-        if port::of(view, instance).is_empty() {
+        if port::logical_ports_of(view, instance).is_empty() {
             return None;
         }
         let has_ethtool = fs::exists("/sbin/ethtool");
@@ -110,41 +114,50 @@ impl Overlay {
     }
 
     /// Updates the instance's ports: one for each interface if it runs, none if it does not.
-    pub(crate) async fn follow(
+    pub(crate) async fn reconcile_ports(
         &self,
         view: &ClusterState,
         instance: Option<&Instance>,
         id: InstanceId,
-        runs: bool,
+        is_running: bool,
     ) -> Result<(), String> {
-        let wanted: BTreeMap<String, String> = match instance {
-            Some(instance) if runs => {
-                port::of(view, instance).iter().map(|p| (nic::host_interface(id, &p.device), p.name())).collect()
-            }
+        let desired_ports: BTreeMap<String, String> = match instance {
+            Some(instance) if is_running => port::logical_ports_of(view, instance)
+                .iter()
+                .map(|p| (nic::host_interface_name(id, &p.device), p.name()))
+                .collect(),
             Some(_) | None => BTreeMap::new(),
         };
         // A switch that has never answered must not delay instances on bridges. After its first answer, facts are
         // cached.
-        if wanted.is_empty() && timeout_at(self.created + TIMEOUT, self.switch.facts()).await.is_err() {
+        if desired_ports.is_empty()
+            && timeout_at(self.created_at + FIRST_RESPONSE_TIMEOUT, self.switch.facts()).await.is_err()
+        {
             return Ok(());
         }
-        let bound: BTreeMap<String, BoundPort> = match self.bound().await {
-            Ok(all) => {
-                all.into_iter().filter(|p| owner(&p.iface_id) == Some(id)).map(|p| (p.interface.clone(), p)).collect()
-            }
+        let bound: BTreeMap<String, BoundPort> = match self.list_instance_ports().await {
+            Ok(all) => all
+                .into_iter()
+                .filter(|p| instance_of_port(&p.iface_id) == Some(id))
+                .map(|p| (p.interface.clone(), p))
+                .collect(),
             // The switch is unreachable, but an instance that needs no ports does not need the switch.
-            Err(_) if wanted.is_empty() => return Ok(()),
+            Err(_) if desired_ports.is_empty() => return Ok(()),
             Err(why) => return Err(why),
         };
-        for interface in bound.keys().filter(|name| !wanted.contains_key(*name)) {
+        for interface in bound.keys().filter(|name| !desired_ports.contains_key(*name)) {
             self.unbind(interface).await?;
         }
-        let is = |interface: &String, port: &String| bound.get(interface).is_some_and(|found| found.iface_id == *port);
-        for (interface, port) in wanted.iter().filter(|(interface, port)| !is(interface, port)) {
+        let is_bound_to = |interface: &String, port: &String| {
+            bound.get(interface).is_some_and(|bound_port| bound_port.iface_id == *port)
+        };
+        for (interface, port) in desired_ports.iter().filter(|(interface, port)| !is_bound_to(interface, port)) {
             let bridge = &self.options.integration_bridge;
             self.switch.bind_port(bridge, interface, port).await.map_err(|e| chain(&e))?;
         }
-        for interface in wanted.keys().filter(|name| bound.get(*name).is_some_and(|found| found.off)) {
+        for interface in
+            desired_ports.keys().filter(|name| bound.get(*name).is_some_and(|bound_port| bound_port.is_down))
+        {
             self.bring_up(interface).await;
         }
         Ok(())
@@ -152,10 +165,10 @@ impl Overlay {
 
     /// Waits until the network knows the ports of an instance that was started. A port that is not up in time is only
     /// logged, and the start still succeeds: without the northbound database the guest runs, and is connected later.
-    pub(crate) async fn up(&self, view: &ClusterState, instance: &Instance) {
-        for port in port::of(view, instance) {
+    pub(crate) async fn wait_for_ports_up(&self, view: &ClusterState, instance: &Instance) {
+        for port in port::logical_ports_of(view, instance) {
             let name = port.name();
-            if let Err(error) = self.switch.port_up(&name, PORT_UP_TIMEOUT).await {
+            if let Err(error) = self.switch.wait_until_port_up(&name, PORT_UP_TIMEOUT).await {
                 let instance = &instance.name;
                 let device = &port.device;
                 tracing::warn!(%instance, device, port = name, error = chain(&error), "the interface is not up yet");
@@ -164,7 +177,7 @@ impl Overlay {
     }
 
     /// Returns how the host end of an interface on a logical network is attached, and its MTU.
-    pub(crate) async fn interface(&self, port: &port::Port<'_>) -> (Attachment, u32) {
+    pub(crate) async fn attachment_and_mtu(&self, port: &port::Port<'_>) -> (Attachment, u32) {
         let key = keys::logical::BRIDGE_MTU;
         let mtu = u32::try_from(key.of(&port.network.config)).unwrap_or(u32::MAX);
         let max_mtu = self.max_mtu().await;
@@ -176,15 +189,18 @@ impl Overlay {
             let network = &port.network.name;
             tracing::warn!(%network, mtu, max_mtu, "packets of this size exceed the MTU between members: set bridge.mtu");
         }
-        let to = || SwitchPort {
-            database: self.options.switch.clone(),
+        let switch_port = || SwitchPort {
+            database: self.options.switch_socket.clone(),
             bridge: self.options.integration_bridge.clone(),
             port: port.name(),
-            keys: vec!["iface-id", MARK],
+            keys: vec!["iface-id", PORT_TAG],
         };
-        let joined =
-            if self.uses_userspace_datapath().await { Attachment::Userspace(to()) } else { Attachment::Kernel };
-        (joined, mtu)
+        let attachment = if self.uses_userspace_datapath().await {
+            Attachment::Userspace(switch_port())
+        } else {
+            Attachment::Kernel
+        };
+        (attachment, mtu)
     }
 
     /// Returns the largest guest packet that fits into a packet between chassis; `None` if the link cannot be found.
@@ -204,9 +220,9 @@ impl Overlay {
     }
 
     /// Returns the interfaces that are bound to a port of an instance. These are ours to unbind.
-    async fn bound(&self) -> Result<Vec<BoundPort>, String> {
+    async fn list_instance_ports(&self) -> Result<Vec<BoundPort>, String> {
         let bound = self.switch.ports().await.map_err(|e| chain(&e))?;
-        Ok(bound.into_iter().filter(|port| owner(&port.iface_id).is_some()).collect())
+        Ok(bound.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect())
     }
 
     /// Brings up an interface that a guest uses. When a userspace switch attaches a device, it reads the device's flags
@@ -226,29 +242,32 @@ impl Overlay {
     }
 
     /// Removes ports of instances that are not placed here, and updates the uplinks.
-    pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
-        let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
+    pub(crate) async fn reconcile_host(&self, ctx: &Context, view: &StateView) {
+        let needs_switch = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
         // After the switch's first answer, facts are cached, even while it is down.
-        let time_limit = if needed { TIMEOUT } else { Duration::ZERO };
+        let time_limit = if needs_switch { FIRST_RESPONSE_TIMEOUT } else { Duration::ZERO };
         if timeout(time_limit, self.switch.facts()).await.is_err() {
-            if needed {
+            if needs_switch {
                 tracing::warn!("the host's switch is not responding: logical networks are not available here yet");
             }
             return;
         }
-        if let Err(why) = self.uplinks(ctx, view).await {
+        if let Err(why) = self.reconcile_uplinks(ctx, view).await {
             tracing::warn!(why, "cannot update the uplinks of logical networks; trying again");
         }
-        let Ok(bound) = self.bound().await else { return };
-        let stray = |view: &ClusterState, port: &str| {
-            owner(port).is_some_and(|id| !view.concerning(ctx.me).any(|instance| instance.id == id))
+        let Ok(bound) = self.list_instance_ports().await else { return };
+        let is_stray = |view: &ClusterState, port: &str| {
+            instance_of_port(port)
+                .is_some_and(|id| !view.instances_on_or_moving_to(ctx.me).any(|instance| instance.id == id))
         };
-        let strays: Vec<_> = bound.into_iter().filter(|port| stray(view, &port.iface_id)).collect();
+        let strays: Vec<_> = bound.into_iter().filter(|port| is_stray(view, &port.iface_id)).collect();
         if strays.is_empty() {
             return;
         }
-        let Ok(fresh) = ctx.cluster.linearizable().await else { return };
-        for BoundPort { interface, iface_id, .. } in strays.into_iter().filter(|port| stray(&fresh, &port.iface_id)) {
+        let Ok(latest_state) = ctx.cluster.linearizable().await else { return };
+        for BoundPort { interface, iface_id, .. } in
+            strays.into_iter().filter(|port| is_stray(&latest_state, &port.iface_id))
+        {
             tracing::warn!(interface, port = iface_id, "removing a leaked port");
             if let Err(why) = self.unbind(&interface).await {
                 tracing::warn!(why, "the leaked port could not be removed");
@@ -261,29 +280,29 @@ impl Overlay {
 /// continues without them.
 async fn wait_for_addresses(cluster: &dyn Cluster, id: InstanceId) -> StateView {
     let mut view = cluster.view();
-    let lacks = |view: &ClusterState| {
-        let ports = view.instances.get(&id).map(|instance| port::of(view, instance)).unwrap_or_default();
-        ports.iter().find_map(|p| address::missing(view, id, &p.device))
+    let missing_address = |view: &ClusterState| {
+        let ports = view.instances.get(&id).map(|instance| port::logical_ports_of(view, instance)).unwrap_or_default();
+        ports.iter().find_map(|p| address::describe_missing_address(view, id, &p.device))
     };
     let waiting = async {
-        while lacks(&view).is_some() {
+        while missing_address(&view).is_some() {
             view = cluster.changed_since(view.version).await;
         }
     };
     let done = timeout(ADDRESS_TIMEOUT, waiting).await;
-    if let (Err(_), Some(why)) = (done, lacks(&view)) {
+    if let (Err(_), Some(why)) = (done, missing_address(&view)) {
         tracing::warn!(instance = %id, why, "starting the instance without all its addresses");
     }
     view
 }
 
 /// Returns the datapath type for the integration bridge, as set on the host.
-fn datapath(facts: &Facts) -> Option<String> {
-    facts.external_ids.get(DATAPATH).cloned()
+fn datapath(facts: &SwitchSettings) -> Option<String> {
+    facts.external_ids.get(DATAPATH_TYPE_KEY).cloned()
 }
 
 /// Returns the instance that owns one of our ports: `basalt-netN-instance-ID-DEVICE`.
-fn owner(port: &str) -> Option<InstanceId> {
+fn instance_of_port(port: &str) -> Option<InstanceId> {
     let (number, rest) = port.strip_prefix("basalt-net")?.split_once("-instance-")?;
     number.parse::<u32>().ok()?;
     if rest.as_bytes().get(36) != Some(&b'-') {
@@ -300,11 +319,11 @@ mod tests {
     fn ports_say_whose_they_are() {
         let id: InstanceId = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         let name = basalt_model::network::port_name(7, id, "eth-0");
-        assert_eq!(owner(&name), Some(id));
+        assert_eq!(instance_of_port(&name), Some(id));
         for other in
             ["vm1", "basalt-net-instance-x", &name[1..], "incus-net7-instance-x", name.trim_end_matches("-eth-0")]
         {
-            assert_eq!(owner(other), None, "{other}");
+            assert_eq!(instance_of_port(other), None, "{other}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Proxies with `nat=true`: rules of this host's firewall, for as long as the instance runs.
 //!
 //! ```text
-//!   devices of an instance that runs --of--> rules --follow--> one table for all instances here
+//!   devices of an instance that runs --> rules --> one table for all instances here
 //! ```
 //! An instance's rules are applied before it starts, and at each change of its configuration. Its task removes them
 //! when the guest has stopped.
@@ -34,37 +34,38 @@ type Rule = (String, Translation);
 
 /// The rules of all instances that run here.
 #[derive(Debug)]
-pub(crate) struct Translations {
+pub(crate) struct NatProxies {
     host: Arc<Host>,
     /// `None` until the agent's first pass.
     applied_rules: Mutex<Option<BTreeMap<InstanceId, Vec<Rule>>>>,
 }
 
-impl Translations {
+impl NatProxies {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Translations { host, applied_rules: Mutex::default() }
+        NatProxies { host, applied_rules: Mutex::default() }
     }
 
     /// Repairs the rules, which another program may have removed.
-    pub(super) async fn pass(&self, view: &ClusterState, me: NodeId) {
+    pub(super) async fn repair(&self, view: &ClusterState, me: NodeId) {
         let mut applied_rules = self.applied_rules.lock().await;
-        let rules = applied_rules.get_or_insert_with(|| of_running(&self.host, view, me));
+        let rules = applied_rules.get_or_insert_with(|| adopt_applied_rules(&self.host, view, me));
         if let Err(why) = self.load_rules(rules).await {
             tracing::warn!(%why, "cannot apply the firewall's proxy rules; trying again");
         }
     }
 
     /// Whether an instance that runs has all of its rules, and no others.
-    pub(crate) async fn applied(&self, view: &ClusterState, instance: &Instance) -> bool {
+    pub(crate) async fn are_rules_current(&self, view: &ClusterState, instance: &Instance) -> bool {
         let applied_rules = self.applied_rules.lock().await;
         let rules = applied_rules.as_ref().and_then(|all| all.get(&instance.id));
-        of(view, instance).is_ok_and(|wanted| wanted == rules.map(Vec::as_slice).unwrap_or_default())
+        rules_for_instance(view, instance)
+            .is_ok_and(|desired_rules| desired_rules == rules.map(Vec::as_slice).unwrap_or_default())
     }
 
     /// Applies the rules of an instance that runs, or is about to.
-    pub(crate) async fn follow(&self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    pub(crate) async fn apply_for_instance(&self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
         // If the address is no longer fixed, remove the old rules: another instance may get the address.
-        let (wanted, done) = match of(view, instance) {
+        let (desired_rules, result) = match rules_for_instance(view, instance) {
             Ok(rules) => (rules, Ok(())),
             Err(why) => (Vec::new(), Err(why)),
         };
@@ -72,29 +73,29 @@ impl Translations {
         // Before the first pass, the other instances must keep their rules too.
         let owner = instance.placement.owner();
         let rules = applied_rules
-            .get_or_insert_with(|| owner.map(|(me, _)| of_running(&self.host, view, me)).unwrap_or_default());
+            .get_or_insert_with(|| owner.map(|(me, _)| adopt_applied_rules(&self.host, view, me)).unwrap_or_default());
         let before = rules.get(&instance.id).cloned().unwrap_or_default();
-        if before == wanted {
-            return done;
+        if before == desired_rules {
+            return result;
         }
         let others = rules.iter().filter(|(id, _)| **id != instance.id).flat_map(|(_, rules)| rules);
-        check_no_overlap(view, &wanted, others)?;
-        let new = wanted.iter().filter(|rule| !before.contains(rule)).cloned().collect();
-        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_ports_unused(new)).await;
+        check_no_overlap(view, &desired_rules, others)?;
+        let added_rules = desired_rules.iter().filter(|rule| !before.contains(rule)).cloned().collect();
+        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_ports_unused(added_rules)).await;
         checked.map_err(|panicked| StepError::Host(panicked.to_string()))??;
         let mut after = rules.clone();
-        if wanted.is_empty() {
+        if desired_rules.is_empty() {
             after.remove(&instance.id)
         } else {
-            after.insert(instance.id, wanted)
+            after.insert(instance.id, desired_rules)
         };
         self.load_rules(&after).await?;
         *rules = after;
-        done
+        result
     }
 
     /// Removes the rules of an instance that has ended, or is gone from here.
-    pub(crate) async fn release(&self, id: InstanceId) -> Result<(), StepError> {
+    pub(crate) async fn remove_for_instance(&self, id: InstanceId) -> Result<(), StepError> {
         let mut applied_rules = self.applied_rules.lock().await;
         let Some(rules) = applied_rules.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
         let mut after = rules.clone();
@@ -106,13 +107,13 @@ impl Translations {
 
     async fn load_rules(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
         let all: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
-        let done = self.host.ensure_translations(&all).await;
-        done.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
+        let result = self.host.ensure_translations(&all).await;
+        result.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
     }
 }
 
 /// Returns the applied rules of all local instances that were running at their last report.
-fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
+fn adopt_applied_rules(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
     let is_applied = match host.last_translations() {
         Ok(is_applied) => is_applied,
         Err(error) => {
@@ -121,52 +122,52 @@ fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<Instance
             return BTreeMap::new();
         }
     };
-    let ran = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
+    let was_running = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
     let rules = |instance: &Instance| {
-        let all = of(view, instance).unwrap_or_default().into_iter();
+        let all = rules_for_instance(view, instance).unwrap_or_default().into_iter();
         (instance.id, all.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
     };
-    view.undeleted_instances_on(me).filter(ran).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
+    view.undeleted_instances_on(me).filter(was_running).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
 }
 
 /// Returns the rules that an instance needs while it runs.
-fn of(view: &ClusterState, instance: &Instance) -> Result<Vec<Rule>, StepError> {
+fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Rule>, StepError> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     let mut rules = Vec::new();
     for (name, device) in &devices {
         let Device::Proxy(proxy) = device else { continue };
         let target = nat::target(view, &instance.project, &devices, proxy);
-        let target = target.map_err(|wrong| StepError::Refused(format!("device {name}: {wrong}")))?;
+        let target = target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
         let Some(nat::Target { ip, subnet }) = target else { continue };
         let rule = |forward| (name.clone(), Translation { forward, neighbours: subnet });
-        rules.extend(forwards(proxy, ip).into_iter().map(rule));
+        rules.extend(proxy_forwards(proxy, ip).into_iter().map(rule));
     }
     Ok(rules)
 }
 
 /// Returns the port forwards of a proxy whose instance has the address `target`.
-fn forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
+fn proxy_forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
     let Some(from) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
-    let mapped = proxy.routes().into_iter().filter_map(|route| match route {
+    let mapped = proxy.socket_pairs().into_iter().filter_map(|route| match route {
         (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), target, to.port())),
         (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), target, to.port())),
         // NAT cannot change the protocol, and the model refuses such a proxy.
         (Socket::Tcp(_) | Socket::Udp(_) | Socket::Unix(_), _) => None,
     });
-    acl::runs(from, mapped.collect())
+    acl::merge_into_port_ranges(from, mapped.collect())
 }
 
 /// Refuses a port that another proxy or a network forward already uses.
 fn check_no_overlap<'a>(
     view: &ClusterState,
-    wanted: &'a [Rule],
+    desired_rules: &'a [Rule],
     others: impl Iterator<Item = &'a Rule>,
 ) -> Result<(), StepError> {
     let bridges = view.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
     let mut taken: Vec<Forward> = bridges.flat_map(|network| acl::forwards(view, network)).collect();
     taken.extend(others.map(|(_, rule)| rule.forward.clone()));
-    for (device, Translation { forward, .. }) in wanted {
-        if taken.iter().any(|other| overlap(forward, other)) {
+    for (device, Translation { forward, .. }) in desired_rules {
+        if taken.iter().any(|other| forwards_overlap(forward, other)) {
             let why = "another proxy or a network forward uses it, or part of it";
             return Err(StepError::Refused(format!(
                 "device {device}: listen: {}: {why}",
@@ -178,14 +179,14 @@ fn check_no_overlap<'a>(
     Ok(())
 }
 
-fn overlap(one: &Forward, other: &Forward) -> bool {
-    let ports = match (one.ports, other.ports) {
+fn forwards_overlap(one: &Forward, other: &Forward) -> bool {
+    let ports_overlap = match (one.ports, other.ports) {
         (Some((kind, first, last)), Some((other_kind, other_first, other_last))) => {
             kind == other_kind && first <= other_last && other_first <= last
         }
         (None, _) | (_, None) => true,
     };
-    one.listen == other.listen && ports
+    one.listen == other.listen && ports_overlap
 }
 
 /// Refuses a port at which a program of this host listens.
@@ -193,14 +194,14 @@ fn check_ports_unused(rules: Vec<Rule>) -> Result<(), StepError> {
     for (device, Translation { forward, .. }) in rules {
         let Some((transport, first, last)) = forward.ports else { continue };
         for port in first..=last {
-            let at = SocketAddr::new(forward.listen, port);
+            let address = SocketAddr::new(forward.listen, port);
             let bound = match transport {
-                Transport::Tcp => TcpListener::bind(at).map(drop),
-                Transport::Udp => UdpSocket::bind(at).map(drop),
+                Transport::Tcp => TcpListener::bind(address).map(drop),
+                Transport::Udp => UdpSocket::bind(address).map(drop),
             };
             match bound {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                    let why = format!("device {device}: listen: {}:{at}: {error}", transport.as_str());
+                    let why = format!("device {device}: listen: {}:{address}: {error}", transport.as_str());
                     return Err(StepError::Refused(why));
                 }
                 // This host may not have the address yet: it can move between hosts.
@@ -240,14 +241,14 @@ mod tests {
     }
 
     fn rules(listen: &str, connect: &str) -> Vec<Rule> {
-        of(&ClusterState::default(), &instance(listen, connect)).unwrap()
+        rules_for_instance(&ClusterState::default(), &instance(listen, connect)).unwrap()
     }
 
     #[test]
     fn rules_lead_to_the_fixed_address() {
         let reported = |listen, connect| {
             let all = rules(listen, connect).into_iter().map(|(_, rule)| rule.forward);
-            all.map(|f| (f.ports, f.target.to_string(), f.port)).collect::<Vec<_>>()
+            all.map(|f| (f.ports, f.target.to_string(), f.target_port)).collect::<Vec<_>>()
         };
         let tcp = |first, last, port| (Some((Transport::Tcp, first, last)), "10.0.0.5".to_owned(), port);
         assert_eq!(
@@ -255,7 +256,8 @@ mod tests {
             [tcp(80, 90, None), tcp(443, 443, Some(8443))]
         );
         assert_eq!(reported("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
-        let refused = of(&ClusterState::default(), &instance("tcp:192.0.2.1:80", "tcp:10.0.0.6:80")).unwrap_err();
+        let refused =
+            rules_for_instance(&ClusterState::default(), &instance("tcp:192.0.2.1:80", "tcp:10.0.0.6:80")).unwrap_err();
         assert!(refused.to_string().starts_with("device web: connect: 10.0.0.6 "), "{refused}");
     }
 
@@ -292,30 +294,30 @@ mod tests {
         web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let mut view = ClusterState::default();
         view.instances.insert(web.id, web.clone());
-        let first = Translations::new(host(&directory));
-        first.pass(&view, me).await;
-        assert!(!first.applied(&view, &web).await, "it may have been refused");
-        first.follow(&view, &web).await.unwrap();
-        let next = Translations::new(host(&directory));
-        next.pass(&view, me).await;
-        assert!(next.applied(&view, &web).await);
+        let first = NatProxies::new(host(&directory));
+        first.repair(&view, me).await;
+        assert!(!first.are_rules_current(&view, &web).await, "it may have been refused");
+        first.apply_for_instance(&view, &web).await.unwrap();
+        let next = NatProxies::new(host(&directory));
+        next.repair(&view, me).await;
+        assert!(next.are_rules_current(&view, &web).await);
     }
 
     #[tokio::test]
     async fn rules_are_applied_until_the_instance_ends_or_loses_its_address() {
         let directory = tempfile::tempdir().unwrap();
-        let all = Translations::new(host(&directory));
+        let all = NatProxies::new(host(&directory));
         let [good, astray] = ["tcp:10.0.0.5:80", "tcp:10.0.0.6:80"].map(|to| instance("tcp:192.0.2.1:80", to));
         let view = ClusterState::default();
-        assert!(!all.applied(&view, &good).await, "it has just got the proxy");
-        all.follow(&view, &good).await.unwrap();
-        assert!(all.applied(&view, &good).await);
-        all.follow(&view, &astray).await.unwrap_err();
-        assert!(!all.applied(&view, &astray).await, "the next step must tell it again");
-        assert!(!all.applied(&view, &good).await, "another instance may get the address");
-        all.follow(&view, &good).await.unwrap();
-        all.release(good.id).await.unwrap();
-        assert!(!all.applied(&view, &good).await);
+        assert!(!all.are_rules_current(&view, &good).await, "it has just got the proxy");
+        all.apply_for_instance(&view, &good).await.unwrap();
+        assert!(all.are_rules_current(&view, &good).await);
+        all.apply_for_instance(&view, &astray).await.unwrap_err();
+        assert!(!all.are_rules_current(&view, &astray).await, "the next step must tell it again");
+        assert!(!all.are_rules_current(&view, &good).await, "another instance may get the address");
+        all.apply_for_instance(&view, &good).await.unwrap();
+        all.remove_for_instance(good.id).await.unwrap();
+        assert!(!all.are_rules_current(&view, &good).await);
     }
 
     #[test]
@@ -326,7 +328,7 @@ mod tests {
             listen: "127.0.0.1".parse().unwrap(),
             ports: Some((Transport::Tcp, port, port)),
             target: "10.0.0.5".parse().unwrap(),
-            port: None,
+            target_port: None,
         };
         let translation = Translation { forward, neighbours: "10.0.0.5/32".parse().unwrap() };
         let rule = ("web".to_owned(), translation);

@@ -45,16 +45,22 @@ struct Counts {
 
 impl Counts {
     /// Adds what the interfaces have sent since the last readings. `projects` has the project of each interface.
-    fn add(&mut self, boot: &str, month: u32, now: BTreeMap<String, Reading>, projects: &BTreeMap<String, Timestamp>) {
+    fn add_readings(
+        &mut self,
+        boot: &str,
+        month: u32,
+        new_readings: BTreeMap<String, Reading>,
+        projects: &BTreeMap<String, Timestamp>,
+    ) {
         let mut before = std::mem::take(&mut self.readings);
         match self.boot.replace(boot.to_owned()) {
             // Existing counters may include earlier months.
-            None => before.clone_from(&now),
-            Some(former) if former != boot => before.clear(),
+            None => before.clone_from(&new_readings),
+            Some(previous_boot) if previous_boot != boot => before.clear(),
             Some(_) => {}
         }
-        self.sent.retain(|of, _| *of >= month);
-        for (name, reading) in now {
+        self.sent.retain(|counted_month, _| *counted_month >= month);
+        for (name, reading) in new_readings {
             let last = before.get(&name).filter(|last| last.index == reading.index).map_or(0, |last| last.bytes);
             let mut bytes = last;
             // A veth shows zero while it is being deleted.
@@ -70,7 +76,7 @@ impl Counts {
     }
 
     /// Whether the file must be written at once: the sums are all that is left of an interface that is gone.
-    fn has_other_interfaces(&self, saved: &Counts) -> bool {
+    fn have_interfaces_changed(&self, saved: &Counts) -> bool {
         let indexes = |counts: &Counts| counts.readings.values().map(|reading| reading.index).collect::<Vec<_>>();
         self.boot != saved.boot || indexes(self) != indexes(saved)
     }
@@ -92,31 +98,31 @@ impl Counts {
 
 /// Traffic sums of this member.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct TrafficMeter {
     file: PathBuf,
     counts: Mutex<Counts>,
     /// Content of the file, and when it was written. Locked for a whole count, so that readings are added in order.
-    saved: Mutex<(Counts, Instant)>,
+    last_saved: Mutex<(Counts, Instant)>,
 }
 
-impl Meter {
+impl TrafficMeter {
     pub(crate) fn open(file: PathBuf) -> Self {
         let counts = Counts::load(&file);
-        Meter { file, counts: Mutex::new(counts.clone()), saved: Mutex::new((counts, Instant::now())) }
+        TrafficMeter { file, counts: Mutex::new(counts.clone()), last_saved: Mutex::new((counts, Instant::now())) }
     }
 }
 
-fn is_limited(project: &Project) -> bool {
+fn has_traffic_limit(project: &Project) -> bool {
     LIMITS_TRAFFIC.text(&project.config).is_some()
 }
 
-/// Maps the host end of each device on this member to its project.
-fn projects(state: &ClusterState, me: NodeId) -> BTreeMap<String, Timestamp> {
+/// Maps the host end of each device on this member to its project, which is identified by its creation time.
+fn project_by_interface(state: &ClusterState, me: NodeId) -> BTreeMap<String, Timestamp> {
     let mut projects = BTreeMap::new();
-    for instance in state.concerning(me) {
+    for instance in state.instances_on_or_moving_to(me) {
         let Some(project) = state.projects.get(&instance.project) else { continue };
         let devices = state.expanded_devices(&instance.project, &instance.spec).into_keys();
-        projects.extend(devices.map(|device| (nic::host_interface(instance.id, &device), project.created_at)));
+        projects.extend(devices.map(|device| (nic::host_interface_name(instance.id, &device), project.created_at)));
     }
     projects
 }
@@ -125,7 +131,7 @@ fn projects(state: &ClusterState, me: NodeId) -> BTreeMap<String, Timestamp> {
 pub async fn run(agent: Arc<Agent>) {
     loop {
         agent.count_traffic().await;
-        let period = if agent.ctx.cluster.view().projects.values().any(is_limited) {
+        let period = if agent.ctx.cluster.view().projects.values().any(has_traffic_limit) {
             LIMITED_READ_INTERVAL
         } else {
             READ_INTERVAL
@@ -139,37 +145,38 @@ pub async fn run(agent: Arc<Agent>) {
 
 impl Agent {
     /// Returns what guests have sent on this member in a month.
-    pub async fn traffic(&self, month: u32) -> Traffic {
-        self.meter.counts.lock().await.sent.get(&month).cloned().unwrap_or_default()
+    pub async fn traffic_in_month(&self, month: u32) -> Traffic {
+        self.traffic_meter.counts.lock().await.sent.get(&month).cloned().unwrap_or_default()
     }
 
     /// Reads the counters before the interfaces of a guest are removed, if its project has a limit.
     pub(crate) async fn count_last_traffic(&self, state: &ClusterState, project: &ProjectName) {
-        if state.projects.get(project).is_some_and(is_limited) {
+        if state.projects.get(project).is_some_and(has_traffic_limit) {
             self.count_traffic().await;
         }
     }
 
     async fn count_traffic(&self) {
-        if self.ctx.host_network
-            && let Err(error) = self.read_counters().await
+        if self.ctx.manages_host_network
+            && let Err(error) = self.read_and_save_counters().await
         {
             tracing::warn!(%error, "cannot record the traffic of guests; trying again");
         }
     }
 
-    async fn read_counters(&self) -> io::Result<()> {
+    async fn read_and_save_counters(&self) -> io::Result<()> {
         let ctx = &self.ctx;
-        let meter = &self.meter;
-        let mut saved = meter.saved.lock().await;
+        let meter = &self.traffic_meter;
+        let mut saved = meter.last_saved.lock().await;
         let links = ctx.networks.host.list_links().await.map_err(io::Error::other)?;
-        let ours = links.into_iter().filter(|link| link.name.starts_with(nic::HOST_PREFIX));
+        let guest_links = links.into_iter().filter(|link| link.name.starts_with(nic::HOST_INTERFACE_PREFIX));
         // The host end receives what the guest sends.
-        let now = ours.map(|link| (link.name, Reading { index: link.index, bytes: link.counters.rx_bytes })).collect();
-        let projects = projects(&ctx.cluster.view(), ctx.me);
+        let new_readings =
+            guest_links.map(|link| (link.name, Reading { index: link.index, bytes: link.counters.rx_bytes })).collect();
+        let projects = project_by_interface(&ctx.cluster.view(), ctx.me);
         let mut counts = meter.counts.lock().await;
-        counts.add(&ctx.boot.id, clock::month(ctx.clock.now()), now, &projects);
-        if *counts == saved.0 || saved.1.elapsed() < SAVE_INTERVAL && !counts.has_other_interfaces(&saved.0) {
+        counts.add_readings(&ctx.boot.id, clock::month(ctx.clock.now()), new_readings, &projects);
+        if *counts == saved.0 || saved.1.elapsed() < SAVE_INTERVAL && !counts.have_interfaces_changed(&saved.0) {
             return Ok(());
         }
         let copy = counts.clone();
@@ -189,7 +196,7 @@ mod tests {
     /// Reads the only interface, and returns the sum of the month.
     fn read(counts: &mut Counts, (boot, month): (&str, u32), index: u32, bytes: u64) -> u64 {
         let name = "bst1".to_owned();
-        counts.add(boot, month, [(name.clone(), Reading { index, bytes })].into(), &[(name, PROJECT)].into());
+        counts.add_readings(boot, month, [(name.clone(), Reading { index, bytes })].into(), &[(name, PROJECT)].into());
         counts.sent.get(&month).map_or(0, |sent| sent[&PROJECT])
     }
 
@@ -201,7 +208,12 @@ mod tests {
         assert_eq!(read(&mut counts, now, 5, 1100), 100);
         assert_eq!(read(&mut counts, now, 5, 0), 100, "being deleted");
         assert_eq!(read(&mut counts, now, 6, 2000), 2100, "the guest has restarted");
-        counts.add(now.0, now.1, [("bst1".to_owned(), Reading { index: 6, bytes: 2010 })].into(), &BTreeMap::new());
+        counts.add_readings(
+            now.0,
+            now.1,
+            [("bst1".to_owned(), Reading { index: 6, bytes: 2010 })].into(),
+            &BTreeMap::new(),
+        );
         assert_eq!(read(&mut counts, now, 6, 2020), 2120, "its instance was unknown for a moment");
         assert_eq!(read(&mut counts, ("second", 203_001), 6, 3000), 5120, "the host has rebooted");
         assert_eq!(read(&mut counts, ("second", 197_001), 6, 3000), 0);

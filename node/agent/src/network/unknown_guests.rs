@@ -21,12 +21,12 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct UnknownGuests {
     listing: Mutex<Option<Listing>>,
-    suspend_passes: AtomicBool,
+    are_passes_suspended: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Listing {
-    time: Instant,
+    listed_at: Instant,
     version: Version,
     /// Whether all engines have answered.
     is_complete: bool,
@@ -37,7 +37,7 @@ struct Listing {
 impl Listing {
     async fn read(ctx: &Context) -> Self {
         let version = ctx.cluster.view().version;
-        let mut listing = Listing { time: Instant::now(), version, is_complete: true, guests: Vec::new() };
+        let mut listing = Listing { listed_at: Instant::now(), version, is_complete: true, guests: Vec::new() };
         for driver in ctx.drivers.all() {
             let Ok(guests) = driver.list().await else {
                 listing.is_complete = false;
@@ -51,33 +51,35 @@ impl Listing {
 
     fn is_outdated(&self, version: Version) -> bool {
         let is_settled = self.is_complete && self.guests.is_empty();
-        version.has_leapt_since(self.version) || !is_settled && self.time.elapsed() >= CHECK_INTERVAL
+        version.may_be_recovered_since(self.version) || !is_settled && self.listed_at.elapsed() >= CHECK_INTERVAL
     }
 }
 
 impl UnknownGuests {
     /// Whether unknown guests prevented the latest pass over the networks.
-    pub(crate) fn suspend_passes(&self) -> bool {
-        self.suspend_passes.load(Ordering::Relaxed)
+    pub(crate) fn are_passes_suspended(&self) -> bool {
+        self.are_passes_suspended.load(Ordering::Relaxed)
     }
 
     /// Whether a pass over the networks may begin.
-    pub(crate) async fn allow_pass(&self, ctx: &Context) -> bool {
-        let is_allowed = self.check(ctx).await.is_ok();
-        self.suspend_passes.store(!is_allowed, Ordering::Relaxed);
+    pub(crate) async fn check_and_allow_pass(&self, ctx: &Context) -> bool {
+        let is_allowed = self.require_none(ctx).await.is_ok();
+        self.are_passes_suspended.store(!is_allowed, Ordering::Relaxed);
         is_allowed
     }
 
     /// Refuses a change of the host's networking while unknown guests run.
-    pub(crate) async fn check(&self, ctx: &Context) -> Result<(), StepError> {
-        let mut last = self.listing.lock().await;
-        let listing = match last.take() {
+    pub(crate) async fn require_none(&self, ctx: &Context) -> Result<(), StepError> {
+        let mut cached = self.listing.lock().await;
+        let listing = match cached.take() {
             Some(listing) if !listing.is_outdated(ctx.cluster.view().version) => listing,
             Some(_) | None => Listing::read(ctx).await,
         };
-        let guests = &mut last.insert(listing).guests;
+        let guests = &mut cached.insert(listing).guests;
         let view = ctx.cluster.view();
-        guests.retain(|(id, epoch)| !view.instances.contains_key(id) && !view.may_remove((*id).into(), *epoch));
+        guests.retain(|(id, epoch)| {
+            !view.instances.contains_key(id) && !view.may_remove_volume_data((*id).into(), *epoch)
+        });
         if guests.is_empty() {
             return Ok(());
         }

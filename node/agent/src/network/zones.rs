@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::keys::parse::parse_listen;
-use basalt_model::network::zone::content::Seen;
+use basalt_model::network::zone::content::ObservedAddresses;
 use basalt_model::network::{NetworkKind, zone};
 use basalt_model::{Cluster, ClusterState, NodeId, StateView, Version, keys};
 use basalt_net::dns::{Serials, ZoneSet, serve};
@@ -28,24 +28,24 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the address where this member serves zones.
-fn address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
+fn listen_address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
     parse_listen(keys::member::CORE_DNS_ADDRESS.text(&state.members.get(&me)?.config)?, keys::member::DNS_PORT).ok()
 }
 
 /// Provides guest addresses for the zones, and is notified of the state version that the zones show.
 pub trait ZoneSource: Telemetry {
     /// Called when the zones of `version` are served.
-    fn written(&self, version: Version);
+    fn on_zones_served(&self, version: Version);
 }
 
 /// Keeps the zones current and the server running, until shutdown.
 pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSource>, shutdown: Shutdown) {
     let (zones_sender, zones_receiver) = watch::channel(Arc::new(ZoneSet::default()));
-    let (addresses, address) = watch::channel(None);
-    let writing = write(me, cluster, source, zones_sender, addresses);
+    let (address_sender, address) = watch::channel(None);
+    let publishing = write(me, cluster, source, zones_sender, address_sender);
     tokio::select! {
         () = shutdown.cancelled() => {}
-        () = async { tokio::join!(writing, listen(address, zones_receiver, shutdown.clone())); } => {}
+        () = async { tokio::join!(publishing, serve_at_current_address(address, zones_receiver, shutdown.clone())); } => {}
     }
 }
 
@@ -54,26 +54,27 @@ async fn write(
     cluster: Arc<dyn Cluster>,
     source: Arc<impl ZoneSource>,
     zones_sender: watch::Sender<Arc<ZoneSet>>,
-    addresses: watch::Sender<Option<SocketAddr>>,
+    address_sender: watch::Sender<Option<SocketAddr>>,
 ) {
     let mut serials = Serials::default();
     let mut view = cluster.view();
     loop {
-        let wanted = address(&view, me);
-        if wanted.is_some() {
-            let seen = seen(&view, source.as_ref()).await;
-            zones_sender.send_replace(Arc::new(ZoneSet::of(&view, &seen, &mut serials)));
+        let configured_address = listen_address(&view, me);
+        if configured_address.is_some() {
+            let seen = live_guest_addresses(&view, source.as_ref()).await;
+            zones_sender.send_replace(Arc::new(ZoneSet::build(&view, &seen, &mut serials)));
         }
         // Publish the address after the zones: otherwise a peer could find zones missing that are just not written yet.
-        addresses.send_if_modified(|held| std::mem::replace(held, wanted) != wanted);
-        source.written(view.version);
-        view = next(cluster.as_ref(), view, wanted.is_some()).await;
+        address_sender
+            .send_if_modified(|published| std::mem::replace(published, configured_address) != configured_address);
+        source.on_zones_served(view.version);
+        view = wait_for_next_state(cluster.as_ref(), view, configured_address.is_some()).await;
     }
 }
 
 /// Returns the next state that the zones are written from: after a change of a zone at once, because a client waits for
 /// it, and after other changes at most once per `MIN_UPDATE_INTERVAL`.
-async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView {
+async fn wait_for_next_state(cluster: &dyn Cluster, view: StateView, is_serving: bool) -> StateView {
     let changed = async {
         let mut latest = view.clone();
         while latest.zones == view.zones {
@@ -88,18 +89,18 @@ async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView
     // Guests can get addresses without a change of the replicated state.
     tokio::select! {
         changed = cluster.changed_since(view.version) => changed,
-        () = tokio::time::sleep(POLL_INTERVAL), if served => cluster.view(),
+        () = tokio::time::sleep(POLL_INTERVAL), if is_serving => cluster.view(),
     }
 }
 
 /// Returns the addresses of running guests on bridges, anywhere in the cluster.
-async fn seen(state: &ClusterState, telemetry: &dyn Telemetry) -> Seen {
-    let mut seen = Seen::new();
+async fn live_guest_addresses(state: &ClusterState, telemetry: &dyn Telemetry) -> ObservedAddresses {
+    let mut seen = ObservedAddresses::new();
     let mut bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
     if !bridges.any(zone::has_zones) {
         return seen;
     }
-    for interface in telemetry.live().await.into_values().flat_map(|live| live.interfaces) {
+    for interface in telemetry.live_states().await.into_values().flat_map(|live| live.interfaces) {
         if let Some(mac) = interface.mac {
             let addresses = interface.addresses.into_iter().map(|(ip, _)| ip);
             seen.entry(mac).or_default().extend(addresses);
@@ -108,17 +109,17 @@ async fn seen(state: &ClusterState, telemetry: &dyn Telemetry) -> Seen {
     seen
 }
 
-async fn listen(
+async fn serve_at_current_address(
     mut address: watch::Receiver<Option<SocketAddr>>,
     zones_receiver: watch::Receiver<Arc<ZoneSet>>,
     shutdown: Shutdown,
 ) {
     loop {
-        let wanted = *address.borrow_and_update();
+        let current_address = *address.borrow_and_update();
         let serving = async {
-            let Some(wanted) = wanted else { return std::future::pending().await };
-            if let Err(error) = serve(wanted, zones_receiver.clone(), shutdown.clone()).await {
-                tracing::warn!(address = %wanted, %error, "cannot serve network zones to their peers; trying again");
+            let Some(current_address) = current_address else { return std::future::pending().await };
+            if let Err(error) = serve(current_address, zones_receiver.clone(), shutdown.clone()).await {
+                tracing::warn!(address = %current_address, %error, "cannot serve network zones to their peers; trying again");
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         };

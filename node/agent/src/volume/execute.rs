@@ -8,25 +8,25 @@ use basalt_pools::layout;
 use basalt_scheduler::snapshot_schedule;
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::volume::{Source, bring, standby};
+use basalt_transfer::volume::{Source, copy_or_fetch, standby};
 
-use super::plan::{MISSING, SnapshotRequest};
+use super::plan::{MISSING_VOLUME_MESSAGE, SnapshotRequest};
 use crate::Context;
 
 /// Seconds by which the clocks of two members may differ.
-const CLOCK_SKEW: u64 = 600;
+const MAX_CLOCK_SKEW_SECS: u64 = 600;
 
-fn pool(volume: Volume<'_>) -> Result<PoolName, StepError> {
+fn require_pool_name(volume: Volume<'_>) -> Result<PoolName, StepError> {
     Ok(volume.pool_name().ok_or("the instance has no root disk")?)
 }
 
-pub(crate) fn store(ctx: &Context, volume: Volume<'_>) -> Result<Store, StepError> {
-    Ok(ctx.pools.get(&pool(volume)?)?)
+pub(crate) fn store_of(ctx: &Context, volume: Volume<'_>) -> Result<Store, StepError> {
+    Ok(ctx.pools.get(&require_pool_name(volume)?)?)
 }
 
 /// Takes a snapshot. The caller must hold the volume's lock.
 pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
-    Ok(store(ctx, volume)?.snapshots.take(volume.id, id).await?)
+    Ok(store_of(ctx, volume)?.snapshots.take(volume.id, id).await?)
 }
 
 /// Refuses a snapshot of `snapshots.schedule` once the pool is down to its reserve: nobody watches a schedule, and a full
@@ -36,21 +36,21 @@ pub(crate) async fn take_snapshot(ctx: &Context, volume: Volume<'_>, id: Snapsho
 /// or not, unless the pool has space for all of the volume's data to be overwritten afterwards.
 pub(crate) async fn check_reserve(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
     let Some(requested) = volume.state.snapshot((volume.id, id)) else { return Ok(()) };
-    let is_scheduled = snapshot_schedule::id(volume.id, requested.created_at) == id;
-    let pool = pool(volume)?;
-    let place = format!("storage pool {pool}");
+    let is_scheduled = snapshot_schedule::snapshot_id(volume.id, requested.created_at) == id;
+    let pool = require_pool_name(volume)?;
+    let pool_label = format!("storage pool {pool}");
     let project = volume.state.projects.get(volume.project());
-    if project.is_some_and(|project| restriction::restricted(project) && quota::limits_disks(project, &pool)) {
-        let store = store(ctx, volume)?;
+    if project.is_some_and(|project| restriction::is_restricted(project) && quota::has_disk_quota(project, &pool)) {
+        let store = store_of(ctx, volume)?;
         let retained = store.volumes.usage(volume.id).await?;
-        store.volumes.space().await?.check(&place, retained).map_err(|_| {
+        store.volumes.space().await?.check_reserve(&pool_label, retained).map_err(|_| {
             StepError::NoSpace(format!(
-                "{place} is too full for a snapshot of {volume}: delete older snapshots, or ask an administrator to \
+                "{pool_label} is too full for a snapshot of {volume}: delete older snapshots, or ask an administrator to \
                  enlarge the pool"
             ))
         })?;
     } else if is_scheduled {
-        store(ctx, volume)?.volumes.space().await?.check(&place, 0)?;
+        store_of(ctx, volume)?.volumes.space().await?.check_reserve(&pool_label, 0)?;
     }
     Ok(())
 }
@@ -61,36 +61,41 @@ pub(crate) async fn snapshot_size(ctx: &Context, state: &ClusterState, volume: V
     if state.backups.contains_key(&(volume, id)) {
         return 0;
     }
-    let Some(Ok(store)) = state.volume(volume).map(|volume| store(ctx, volume)) else { return 0 };
+    let Some(Ok(store)) = state.volume(volume).map(|volume| store_of(ctx, volume)) else { return 0 };
     store.snapshots.usage(volume, id).await.unwrap_or_default()
 }
 
 pub(crate) async fn remove_snapshot(ctx: &Context, volume: Volume<'_>, id: SnapshotId) -> Result<(), StepError> {
-    let _guard = standby::lock_without(&ctx.pools, volume.id, id).await;
-    Ok(store(ctx, volume)?.snapshots.remove(volume.id, id).await?)
+    let _guard = standby::lock_to_remove_snapshot(&ctx.pools, volume.id, id).await;
+    Ok(store_of(ctx, volume)?.snapshots.remove(volume.id, id).await?)
 }
 
 /// Defers the removal of expired snapshots that are being sent to a standby copy. No client waits for their removal,
 /// and the transfer would have to restart.
-pub(crate) fn defer_removals(ctx: &Context, state: &ClusterState, volume: VolumeId, all: &mut Vec<SnapshotRequest>) {
+pub(crate) fn defer_removals(
+    ctx: &Context,
+    state: &ClusterState,
+    volume: VolumeId,
+    requests: &mut Vec<SnapshotRequest>,
+) {
     // The leader decided on the expiry by its own clock.
-    let now = ctx.clock.now().plus_secs(CLOCK_SKEW);
+    let now = ctx.clock.now().plus_secs(MAX_CLOCK_SKEW_SECS);
     let has_expired = |id| {
         state
             .snapshot((volume, id))
-            .is_some_and(|found| found.expires_at != Timestamp::NEVER && found.expires_at <= now)
+            .is_some_and(|record| record.expires_at != Timestamp::NEVER && record.expires_at <= now)
     };
-    all.retain(|request| match *request {
-        SnapshotRequest::Remove(id) => !has_expired(id) || !standby::is_sent(&ctx.pools, id),
+    requests.retain(|request| match *request {
+        SnapshotRequest::Remove(id) => !has_expired(id) || !standby::is_being_sent(&ctx.pools, id),
         SnapshotRequest::Take(_) => true,
     });
 }
 
 /// Returns the users of a volume whose guests run, or are paused.
-pub(crate) async fn running<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec<&'a Instance>, StepError> {
+pub(crate) async fn running_users<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec<&'a Instance>, StepError> {
     let mut running = Vec::new();
     for user in volume.users() {
-        let Some(driver) = ctx.drivers.of(user) else { continue };
+        let Some(driver) = ctx.drivers.for_instance(user) else { continue };
         if driver.inspect(user.id).await?.is_some_and(|guest| guest.state != State::Stopped) {
             running.push(user);
         }
@@ -100,14 +105,14 @@ pub(crate) async fn running<'a>(ctx: &Context, volume: Volume<'a>) -> Result<Vec
 
 /// Replaces the content of a volume, as the job with this number requests.
 pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> Result<(), StepError> {
-    let store = store(ctx, volume)?;
+    let store = store_of(ctx, volume)?;
     // No guest starts while the lock is held. One that starts later sees the job, and waits for its end.
     let _guard = ctx.pools.lock(volume.id).write().await;
     // After a crash, the view may show a job that has ended. Guests may have written to the volume since.
-    let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
-    let job = fresh.volume(volume.id).filter(|now| now.owner() == volume.owner()).and_then(Volume::job);
-    let job = job.filter(|job| job.number == number).ok_or(StepError::Overtaken)?;
-    if let Some(user) = running(ctx, volume).await?.first() {
+    let latest_state = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+    let job = latest_state.volume(volume.id).filter(|now| now.owner() == volume.owner()).and_then(Volume::job);
+    let job = job.filter(|job| job.number == number).ok_or(StepError::Superseded)?;
+    if let Some(user) = running_users(ctx, volume).await?.first() {
         return Err(StepError::Refused(format!("{volume} is used by instance {}: stop it first", user.name)));
     }
     ctx.volume_sender.check_released(volume.id).await?;
@@ -115,7 +120,7 @@ pub(crate) async fn run_job(ctx: &Context, volume: Volume<'_>, number: u64) -> R
         Work::Restore(snapshot) => restore(&store, volume, snapshot).await,
         Work::Receive | Work::Refresh(_) if is_refreshed(&store, volume).await? => Ok(()),
         Work::Receive => ctx.incoming_volumes.refresh(&store, &refresh_target(&store, volume).await?, number).await,
-        Work::Refresh(source) => copy(ctx, volume, &source, &refresh_target(&store, volume).await?).await,
+        Work::Refresh(source) => copy_volume(ctx, volume, &source, &refresh_target(&store, volume).await?).await,
     }
 }
 
@@ -135,7 +140,7 @@ async fn restore(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Res
 /// Refuses a snapshot that is larger than the size that a tenant's quota counts for the volume. A volume may have shrunk
 /// since, or be a smaller copy, and a backup file can claim any size: only the pool knows.
 async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) -> Result<(), StepError> {
-    if !volume.state.bounds_disks(volume.project(), &pool(volume)?) {
+    if !volume.state.must_enforce_disk_sizes(volume.project(), &require_pool_name(volume)?) {
         return Ok(());
     }
     let Some(size) = refresh_target(store, volume).await?.size.filter(|size| *size > 0) else { return Ok(()) };
@@ -152,10 +157,10 @@ async fn check_quota(store: &Store, volume: Volume<'_>, snapshot: SnapshotId) ->
 
 /// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
 async fn is_refreshed(store: &Store, volume: Volume<'_>) -> Result<bool, StepError> {
-    let present = store.snapshots.list(volume.id).await?;
+    let snapshots_in_pool = store.snapshots.list(volume.id).await?;
     let snapshots = volume.state.snapshots_of_any(volume.id);
-    let mut incoming = snapshots.filter(|found| found.stage == snapshot::Stage::Receiving).peekable();
-    Ok(incoming.peek().is_some() && incoming.all(|found| present.contains(&found.id)))
+    let mut incoming = snapshots.filter(|record| record.stage == snapshot::Stage::Receiving).peekable();
+    Ok(incoming.peek().is_some() && incoming.all(|record| snapshots_in_pool.contains(&record.id)))
 }
 
 /// Describes an existing volume as the target of a refresh.
@@ -164,33 +169,42 @@ async fn refresh_target(store: &Store, volume: Volume<'_>) -> Result<NewVolume, 
         Record::Custom(custom) => layout::custom_volume(store, custom),
         Record::Root(instance) => {
             // After a failed rebuild, it has an earlier epoch than its instance.
-            let epoch = store.volumes.find(volume.id).await?.ok_or(MISSING)?.epoch;
-            layout::root_volume(volume.state, instance, epoch, &layout::root(volume.state, instance)?)
+            let epoch = store.volumes.find(volume.id).await?.ok_or(MISSING_VOLUME_MESSAGE)?.epoch;
+            layout::root_volume(volume.state, instance, epoch, &layout::root_disk(volume.state, instance)?)
         }
     })
 }
 
 /// Creates a volume as a copy, or refreshes it if that is its job. The caller must hold the volume's lock.
-pub(crate) async fn copy(ctx: &Context, volume: Volume<'_>, of: &CopyOf, to: &NewVolume) -> Result<(), StepError> {
-    let gone = "the source of the copy no longer exists";
-    let from = volume.state.volume(of.source).ok_or(gone)?;
-    let (node, epoch) = from.owner().ok_or(gone)?;
-    let selection = Selection { point: of.point.map_or(Point::Now, Point::Snapshot), snapshots: of.snapshots.clone() };
-    let source = Source { node, pool: pool(from)?, volume: from.id, epoch, selection, runs: false };
-    let refresh = volume.job().is_some();
-    tracing::info!(source = %from, copy = %volume, owner = %node, refresh, "copying");
-    let store = store(ctx, volume)?;
-    let pool = pool(volume)?;
-    let transfers = ctx.transfers();
+pub(crate) async fn copy_volume(
+    ctx: &Context,
+    volume: Volume<'_>,
+    copy_spec: &CopyOf,
+    target: &NewVolume,
+) -> Result<(), StepError> {
+    let gone_message = "the source of the copy no longer exists";
+    let from = volume.state.volume(copy_spec.source).ok_or(gone_message)?;
+    let (node, epoch) = from.owner().ok_or(gone_message)?;
+    let selection = Selection {
+        point: copy_spec.point.map_or(Point::Now, Point::Snapshot),
+        snapshots: copy_spec.snapshots.clone(),
+    };
+    let source =
+        Source { node, pool: require_pool_name(from)?, volume: from.id, epoch, selection, is_guest_running: false };
+    let is_refresh = volume.job().is_some();
+    tracing::info!(source = %from, copy = %volume, owner = %node, refresh = is_refresh, "copying");
+    let store = store_of(ctx, volume)?;
+    let pool = require_pool_name(volume)?;
+    let transfers = ctx.transfer_context();
     let progress = Progress::new();
     tokio::select! {
-        copied = bring(&transfers, &source, &store, &pool, to, refresh, &progress) => copied.map(drop),
-        () = deleted(ctx, volume.id) => Err(StepError::Overtaken),
+        copied = copy_or_fetch(&transfers, &source, &store, &pool, target, is_refresh, &progress) => copied.map(drop),
+        () = wait_for_deletion_request(ctx, volume.id) => Err(StepError::Superseded),
     }
 }
 
 /// Waits until the deletion of a volume is requested.
-async fn deleted(ctx: &Context, id: VolumeId) {
+async fn wait_for_deletion_request(ctx: &Context, id: VolumeId) {
     let mut view = ctx.cluster.view();
     while view.volume(id).is_some_and(|volume| volume.stage() != Stage::Deleting) {
         view = ctx.cluster.changed_since(view.version).await;

@@ -8,18 +8,18 @@ use basalt_model::volume::Job;
 use basalt_model::{ClusterState, Epoch, SnapshotId, VolumeId};
 
 /// Why a volume that was created cannot be used.
-pub(crate) const MISSING: &str = "its volume is missing from the storage pool";
+pub(crate) const MISSING_VOLUME_MESSAGE: &str = "its volume is missing from the storage pool";
 
 /// Desired state of a volume that this member owns.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Desired<'a> {
     pub(crate) epoch: Epoch,
     /// An earlier epoch that is valid too, after a failed rebuild.
-    pub(crate) kept: Option<Epoch>,
+    pub(crate) kept_epoch: Option<Epoch>,
     /// Whether its creation has been reported.
     pub(crate) is_created: bool,
     /// Whether its creation replaces a volume of an earlier epoch.
-    pub(crate) replaces: bool,
+    pub(crate) replaces_earlier_epoch: bool,
     pub(crate) job: Option<&'a Job>,
     pub(crate) snapshots: &'a [SnapshotRequest],
 }
@@ -36,7 +36,7 @@ pub enum SnapshotRequest {
 pub struct FoundVolume {
     pub epoch: Epoch,
     /// False for a volume that a crash left incomplete.
-    pub complete: bool,
+    pub is_complete: bool,
 }
 
 /// One idempotent change of a volume.
@@ -58,13 +58,13 @@ pub(crate) enum Plan {
     /// Requests fail for this reason.
     Unusable(&'static str),
     /// These steps precede all other work.
-    First(Vec<VolumeStep>),
+    BeforeOtherWork(Vec<VolumeStep>),
     /// The volume can be used. These steps follow all other work, so that their failure blocks nothing.
-    Last(Vec<VolumeStep>),
+    AfterOtherWork(Vec<VolumeStep>),
 }
 
 /// Returns the snapshots that the task of a volume must take or remove, those of its backups included.
-pub fn requests(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotRequest> {
+pub fn snapshot_requests(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotRequest> {
     let snapshots = state.snapshots_of_any(volume).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(volume).map(|backup| (backup.id, &backup.stage));
     let requests = snapshots.chain(backups).filter_map(|(id, stage)| match stage {
@@ -76,22 +76,25 @@ pub fn requests(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotRequest> 
     requests.collect()
 }
 
-pub(crate) fn plan(desired: &Desired<'_>, found: Option<FoundVolume>) -> Plan {
-    match found.filter(|found| found.complete).map(|found| found.epoch) {
+pub(crate) fn plan(desired: &Desired<'_>, volume_on_disk: Option<FoundVolume>) -> Plan {
+    match volume_on_disk.filter(|volume_on_disk| volume_on_disk.is_complete).map(|volume_on_disk| volume_on_disk.epoch)
+    {
         Some(epoch) if epoch > desired.epoch => Plan::Stale,
-        Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept => maintain(desired),
-        Some(_) if desired.is_created || !desired.replaces => {
+        Some(epoch) if epoch == desired.epoch || Some(epoch) == desired.kept_epoch => plan_existing_volume(desired),
+        Some(_) if desired.is_created || !desired.replaces_earlier_epoch => {
             Plan::Unusable("its volume on this member is from an earlier placement")
         }
         // An interrupted restore may have left the volume incomplete: restore again.
-        None if found.is_some() && desired.job.and_then(Job::restores).is_some() => maintain(desired),
-        None if desired.is_created => Plan::Unusable(MISSING),
-        Some(_) | None => Plan::First(vec![VolumeStep::Create]),
+        None if volume_on_disk.is_some() && desired.job.and_then(Job::restored_snapshot).is_some() => {
+            plan_existing_volume(desired)
+        }
+        None if desired.is_created => Plan::Unusable(MISSING_VOLUME_MESSAGE),
+        Some(_) | None => Plan::BeforeOtherWork(vec![VolumeStep::Create]),
     }
 }
 
 /// Plans for an existing volume. Snapshots are taken before a job, which was requested after them.
-fn maintain(desired: &Desired<'_>) -> Plan {
+fn plan_existing_volume(desired: &Desired<'_>) -> Plan {
     let mut take = Vec::new();
     let mut remove = Vec::new();
     for request in desired.snapshots {
@@ -101,8 +104,8 @@ fn maintain(desired: &Desired<'_>) -> Plan {
         }
     }
     match desired.job {
-        _ if !take.is_empty() => Plan::First(take),
-        Some(job) => Plan::First(vec![VolumeStep::RunJob(job.number)]),
-        None => Plan::Last(remove),
+        _ if !take.is_empty() => Plan::BeforeOtherWork(take),
+        Some(job) => Plan::BeforeOtherWork(vec![VolumeStep::RunJob(job.number)]),
+        None => Plan::AfterOtherWork(remove),
     }
 }

@@ -15,7 +15,7 @@ const RETENTION: Duration = Duration::from_secs(300);
 /// Recent failover attempts.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    tried: BTreeMap<InstanceId, Tried>,
+    by_instance: BTreeMap<InstanceId, InstanceAttempts>,
     /// Instances that no member could take over, since when, and the time of the last evaluation.
     stranded: Option<(BTreeSet<InstanceId>, Instant, Instant)>,
     /// Members that were fenced at the last evaluation.
@@ -24,17 +24,17 @@ pub struct Attempts {
 
 /// The outcome for an instance that members were instructed to take over.
 #[derive(Debug)]
-pub(super) struct Tried {
-    at: Instant,
+pub(super) struct InstanceAttempts {
+    last_attempt_at: Instant,
     /// Why the last attempt was refused.
-    pub(super) refused: Option<String>,
+    pub(super) refusal: Option<String>,
     /// How often each member was instructed.
-    members: BTreeMap<NodeId, u32>,
+    count_by_member: BTreeMap<NodeId, u32>,
 }
 
 impl Attempts {
     /// Ends the backoff when a member is fenced: older copies may be used then, and an operator waits for the outcome.
-    pub(super) fn follow_fences(&mut self, fenced: BTreeSet<NodeId>) {
+    pub(super) fn update_fenced_members(&mut self, fenced: BTreeSet<NodeId>) {
         if fenced != self.fenced {
             self.fenced = fenced;
             self.stranded = None;
@@ -43,15 +43,15 @@ impl Attempts {
 
     /// Whether to skip the evaluation of these instances, because no member could take them over a moment ago. An
     /// evaluation queries every member with copies, so the interval grows each time.
-    pub(super) fn rest(&self, lost: &BTreeSet<InstanceId>, now: Instant) -> bool {
+    pub(super) fn is_backing_off(&self, lost: &BTreeSet<InstanceId>, now: Instant) -> bool {
         let same = self.stranded.as_ref().filter(|(stranded, ..)| stranded == lost);
-        same.is_some_and(|(_, since, looked)| {
-            now.duration_since(*looked) < looked.duration_since(*since).min(RETRY_INTERVAL)
+        same.is_some_and(|(_, since, evaluated_at)| {
+            now.duration_since(*evaluated_at) < evaluated_at.duration_since(*since).min(RETRY_INTERVAL)
         })
     }
 
     /// Records an evaluation of these instances, and whether it decided any failover.
-    pub(super) fn looked(&mut self, lost: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
+    pub(super) fn record_evaluation(&mut self, lost: BTreeSet<InstanceId>, is_decided: bool, now: Instant) {
         let before = self.stranded.take().filter(|(stranded, ..)| *stranded == lost);
         let since = before.map_or(now, |(_, since, _)| since);
         if !is_decided && !lost.is_empty() {
@@ -60,28 +60,28 @@ impl Attempts {
     }
 
     /// Leaves out copies that their members could not use, as long as there are others.
-    pub(super) fn prefer_others(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
-        self.tried.retain(|_, tried| now.duration_since(tried.at) < RETENTION);
-        for (id, tried) in &self.tried {
-            let Some(kept) = copies.get_mut(id) else { continue };
-            let failed = |node: &NodeId| tried.members.get(node).copied().unwrap_or(0) / ATTEMPTS_PER_MEMBER;
-            let least = kept.iter().map(|(node, _)| failed(node)).min();
-            kept.retain(|(node, _)| Some(failed(node)) == least);
+    pub(super) fn drop_failing_copies(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
+        self.by_instance.retain(|_, tried| now.duration_since(tried.last_attempt_at) < RETENTION);
+        for (id, tried) in &self.by_instance {
+            let Some(candidates) = copies.get_mut(id) else { continue };
+            let failed = |node: &NodeId| tried.count_by_member.get(node).copied().unwrap_or(0) / ATTEMPTS_PER_MEMBER;
+            let least = candidates.iter().map(|(node, _)| failed(node)).min();
+            candidates.retain(|(node, _)| Some(failed(node)) == least);
         }
     }
 
     /// Records that a member was instructed to take over, and why that was refused.
-    pub(super) fn note(&mut self, id: InstanceId, to: NodeId, refused: Option<String>, now: Instant) {
-        let first = || Tried { at: now, refused: None, members: BTreeMap::new() };
-        let tried = self.tried.entry(id).or_insert_with(first);
-        tried.at = now;
-        tried.refused = refused;
-        *tried.members.entry(to).or_default() += 1;
+    pub(super) fn record_attempt(&mut self, id: InstanceId, to: NodeId, refused: Option<String>, now: Instant) {
+        let first = || InstanceAttempts { last_attempt_at: now, refusal: None, count_by_member: BTreeMap::new() };
+        let tried = self.by_instance.entry(id).or_insert_with(first);
+        tried.last_attempt_at = now;
+        tried.refusal = refused;
+        *tried.count_by_member.entry(to).or_default() += 1;
     }
 
     /// Returns the last attempt, if it is too recent for a retry.
-    pub(super) fn last(&self, id: InstanceId, now: Instant) -> Option<&Tried> {
-        self.tried.get(&id).filter(|tried| now.duration_since(tried.at) < RETRY_INTERVAL)
+    pub(super) fn recent_attempt(&self, id: InstanceId, now: Instant) -> Option<&InstanceAttempts> {
+        self.by_instance.get(&id).filter(|tried| now.duration_since(tried.last_attempt_at) < RETRY_INTERVAL)
     }
 }
 
@@ -101,15 +101,15 @@ mod tests {
         let pass = Duration::from_millis(500);
         let mut looks = 0;
         for at in (0..1200).map(|n| begun + pass * n) {
-            if !attempts.rest(&[WEB].into(), at) {
-                attempts.looked([WEB].into(), false, at);
+            if !attempts.is_backing_off(&[WEB].into(), at) {
+                attempts.record_evaluation([WEB].into(), false, at);
                 looks += 1;
             }
         }
         assert!((60..80).contains(&looks), "{looks} times in ten minutes");
-        assert!(!attempts.rest(&[WEB, DB].into(), begun + pass * 1200), "another one is lost");
-        attempts.looked([WEB].into(), true, begun + pass * 1200);
-        assert!(!attempts.rest(&[WEB].into(), begun + pass * 1201), "it was taken over, and is lost again");
+        assert!(!attempts.is_backing_off(&[WEB, DB].into(), begun + pass * 1200), "another one is lost");
+        attempts.record_evaluation([WEB].into(), true, begun + pass * 1200);
+        assert!(!attempts.is_backing_off(&[WEB].into(), begun + pass * 1201), "it was taken over, and is lost again");
     }
 
     #[test]
@@ -119,17 +119,19 @@ mod tests {
         let [new, old] = [1, 2].map(NodeId);
         let chosen = |attempts: &mut Attempts| {
             let mut copies = BTreeMap::from([(WEB, vec![(new, 5), (old, 60)])]);
-            attempts.prefer_others(&mut copies, now);
+            attempts.drop_failing_copies(&mut copies, now);
             copies[&WEB].iter().map(|(node, _)| *node).collect::<Vec<_>>()
         };
         for _ in 0..ATTEMPTS_PER_MEMBER {
             assert_eq!(chosen(&mut attempts), [new, old]);
-            attempts.note(WEB, new, None, now);
+            attempts.record_attempt(WEB, new, None, now);
         }
-        assert!(attempts.last(WEB, now).is_some() && attempts.last(WEB, now + RETRY_INTERVAL).is_none());
+        assert!(
+            attempts.recent_attempt(WEB, now).is_some() && attempts.recent_attempt(WEB, now + RETRY_INTERVAL).is_none()
+        );
         for _ in 0..ATTEMPTS_PER_MEMBER {
             assert_eq!(chosen(&mut attempts), [old]);
-            attempts.note(WEB, old, None, now);
+            attempts.record_attempt(WEB, old, None, now);
         }
         assert_eq!(chosen(&mut attempts), [new, old], "neither can");
     }

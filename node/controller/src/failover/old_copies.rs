@@ -18,12 +18,12 @@ pub(super) fn remove(
         return None;
     }
     let limit = view.max_copy_age(instance);
-    let kept = copies.get_mut(&instance.id)?;
-    let had_copy = !kept.is_empty();
-    kept.retain(|(_, age)| Duration::from_secs(*age).saturating_sub(silence) <= limit);
+    let candidates = copies.get_mut(&instance.id)?;
+    let had_copy = !candidates.is_empty();
+    candidates.retain(|(_, age)| Duration::from_secs(*age).saturating_sub(silence) <= limit);
     let (owner, _) = instance.placement.owner()?;
     let member = &view.members.get(&owner)?.name;
-    (had_copy && kept.is_empty()).then(|| {
+    (had_copy && candidates.is_empty()).then(|| {
         format!(
             "Its member is lost, and its newest standby copy lacks more than {} s of writes. Bring {member} back online, \
              or accept the loss with `basalt cluster fence {member}`",

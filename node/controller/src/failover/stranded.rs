@@ -16,7 +16,7 @@ const WARNING_DELAY_SECS: u64 = 600;
 /// Warning messages about instances, by cause.
 pub(super) type Stranded = BTreeMap<Cause, String>;
 
-pub(super) fn cause(instance: &Instance) -> Cause {
+pub(super) fn failover_cause(instance: &Instance) -> Cause {
     let kind = Kind::Failover;
     let project = Some(instance.project.clone());
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
@@ -24,17 +24,18 @@ pub(super) fn cause(instance: &Instance) -> Cause {
 
 /// Finds the instances that are not taken over from offline members because those do not guard them: there was no usable
 /// copy, or the agent was stopped cleanly.
-pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
-    let reported = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
+pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Stranded {
+    let reported =
+        |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));
     let offline = view.members.values().filter(|member| member.health != Health::Online);
     offline.flat_map(|member| view.assigned_to(member.id)).filter_map(reported).collect()
 }
 
-fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
+fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
     let Placement::On { node, .. } = instance.placement else { return None };
     let member = view.members.get(&node)?;
     let Health::Offline { since } = member.health else { return None };
-    let is_to_run = instance.is_to_run() && instance.has_root_volume();
+    let is_to_run = instance.should_run() && instance.has_root_volume();
     if !is_to_run || instance.is_guarded() || !view.wants_failover(instance) {
         return None;
     }
@@ -55,9 +56,12 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
 
 /// Keeps the message of the existing warning if only numbers differ, such as free memory, to avoid needless updates.
 pub(super) fn keep_existing_message(view: &ClusterState, cause: &Cause, message: &mut String) {
-    let known = view.warnings.values().find(|reported| reported.cause == *cause).map(|reported| &reported.message);
-    if let Some(known) = known.filter(|known| without_numbers(known).eq(without_numbers(message))) {
-        message.clone_from(known);
+    let existing_message =
+        view.warnings.values().find(|reported| reported.cause == *cause).map(|reported| &reported.message);
+    if let Some(existing_message) =
+        existing_message.filter(|existing_message| without_numbers(existing_message).eq(without_numbers(message)))
+    {
+        message.clone_from(existing_message);
     }
 }
 
@@ -91,7 +95,7 @@ mod tests {
 
     fn reported(state: &mut ClusterState, web: &Instance, after: u64) -> Option<String> {
         state.instances.insert(web.id, web.clone());
-        unguarded(state, SINCE.plus_secs(after)).remove(&cause(web))
+        unguarded_warnings(state, SINCE.plus_secs(after)).remove(&failover_cause(web))
     }
 
     #[test]

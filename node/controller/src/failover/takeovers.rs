@@ -28,7 +28,7 @@ struct Takeover {
     from: NodeId,
     epoch: Epoch,
     /// When another member was instructed to take over, and how long the lost one had been silent by then.
-    begun: Instant,
+    started_at: Instant,
     silence: Duration,
     has_arrived: bool,
 }
@@ -43,46 +43,47 @@ impl Takeovers {
         let Some((from, epoch)) = instance.placement.owner() else { return };
         let begun = Instant::now();
         let has_arrived = false;
-        let new = || Takeover { from, epoch, begun, silence: heartbeats.silence(from), has_arrived };
+        let new = || Takeover { from, epoch, started_at: begun, silence: heartbeats.silence(from), has_arrived };
         self.in_progress.entry(instance.id).or_insert_with(new);
     }
 
     /// Updates the tracked failovers from the state, and publishes their events and metrics.
-    pub(super) fn follow(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
+    pub(super) fn update_progress(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
         // A former leader may have started some of the failovers.
-        view.instances.unsettled().filter(|instance| is_lost(instance)).for_each(|i| self.begin(i, heartbeats));
+        view.instances.unsettled().filter(|instance| is_failing_over(instance)).for_each(|i| self.begin(i, heartbeats));
         let Takeovers { events, metrics, in_progress } = self;
         in_progress.retain(|id, takeover| {
             let Some(instance) = view.instances.get(id) else { return false };
             let Some((owner, epoch)) = instance.placement.owner() else { return false };
             if epoch == takeover.epoch {
                 // Stop tracking a failover that was aborted because the copy could not be used.
-                return is_lost(instance);
+                return is_failing_over(instance);
             }
             if !std::mem::replace(&mut takeover.has_arrived, true) {
                 metrics.takeovers.inc();
-                events.lifecycle(failover_event(view, instance, [takeover.from, owner]));
+                events.publish_lifecycle(failover_event(view, instance, [takeover.from, owner]));
             }
-            if instance.settled() && instance.runs() {
-                metrics.downtime.observe((takeover.silence + takeover.begun.elapsed()).as_secs_f64());
+            if instance.is_settled() && instance.runs() {
+                metrics.downtime.observe((takeover.silence + takeover.started_at.elapsed()).as_secs_f64());
             }
-            !instance.settled()
+            !instance.is_settled()
         });
     }
 
     /// Stops tracking all failovers, because this member is no longer the leader.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.in_progress.clear();
     }
 }
 
-fn is_lost(instance: &Instance) -> bool {
+fn is_failing_over(instance: &Instance) -> bool {
     instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost)
 }
 
 /// Builds the lifecycle event of a move, with failover as its reason.
-fn failover_event(view: &ClusterState, instance: &Instance, ends: [NodeId; 2]) -> LifecycleEvent {
-    let [from, to] = ends.map(|node| view.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default());
+fn failover_event(view: &ClusterState, instance: &Instance, source_and_target: [NodeId; 2]) -> LifecycleEvent {
+    let [from, to] =
+        source_and_target.map(|node| view.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default());
     let context = [("reason", "failover".to_owned()), ("from", from), ("to", to)];
     LifecycleEvent {
         action: "instance-migrated".into(),
@@ -113,7 +114,7 @@ mod tests {
             to: Some(OWNERS[1]),
             target_epoch: Epoch(2),
             plan: MovePlan { target, project, name, spec },
-            live: Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) }),
+            live: Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) }),
         }))
     }
 
@@ -138,9 +139,9 @@ mod tests {
             assert!(reported.try_recv().is_err());
             web.placement = placement;
             state.instances.insert(web.id, web.clone());
-            takeovers.follow(&state, &heartbeats);
+            takeovers.update_progress(&state, &heartbeats);
         }
-        let event: serde_json::Value = serde_json::from_str(&reported.try_recv().unwrap().text).unwrap();
+        let event: serde_json::Value = serde_json::from_str(&reported.try_recv().unwrap().json).unwrap();
         let event = &event["metadata"];
         assert_eq!((&event["action"], &event["name"]), (&"instance-migrated".into(), &"web".into()));
         assert_eq!(event["context"], serde_json::json!({"reason": "failover", "from": "node1", "to": "node2"}));
@@ -152,8 +153,8 @@ mod tests {
         let at = Timestamp(1);
         web.report = Some(Report { epoch, generation, phase, made: true, request: 1, reason: None, at });
         state.instances.insert(web.id, web);
-        takeovers.follow(&state, &heartbeats);
-        takeovers.follow(&state, &heartbeats);
+        takeovers.update_progress(&state, &heartbeats);
+        takeovers.update_progress(&state, &heartbeats);
         assert_eq!(counted(&metrics), (1, 1));
         assert!(reported.try_recv().is_err());
     }

@@ -11,25 +11,25 @@ use basalt_ovn::session::{Remote, Tls};
 
 /// Connection settings from the cluster's configuration.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Connection {
+pub struct ConnectionSettings {
     remotes: String,
     ca: Option<String>,
     certificate: Option<String>,
     key: Option<String>,
 }
 
-impl fmt::Debug for Connection {
+impl fmt::Debug for ConnectionSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never print the private key.
         f.debug_struct("Connection").field("remotes", &self.remotes).finish_non_exhaustive()
     }
 }
 
-impl Connection {
+impl ConnectionSettings {
     /// Reads the settings; `None` when no database is configured.
-    pub fn of(state: &ClusterState) -> Option<Self> {
+    pub fn from_state(state: &ClusterState) -> Option<Self> {
         let config = &state.config;
-        Some(Connection {
+        Some(ConnectionSettings {
             remotes: cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.of(config)?,
             ca: cluster::NETWORK_OVN_CA_CERT.of(config),
             certificate: cluster::NETWORK_OVN_CLIENT_CERT.of(config),
@@ -50,33 +50,33 @@ impl Connection {
     /// # Errors
     /// The remotes or the certificates are not usable.
     pub fn open(&self) -> Result<Arc<dyn Northbound>, Error> {
-        Ok(Arc::new(LiveNorthbound::connect(Remote::list(&self.remotes)?, self.tls()?)?))
+        Ok(Arc::new(LiveNorthbound::connect(Remote::parse_list(&self.remotes)?, self.tls()?)?))
     }
 }
 
-type Opener = dyn Fn(&Connection) -> Result<Arc<dyn Northbound>, Error> + Send + Sync;
+type Opener = dyn Fn(&ConnectionSettings) -> Result<Arc<dyn Northbound>, Error> + Send + Sync;
 
 /// Opens the database for a connection.
 #[derive(Clone)]
-pub struct Connect(Arc<Opener>);
+pub struct Connector(Arc<Opener>);
 
-impl Connect {
+impl Connector {
     /// Opens the configured database.
     pub fn live() -> Self {
-        Connect(Arc::new(Connection::open))
+        Connector(Arc::new(ConnectionSettings::open))
     }
 
     /// Always returns `northbound`, whatever is configured.
-    pub fn given(northbound: Arc<dyn Northbound>) -> Self {
-        Connect(Arc::new(move |_| Ok(northbound.clone())))
+    pub fn with_database(northbound: Arc<dyn Northbound>) -> Self {
+        Connector(Arc::new(move |_| Ok(northbound.clone())))
     }
 
-    pub(super) fn open(&self, connection: &Connection) -> Result<Arc<dyn Northbound>, Error> {
+    pub(super) fn open(&self, connection: &ConnectionSettings) -> Result<Arc<dyn Northbound>, Error> {
         (self.0)(connection)
     }
 }
 
-impl fmt::Debug for Connect {
+impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Connect")
     }

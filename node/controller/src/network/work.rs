@@ -10,11 +10,11 @@ use basalt_ovn::Error;
 use basalt_ovn::diff::Fault;
 use basalt_ovn::nb::Rows;
 use basalt_ovn::northbound::Northbound;
-use basalt_ovn::reconcile::{Pass, PassError, Reconciler, Refused};
-use basalt_ovn::topology::Desired;
+use basalt_ovn::reconcile::{PassError, PassReport, Reconciler, RefusedTransaction};
+use basalt_ovn::topology::DesiredRowsCache;
 use uuid::Uuid;
 
-use super::{Connection, Dependencies, Findings, Refusals};
+use super::{ConnectionSettings, Dependencies, Findings, Refusals};
 
 /// Minimum time between two transactions: changes in the meantime go into the next one.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,11 +27,11 @@ const CONFLICT_RETRY_DELAY: Duration = Duration::from_millis(50);
 const OUTAGE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Work {
-    owner: Uuid,
-    desired: Desired,
+pub(super) struct NorthboundSynchronizer {
+    cluster_id: Uuid,
+    desired: DesiredRowsCache,
     reconciler: Reconciler,
-    link: Option<Link>,
+    link: Option<DatabaseLink>,
     /// Start of the current outage.
     outage_since: Option<Instant>,
     /// Whether to repeat the last pass at once.
@@ -39,94 +39,106 @@ pub(super) struct Work {
 }
 
 #[derive(Debug)]
-struct Link {
-    connection: Connection,
+struct DatabaseLink {
+    connection: ConnectionSettings,
     northbound: Arc<dyn Northbound>,
     /// Version of the snapshot that the last pass started with.
-    seen: Option<u64>,
+    snapshot_version: Option<u64>,
 }
 
-impl Work {
+impl NorthboundSynchronizer {
     pub(super) fn new(owner: Uuid) -> Self {
-        let desired = Desired::new(owner);
+        let desired = DesiredRowsCache::new(owner);
         let reconciler = Reconciler::new(owner);
-        Work { owner, desired, reconciler, link: None, outage_since: None, retry_now: false }
+        NorthboundSynchronizer {
+            cluster_id: owner,
+            desired,
+            reconciler,
+            link: None,
+            outage_since: None,
+            retry_now: false,
+        }
     }
 
     /// Waits for a change of the database.
     pub(super) async fn changed(&self) {
         match &self.link {
             Some(_) if self.retry_now => {}
-            Some(link) => link.northbound.changed(link.seen).await,
+            Some(link) => link.northbound.changed(link.snapshot_version).await,
             None => std::future::pending().await,
         }
     }
 
     /// Runs one pass. Returns the minimum delay before the next one.
-    pub(super) async fn look(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
+    pub(super) async fn synchronize(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
         let began = Instant::now();
-        let mut found = Findings::new();
+        let mut problems = Findings::new();
         self.retry_now = false;
-        let wrote = match self.pass(dependencies, view, term, &mut found).await {
+        let wrote = match self.reconcile(dependencies, view, term, &mut problems).await {
             Ok(pass) => {
                 self.outage_since = None;
                 update_metrics(dependencies, &pass);
                 let refusals =
-                    pass.refused.iter().flat_map(|refused| record_refusals(view, refused, &mut found)).collect();
-                dependencies.written.complete(view.version, refusals);
+                    pass.refused.iter().flat_map(|refused| record_refusals(view, refused, &mut problems)).collect();
+                dependencies.written_version.record_complete_pass(view.version, refusals);
                 pass.transactions > 0
             }
             Err(stopped) => {
-                self.stopped(&stopped, &mut found);
-                dependencies.written.interrupted(self.outage_since.map(|since| (since + OUTAGE_GRACE_PERIOD).into()));
+                self.record_pass_error(&stopped, &mut problems);
+                dependencies
+                    .written_version
+                    .record_interrupted_pass(self.outage_since.map(|since| (since + OUTAGE_GRACE_PERIOD).into()));
                 false
             }
         };
         dependencies.findings.send_if_modified(|now| {
-            let other = *now != found;
-            *now = found;
-            other
+            let has_changed = *now != problems;
+            *now = problems;
+            has_changed
         });
-        let cost = (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        let cpu_pause = (began.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
         match (self.retry_now, wrote) {
             (true, _) => CONFLICT_RETRY_DELAY,
-            (false, true) => BATCH_INTERVAL.max(cost),
-            (false, false) => cost,
+            (false, true) => BATCH_INTERVAL.max(cpu_pause),
+            (false, false) => cpu_pause,
         }
     }
 
-    async fn pass(
+    async fn reconcile(
         &mut self,
         dependencies: &Dependencies,
         view: &StateView,
         term: u64,
-        found: &mut Findings,
-    ) -> Result<Pass, PassError> {
-        let Some(connection) = Connection::of(view) else {
+        problems: &mut Findings,
+    ) -> Result<PassReport, PassError> {
+        let Some(connection) = ConnectionSettings::from_state(view) else {
             self.link = None;
             if view.networks.values().any(|network| network.kind == NetworkKind::Ovn) {
-                found.insert(cause(), "network.ovn.northbound_connection is not set, but OVN networks exist".into());
+                problems.insert(
+                    unreachable_cause(),
+                    "network.ovn.northbound_connection is not set, but OVN networks exist".into(),
+                );
             }
-            return Ok(Pass::default());
+            return Ok(PassReport::default());
         };
         let northbound = self.northbound(dependencies, connection)?;
         let _timer = dependencies.metrics.pass_seconds.start_timer();
         dependencies.metrics.passes.inc();
         if let Ok(snapshot) = northbound.snapshot() {
-            self.desired.adapt(snapshot.northd);
+            self.desired.set_northd_release(snapshot.northd_release);
         }
-        let desired = self.desired(view).await?;
-        self.reconciler.pass(&*northbound, desired, term).await
+        let desired = self.desired_rows(view).await?;
+        self.reconciler.run_pass(&*northbound, desired, term).await
     }
 
-    async fn desired(&mut self, view: &StateView) -> Result<Arc<Rows>, PassError> {
-        if let Some(rows) = self.desired.known(view.version) {
+    async fn desired_rows(&mut self, view: &StateView) -> Result<Arc<Rows>, PassError> {
+        if let Some(rows) = self.desired.cached_rows(view.version) {
             return Ok(rows);
         }
-        let mut desired = std::mem::replace(&mut self.desired, Desired::new(self.owner));
+        let mut desired = std::mem::replace(&mut self.desired, DesiredRowsCache::new(self.cluster_id));
         let view = view.clone();
         let look = basalt_runtime::spawn_blocking("topology", move || {
-            let rows = desired.look(&view);
+            let rows = desired.compute_rows(&view);
             (desired, rows)
         });
         let (desired, rows) = look.await.map_err(|panicked| PassError::Plan(panicked.to_string()))?;
@@ -138,23 +150,23 @@ impl Work {
     fn northbound(
         &mut self,
         dependencies: &Dependencies,
-        connection: Connection,
+        connection: ConnectionSettings,
     ) -> Result<Arc<dyn Northbound>, Error> {
         let link = match self.link.take() {
             Some(link) if link.connection == connection => link,
             Some(_) | None => {
                 // Rows written to another database say nothing about this one.
-                self.reconciler = Reconciler::new(self.owner);
+                self.reconciler = Reconciler::new(self.cluster_id);
                 let northbound = dependencies.connect.open(&connection)?;
-                Link { connection, northbound, seen: None }
+                DatabaseLink { connection, northbound, snapshot_version: None }
             }
         };
         let seen = link.northbound.snapshot().ok().map(|snapshot| snapshot.version);
-        let link = self.link.insert(Link { seen, ..link });
+        let link = self.link.insert(DatabaseLink { snapshot_version: seen, ..link });
         Ok(link.northbound.clone())
     }
 
-    fn stopped(&mut self, stopped: &PassError, found: &mut Findings) {
+    fn record_pass_error(&mut self, stopped: &PassError, problems: &mut Findings) {
         match stopped {
             PassError::Conflict => {
                 tracing::debug!("the northbound database changed concurrently; trying again");
@@ -169,18 +181,18 @@ impl Work {
                     Instant::now()
                 });
                 if since.elapsed() >= OUTAGE_GRACE_PERIOD {
-                    found.insert(cause(), basalt_runtime::chain(stopped));
+                    problems.insert(unreachable_cause(), basalt_runtime::chain(stopped));
                 }
             }
         }
     }
 }
 
-fn cause() -> Cause {
+fn unreachable_cause() -> Cause {
     Cause { kind: Kind::NorthboundUnreachable, project: None, entity: "/1.0".into(), node: None }
 }
 
-fn update_metrics(dependencies: &Dependencies, pass: &Pass) {
+fn update_metrics(dependencies: &Dependencies, pass: &PassReport) {
     dependencies.metrics.transactions.inc_by(pass.transactions);
     dependencies.metrics.refusals.inc_by(pass.refused.len() as u64);
     for (fault, rows) in &pass.repairs {
@@ -196,7 +208,7 @@ fn update_metrics(dependencies: &Dependencies, pass: &Pass) {
 }
 
 /// Adds a finding for each network that the database refused. Returns these networks.
-fn record_refusals(state: &ClusterState, refused: &Refused, found: &mut Findings) -> Refusals {
+fn record_refusals(state: &ClusterState, refused: &RefusedTransaction, problems: &mut Findings) -> Refusals {
     let mut refusals = Refusals::new();
     for unit in &refused.units {
         let number: Option<u32> = unit.strip_prefix("net").and_then(|text| text.parse().ok());
@@ -204,7 +216,7 @@ fn record_refusals(state: &ClusterState, refused: &Refused, found: &mut Findings
         let entity = network.map_or_else(|| "/1.0".to_owned(), |network| format!("/1.0/networks/{}", network.name));
         let project = network.map(|network| network.project.clone()).filter(|project| !project.is_default());
         let cause = Cause { kind: Kind::NetworkFailure, project, entity, node: None };
-        if found.insert(cause, refused.error.to_string()).is_none() {
+        if problems.insert(cause, refused.error.to_string()).is_none() {
             tracing::warn!(unit, error = %refused.error, "the northbound database refused a network");
         }
         refusals.extend(network.map(|network| (network.id(), refused.error.to_string())));

@@ -11,7 +11,7 @@ pub type Refusals = BTreeMap<NetworkKey, String>;
 
 /// Outcome of the last passes of the leader's network controller.
 #[derive(Debug, Default)]
-pub struct Written(watch::Sender<Outcome>);
+pub struct WrittenVersion(watch::Sender<Outcome>);
 
 #[derive(Debug, Default)]
 struct Outcome {
@@ -22,10 +22,10 @@ struct Outcome {
     time_limit: Option<Instant>,
 }
 
-impl Written {
+impl WrittenVersion {
     /// Waits until the database holds `version`, except for the networks that it refused. `None` if it has been out of
     /// reach for too long.
-    pub async fn reached(&self, version: Version) -> Option<Refusals> {
+    pub async fn wait_for_version(&self, version: Version) -> Option<Refusals> {
         let mut outcomes = self.0.subscribe();
         loop {
             let time_limit = {
@@ -44,17 +44,17 @@ impl Written {
     }
 
     /// Records a complete pass.
-    pub(super) fn complete(&self, version: Version, refusals: Refusals) {
+    pub(super) fn record_complete_pass(&self, version: Version, refusals: Refusals) {
         self.0.send_replace(Outcome { version, refusals, time_limit: None });
     }
 
     /// Records a pass that did not complete; `time_limit` if the database is out of reach.
-    pub(super) fn interrupted(&self, time_limit: Option<Instant>) {
+    pub(super) fn record_interrupted_pass(&self, time_limit: Option<Instant>) {
         self.0.send_modify(|outcome| outcome.time_limit = time_limit);
     }
 
     /// Forgets everything: another member writes from now on.
-    pub(super) fn forget(&self) {
+    pub(super) fn reset(&self) {
         self.0.send_replace(Outcome::default());
     }
 }
@@ -67,19 +67,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiting_ends_with_the_version_or_a_long_outage() {
-        let written = Written::default();
+        let written = WrittenVersion::default();
         let began = Instant::now();
-        written.complete(Version(4), Refusals::new());
-        assert_eq!(written.reached(Version(4)).await, Some(Refusals::new()));
-        written.interrupted(Some(began + Duration::from_secs(5)));
-        assert_eq!(written.reached(Version(4)).await, Some(Refusals::new()), "it was written before the outage");
-        assert_eq!(written.reached(Version(5)).await, None);
+        written.record_complete_pass(Version(4), Refusals::new());
+        assert_eq!(written.wait_for_version(Version(4)).await, Some(Refusals::new()));
+        written.record_interrupted_pass(Some(began + Duration::from_secs(5)));
+        assert_eq!(
+            written.wait_for_version(Version(4)).await,
+            Some(Refusals::new()),
+            "it was written before the outage"
+        );
+        assert_eq!(written.wait_for_version(Version(5)).await, None);
         assert_eq!(began.elapsed().as_secs(), 5);
         let later = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            written.complete(Version(6), Refusals::new());
+            written.record_complete_pass(Version(6), Refusals::new());
         };
-        written.interrupted(Some(Instant::now() + Duration::from_secs(5)));
-        assert_eq!(tokio::join!(written.reached(Version(5)), later).0, Some(Refusals::new()));
+        written.record_interrupted_pass(Some(Instant::now() + Duration::from_secs(5)));
+        assert_eq!(tokio::join!(written.wait_for_version(Version(5)), later).0, Some(Refusals::new()));
     }
 }

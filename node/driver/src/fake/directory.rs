@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_model::InstanceId;
 
-use super::slot::Slot;
+use super::slot::InstanceSlot;
 use crate::Error;
 
 pub(super) fn directory_error(directory: &Path, doing: &str, error: &io::Error) -> Error {
@@ -15,7 +15,7 @@ pub(super) fn directory_error(directory: &Path, doing: &str, error: &io::Error) 
 }
 
 /// Opens the wake-up FIFO. The listener also opens it for writing, so that it never sees an end of file.
-pub(super) fn open_wake(directory: &Path, listen: bool) -> io::Result<File> {
+pub(super) fn open_wake_fifo(directory: &Path, listen: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).read(listen);
     if !listen {
@@ -28,10 +28,10 @@ pub(super) fn slot_path(directory: &Path, id: InstanceId) -> PathBuf {
     directory.join(format!("{id}.json"))
 }
 
-pub(super) fn load(directory: &Path, id: InstanceId) -> io::Result<Slot> {
+pub(super) fn load_slot(directory: &Path, id: InstanceId) -> io::Result<InstanceSlot> {
     match std::fs::read(slot_path(directory, id)) {
         Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Slot::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(InstanceSlot::default()),
         Err(error) => Err(error),
     }
 }

@@ -21,13 +21,13 @@ use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::directory::{directory_error, load, open_wake, slot_path};
-use super::slot::{Failure, Guest, Op, Slot};
+use super::directory::{directory_error, load_slot, open_wake_fifo, slot_path};
+use super::slot::{Failure, Guest, InstanceSlot, Op};
 use crate::{Error, Event, GuestStatus, State};
 
 #[derive(Debug, Default)]
-struct Memory {
-    slots: BTreeMap<InstanceId, Slot>,
+struct HostState {
+    slots: BTreeMap<InstanceId, InstanceSlot>,
     boot: u64,
     delays: BTreeMap<Op, Duration>,
     listener: Option<mpsc::Sender<Event>>,
@@ -36,7 +36,7 @@ struct Memory {
 /// A fake host. Share it among the drivers of "restarted agents".
 #[derive(Debug)]
 pub struct FakeHost {
-    memory: Mutex<Memory>,
+    memory: Mutex<HostState>,
     directory: Option<PathBuf>,
     pids: AtomicU32,
     changes: watch::Sender<u64>,
@@ -45,7 +45,7 @@ pub struct FakeHost {
 impl FakeHost {
     /// A host in memory.
     pub fn new() -> Arc<Self> {
-        Arc::new(Self::with(None))
+        Arc::new(Self::with_storage(None))
     }
 
     /// A host stored in a directory, which is created if missing. It survives the process, and a second process that
@@ -57,10 +57,10 @@ impl FakeHost {
             Ok(()) | Err(nix::errno::Errno::EEXIST) => {}
             Err(errno) => return Err(errno.into()),
         }
-        Ok(Arc::new(Self::with(Some(path))))
+        Ok(Arc::new(Self::with_storage(Some(path))))
     }
 
-    fn with(directory: Option<PathBuf>) -> Self {
+    fn with_storage(directory: Option<PathBuf>) -> Self {
         // Different for each agent of a testbed, and never a real pid of this host (those end at 4194304).
         let first = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
@@ -69,16 +69,16 @@ impl FakeHost {
 
     /// The next `op` on `id` fails with `text` and has no effect.
     pub fn fail_next(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
-        self.script(id, Failure { op, text: text.to_owned(), after: false })
+        self.add_failure(id, Failure { op, text: text.to_owned(), after: false })
     }
 
     /// The next `op` on `id` takes effect, but is reported as failed with `text`.
     pub fn fail_after(&self, id: InstanceId, op: Op, text: &str) -> Result<(), Error> {
-        self.script(id, Failure { op, text: text.to_owned(), after: true })
+        self.add_failure(id, Failure { op, text: text.to_owned(), after: true })
     }
 
-    fn script(&self, id: InstanceId, failure: Failure) -> Result<(), Error> {
-        self.edit(id, |slot| slot.failures.push(failure))
+    fn add_failure(&self, id: InstanceId, failure: Failure) -> Result<(), Error> {
+        self.edit_slot(id, |slot| slot.failures.push(failure))
     }
 
     /// Makes each `op` take this long from now on. Not stored in the directory.
@@ -88,7 +88,7 @@ impl FakeHost {
 
     /// Sets whether the guest ignores a clean stop.
     pub fn ignore_stop(&self, id: InstanceId, ignore: bool) -> Result<(), Error> {
-        self.edit(id, |slot| {
+        self.edit_slot(id, |slot| {
             if let Some(guest) = &mut slot.guest {
                 guest.ignores_stop = ignore;
             }
@@ -97,27 +97,27 @@ impl FakeHost {
 
     /// Ends the guest as if by itself; the listening driver gets an event. Returns whether it was running.
     pub fn kill(&self, id: InstanceId) -> Result<bool, Error> {
-        let ran = self.edit(id, |slot| match &mut slot.guest {
+        let ran = self.edit_slot(id, |slot| match &mut slot.guest {
             Some(guest) if guest.state != State::Stopped => {
-                guest.end();
+                guest.mark_stopped();
                 true
             }
             Some(_) | None => false,
         })?;
-        self.wake(id)?;
+        self.wake_driver(id)?;
         Ok(ran)
     }
 
     /// Reboots the host: all guests stop, and the driver gets no event.
     pub fn reboot(&self) -> Result<(), Error> {
         for found in self.guests()? {
-            self.edit(found.id, |slot| {
+            self.edit_slot(found.id, |slot| {
                 if let Some(guest) = &mut slot.guest {
-                    guest.end();
+                    guest.mark_stopped();
                 }
             })?;
         }
-        let next = self.boot()? + 1;
+        let next = self.boot_number()? + 1;
         self.memory.lock().boot = next;
         self.with_directory("boot", |directory| {
             replace_file_without_sync(&directory.join("boot"), next.to_string().as_bytes(), 0o644)
@@ -126,13 +126,13 @@ impl FakeHost {
     }
 
     /// Number of calls of `op` for `id`, including failed ones.
-    pub fn calls(&self, id: InstanceId, op: Op) -> Result<u64, Error> {
+    pub fn call_count(&self, id: InstanceId, op: Op) -> Result<u64, Error> {
         Ok(self.slot(id)?.calls.get(&op).copied().unwrap_or(0))
     }
 
     /// All guests.
     pub fn guests(&self) -> Result<Vec<GuestStatus>, Error> {
-        let boot = self.boot()?;
+        let boot = self.boot_number()?;
         let mut found = Vec::new();
         for id in self.ids()? {
             found.extend(self.slot(id)?.guest.map(|guest| guest.status(id, boot)));
@@ -147,7 +147,7 @@ impl FakeHost {
 
     /// Makes a guest keep one of its disks after it is detached.
     pub fn keep_disk(&self, id: InstanceId, device: &str) -> Result<(), Error> {
-        self.edit(id, |slot| {
+        self.edit_slot(id, |slot| {
             let guest = slot.guest.as_mut().ok_or(Error::NotFound { id })?;
             guest.unreleased = guest.disks.get(device).cloned();
             Ok(())
@@ -155,25 +155,25 @@ impl FakeHost {
     }
 
     /// Number of guests that run or are frozen.
-    pub fn running(&self) -> Result<usize, Error> {
+    pub fn running_count(&self) -> Result<usize, Error> {
         Ok(self.guests()?.iter().filter(|found| found.state != State::Stopped).count())
     }
 
-    pub(super) fn begin(&self, id: InstanceId, op: Op) -> Result<(), Error> {
-        self.edit(id, |slot| {
+    pub(super) fn begin_operation(&self, id: InstanceId, op: Op) -> Result<(), Error> {
+        self.edit_slot(id, |slot| {
             *slot.calls.entry(op).or_default() += 1;
             slot.take_failure(id, op, false)
         })?
     }
 
     /// Applies `change` to the guest, then fails if so scripted.
-    pub(super) fn change<T>(
+    pub(super) fn change_guest<T>(
         &self,
         id: InstanceId,
         op: Op,
         change: impl FnOnce(&mut Option<Guest>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let done = self.edit(id, |slot| {
+        let done = self.edit_slot(id, |slot| {
             let mut guest = slot.guest.clone();
             let value = change(&mut guest)?;
             slot.guest = guest;
@@ -188,7 +188,7 @@ impl FakeHost {
     }
 
     /// Number of the host's present boot.
-    pub fn boot(&self) -> Result<u64, Error> {
+    pub fn boot_number(&self) -> Result<u64, Error> {
         let stored =
             self.with_directory("boot", |directory| match std::fs::read_to_string(directory.join("boot")) {
                 Ok(text) => text.trim().parse().map_err(io::Error::other),
@@ -219,7 +219,7 @@ impl FakeHost {
         }
         let Some(directory) = self.directory.clone() else { return };
         // Open the FIFO before spawning the thread: until it is open, wake-ups are dropped.
-        let Ok(mut wake) = open_wake(&directory, true) else { return };
+        let Ok(mut wake) = open_wake_fifo(&directory, true) else { return };
         let host = Arc::downgrade(self);
         // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends
         // one.
@@ -236,9 +236,9 @@ impl FakeHost {
     }
 
     /// Notifies the driver of a change to `id`, here or in the process that uses the directory.
-    fn wake(&self, id: InstanceId) -> Result<(), Error> {
+    fn wake_driver(&self, id: InstanceId) -> Result<(), Error> {
         let bytes = id.0.into_bytes();
-        let sent = self.with_directory("wake", |directory| match open_wake(directory, false) {
+        let sent = self.with_directory("wake", |directory| match open_wake_fifo(directory, false) {
             Ok(mut wake) => wake.write_all(&bytes),
             // No listener: the next driver inspects everything anyway.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENXIO) => Ok(()),
@@ -273,14 +273,14 @@ impl FakeHost {
         Ok(stored.unwrap_or_else(|| self.memory.lock().slots.keys().copied().collect()))
     }
 
-    fn slot(&self, id: InstanceId) -> Result<Slot, Error> {
-        let stored = self.with_directory("read", |directory| load(directory, id))?;
+    fn slot(&self, id: InstanceId) -> Result<InstanceSlot, Error> {
+        let stored = self.with_directory("read", |directory| load_slot(directory, id))?;
         Ok(stored.unwrap_or_else(|| self.memory.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
     /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
     /// processes.
-    pub(super) fn edit<T>(&self, id: InstanceId, edit: impl FnOnce(&mut Slot) -> T) -> Result<T, Error> {
+    pub(super) fn edit_slot<T>(&self, id: InstanceId, edit: impl FnOnce(&mut InstanceSlot) -> T) -> Result<T, Error> {
         let mut memory = self.memory.lock();
         let Some(directory) = &self.directory else {
             return Ok(edit(memory.slots.entry(id).or_default()));
@@ -288,7 +288,7 @@ impl FakeHost {
         let locked = || -> io::Result<T> {
             let file = OpenOptions::new().create(true).truncate(false).write(true).open(directory.join("lock"))?;
             let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| io::Error::from(errno))?;
-            let mut slot = load(directory, id)?;
+            let mut slot = load_slot(directory, id)?;
             let before = slot.clone();
             let value = edit(&mut slot);
             if slot != before {
@@ -312,6 +312,6 @@ impl FakeHost {
 impl Drop for FakeHost {
     fn drop(&mut self) {
         // Ends the listening thread, if there is one.
-        let _ = self.with_directory("wake", |directory| open_wake(directory, false)?.write_all(&[0; 16]));
+        let _ = self.with_directory("wake", |directory| open_wake_fifo(directory, false)?.write_all(&[0; 16]));
     }
 }

@@ -9,16 +9,16 @@ use uuid::Uuid;
 
 use super::slot::{Guest, Op};
 use super::{FakeDriver, FakeHost};
-use crate::host::step;
+use crate::host::step_error;
 use crate::{Error, State, Stateful};
 
-const FILE: &str = "memory";
+const MEMORY_FILE: &str = "memory";
 /// Memory size of every fake guest, in bytes.
-const SIZE: u64 = 8 << 20;
+const MEMORY_BYTES: u64 = 8 << 20;
 
 impl FakeHost {
     /// Whether a guest resumed from saved memory at its last start.
-    pub fn went_on(&self, id: InstanceId) -> Result<bool, Error> {
+    pub fn resumed_from_memory(&self, id: InstanceId) -> Result<bool, Error> {
         Ok(self.guest(id)?.is_some_and(|guest| guest.went_on))
     }
 }
@@ -26,41 +26,41 @@ impl FakeHost {
 /// Deletes the saved memory of a guest that is about to run. Returns whether there was any.
 pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
     let Some(directory) = &guest.directory else { return Ok(false) };
-    let file = directory.join(FILE);
+    let file = directory.join(MEMORY_FILE);
     let found = file.exists();
-    ignore_missing(std::fs::remove_file(file)).map_err(step(id, "delete its saved memory"))?;
+    ignore_missing(std::fs::remove_file(file)).map_err(step_error(id, "delete its saved memory"))?;
     Ok(found)
 }
 
 #[async_trait]
 impl Stateful for FakeDriver {
     async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
-        self.step(id, Op::Save, |slot| {
+        self.run_operation(id, Op::Save, |slot| {
             let guest = slot.as_mut().ok_or(Error::NotFound { id })?;
             match guest.state {
                 State::Stopped => return Err(Error::NotRunning { id }),
                 State::Frozen => return Err(Error::Unsupported("it is paused: resume it first".into())),
                 State::Running => {}
             }
-            if limit.is_some_and(|limit| limit < SIZE) {
+            if limit.is_some_and(|limit| limit < MEMORY_BYTES) {
                 return Err(Error::OverLimit("its memory exceeds the size limit".into()));
             }
             let Some(directory) = &guest.directory else {
                 return Err(Error::Unsupported("containers have no directory for saved memory".into()));
             };
-            std::fs::write(directory.join(FILE), name.to_string()).map_err(step(id, "save its memory"))?;
+            std::fs::write(directory.join(MEMORY_FILE), name.to_string()).map_err(step_error(id, "save its memory"))?;
             guest.state = State::Frozen;
             Ok(())
         })
         .await
     }
 
-    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
-        Ok(std::fs::read_to_string(directory.join(FILE)).ok().and_then(|name| name.parse().ok()))
+    async fn saved_memory_name(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+        Ok(std::fs::read_to_string(directory.join(MEMORY_FILE)).ok().and_then(|name| name.parse().ok()))
     }
 
-    async fn forget(&self, directory: &Path) -> Result<(), Error> {
-        let removed = ignore_missing(std::fs::remove_file(directory.join(FILE)));
+    async fn delete_saved_memory(&self, directory: &Path) -> Result<(), Error> {
+        let removed = ignore_missing(std::fs::remove_file(directory.join(MEMORY_FILE)));
         removed.map_err(|error| Error::Host(format!("cannot delete saved memory: {error}")))
     }
 }

@@ -16,24 +16,24 @@ use crate::{Error, ExecRequest, GuestIo, GuestProcess};
 pub(super) fn run(id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
     let failed =
         |error: io::Error| Error::Step { id, doing: "exec", detail: error.to_string(), source: Some(Box::new(error)) };
-    let (io, ends) = open(request.terminal).map_err(failed)?;
+    let (io, ends) = open_streams(request.terminal).map_err(failed)?;
     let (kill_read, kill) = io::pipe().map_err(failed)?;
     let (done, code) = watch::channel(None);
     std::thread::spawn(move || {
-        let mut program = Program { ends, kill: OwnedFd::from(kill_read).into() };
+        let mut program = Program { streams: ends, signal_pipe: OwnedFd::from(kill_read).into() };
         let code = program.run(&request.command).unwrap_or_else(|Signalled(signal)| 128 + signal);
         // The program's ends close before its exit is reported, so that the caller can then read to the end of file.
         drop(program);
         done.send_replace(Some(code));
     });
-    Ok((io, Box::new(FakeProcess { id, kill: OwnedFd::from(kill).into(), code })))
+    Ok((io, Box::new(FakeProcess { id, signal_pipe: OwnedFd::from(kill).into(), code })))
 }
 
 /// Dropping it closes the write end of `kill`, which ends the program.
 #[derive(Debug)]
 struct FakeProcess {
     id: InstanceId,
-    kill: File,
+    signal_pipe: File,
     code: watch::Receiver<Option<i32>>,
 }
 
@@ -42,7 +42,7 @@ impl GuestProcess for FakeProcess {
     fn signal(&self, signal: i32) -> Result<(), Error> {
         let byte = u8::try_from(signal).ok().filter(|signal| *signal < 65);
         let byte = byte.ok_or_else(|| Error::Unsupported(format!("signal {signal}")))?;
-        match (&self.kill).write_all(&[byte]) {
+        match (&self.signal_pipe).write_all(&[byte]) {
             // The program has already ended.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             other => other.map_err(|error| Error::Step {
@@ -66,16 +66,20 @@ impl GuestProcess for FakeProcess {
 }
 
 /// Standard streams of the program.
-struct Ends {
+struct StandardStreams {
     stdin: File,
     stdout: File,
     stderr: File,
 }
 
-fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, Ends)> {
+fn open_streams(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, StandardStreams)> {
     if let Some((columns, rows)) = terminal {
         let (master, slave) = crate::terminal::open(columns, rows)?;
-        let ends = Ends { stdin: slave.try_clone()?.into(), stdout: slave.try_clone()?.into(), stderr: slave.into() };
+        let ends = StandardStreams {
+            stdin: slave.try_clone()?.into(),
+            stdout: slave.try_clone()?.into(),
+            stderr: slave.into(),
+        };
         return Ok((GuestIo::Terminal(master), ends));
     }
     let (stdin, our_stdin) = io::pipe()?;
@@ -83,15 +87,15 @@ fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, Ends)> {
     let (our_stderr, stderr) = io::pipe()?;
     let io = GuestIo::Pipes { stdin: our_stdin.into(), stdout: our_stdout.into(), stderr: our_stderr.into() };
     let file = |end: OwnedFd| File::from(end);
-    Ok((io, Ends { stdin: file(stdin.into()), stdout: file(stdout.into()), stderr: file(stderr.into()) }))
+    Ok((io, StandardStreams { stdin: file(stdin.into()), stdout: file(stdout.into()), stderr: file(stderr.into()) }))
 }
 
 /// Ended by this signal.
 struct Signalled(i32);
 
 struct Program {
-    ends: Ends,
-    kill: File,
+    streams: StandardStreams,
+    signal_pipe: File,
 }
 
 impl Program {
@@ -101,15 +105,15 @@ impl Program {
         match name {
             "true" => Ok(0),
             "false" => Ok(1),
-            "echo" => Ok(code(writeln!(self.ends.stdout, "{}", args.join(" ")))),
+            "echo" => Ok(exit_code(writeln!(self.streams.stdout, "{}", args.join(" ")))),
             "cat" => self.cat(),
             "sleep" => match args.first().and_then(|secs| secs.parse().ok()).and_then(seconds) {
                 Some(time) => self.sleep(time),
-                None => Ok(code(writeln!(self.ends.stderr, "sleep: invalid time")) | 1),
+                None => Ok(exit_code(writeln!(self.streams.stderr, "sleep: invalid time")) | 1),
             },
             other => {
                 // A closed pipe does not change the exit code.
-                let _ = writeln!(self.ends.stderr, "{other}: not found");
+                let _ = writeln!(self.streams.stderr, "{other}: not found");
                 Ok(127)
             }
         }
@@ -119,10 +123,10 @@ impl Program {
         let mut buffer = vec![0u8; 64 * 1024];
         loop {
             self.wait(true, None)?;
-            match self.ends.stdin.read(&mut buffer) {
+            match self.streams.stdin.read(&mut buffer) {
                 Ok(0) => return Ok(0),
                 Ok(n) => {
-                    if self.ends.stdout.write_all(&buffer[..n]).is_err() {
+                    if self.streams.stdout.write_all(&buffer[..n]).is_err() {
                         return Err(Signalled(nix::libc::SIGPIPE));
                     }
                 }
@@ -148,9 +152,9 @@ impl Program {
                 None => PollTimeout::NONE,
                 Some(left) => PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX),
             };
-            let mut fds = vec![PollFd::new(self.kill.as_fd(), PollFlags::POLLIN)];
+            let mut fds = vec![PollFd::new(self.signal_pipe.as_fd(), PollFlags::POLLIN)];
             if stdin {
-                fds.push(PollFd::new(self.ends.stdin.as_fd(), PollFlags::POLLIN));
+                fds.push(PollFd::new(self.streams.stdin.as_fd(), PollFlags::POLLIN));
             }
             match poll(&mut fds, timeout) {
                 Err(nix::errno::Errno::EINTR) => continue,
@@ -166,7 +170,7 @@ impl Program {
 
     fn take_signal(&mut self) -> Result<(), Signalled> {
         let mut byte = [0u8];
-        match self.kill.read(&mut byte) {
+        match self.signal_pipe.read(&mut byte) {
             Ok(1) => match i32::from(byte[0]) {
                 0 | nix::libc::SIGCHLD | nix::libc::SIGCONT | nix::libc::SIGWINCH | nix::libc::SIGURG => Ok(()),
                 fatal => Err(Signalled(fatal)),
@@ -181,6 +185,6 @@ fn seconds(secs: f64) -> Option<Duration> {
     Duration::try_from_secs_f64(secs).ok()
 }
 
-fn code(written: io::Result<()>) -> i32 {
+fn exit_code(written: io::Result<()>) -> i32 {
     i32::from(written.is_err())
 }

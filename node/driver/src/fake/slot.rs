@@ -62,7 +62,7 @@ impl Guest {
         }
     }
 
-    pub(super) fn begin(&mut self, start: u64, boot: u64, pid: u32) {
+    pub(super) fn mark_started(&mut self, start: u64, boot: u64, pid: u32) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.start = start;
         self.boot = boot;
@@ -71,13 +71,13 @@ impl Guest {
         self.started_at = Some(Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX)));
     }
 
-    pub(super) fn end(&mut self) {
+    pub(super) fn mark_stopped(&mut self) {
         self.state = State::Stopped;
         self.pid = None;
     }
 
-    /// Status as reported to the agent; `now` is the host's current boot.
-    pub(super) fn status(&self, id: InstanceId, now: u64) -> GuestStatus {
+    /// Status as reported to the agent; `current_boot` is the host's current boot.
+    pub(super) fn status(&self, id: InstanceId, current_boot: u64) -> GuestStatus {
         GuestStatus {
             id,
             epoch: self.epoch,
@@ -86,7 +86,7 @@ impl Guest {
             generation: self.generation,
             pid: self.pid,
             started_at: self.started_at,
-            same_boot: self.boot == now,
+            started_in_this_boot: self.boot == current_boot,
             failure: None,
         }
     }
@@ -103,13 +103,13 @@ pub(super) struct Failure {
 
 /// Everything stored of one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Slot {
+pub(super) struct InstanceSlot {
     pub(super) guest: Option<Guest>,
     pub(super) failures: Vec<Failure>,
     pub(super) calls: BTreeMap<Op, u64>,
 }
 
-impl Slot {
+impl InstanceSlot {
     pub(super) fn take_failure(&mut self, id: InstanceId, op: Op, after: bool) -> Result<(), Error> {
         let Some(at) = self.failures.iter().position(|f| f.op == op && f.after == after) else { return Ok(()) };
         let detail = self.failures.remove(at).text;

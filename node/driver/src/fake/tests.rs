@@ -18,7 +18,7 @@ fn guest() -> GuestSpec {
         nesting: false,
         environment: Default::default(),
         low_level: Default::default(),
-        raw: None,
+        raw_lxc: None,
     });
     let spec = testing::spec(format!("00000000-0000-4000-8000-{n:012}").parse().unwrap(), &format!("g{n}"), guest);
     GuestSpec { epoch: Epoch(3), ..spec }
@@ -57,22 +57,22 @@ async fn guests_outlive_the_process_in_a_directory() {
 #[tokio::test]
 async fn memory_is_saved() {
     let directory = tempfile::tempdir().unwrap();
-    let vm = Vm { state: directory.path().to_owned(), ..Vm::default() };
+    let vm = Vm { state_directory: directory.path().to_owned(), ..Vm::default() };
     let mut guest = GuestSpec { guest: Guest::Vm(vm), ..guest() };
-    let driver = FakeDriver::of_engine(FakeHost::new(), Engine::Qemu);
+    let driver = FakeDriver::for_engine(FakeHost::new(), Engine::Qemu);
     driver.prepare(&guest).await.unwrap();
     driver.start(&guest).await.unwrap();
-    assert!(!driver.host().went_on(guest.id).unwrap());
+    assert!(!driver.host().resumed_from_memory(guest.id).unwrap());
     testing::saving(&driver, &mut guest).await;
-    assert!(driver.host().went_on(guest.id).unwrap());
+    assert!(driver.host().resumed_from_memory(guest.id).unwrap());
 }
 
 #[tokio::test]
 async fn an_exit_sends_an_event() {
     let driver = FakeDriver::new(FakeHost::new());
     let guest = running(&driver).await;
-    let mut events = driver.events().unwrap();
-    assert!(driver.events().is_none(), "taken once");
+    let mut events = driver.take_events().unwrap();
+    assert!(driver.take_events().is_none(), "taken once");
     let kill = |_| async { assert!(driver.host().kill(guest.id).unwrap()) };
     testing::exit_event(&driver, &mut events, guest.id, kill).await;
 }
@@ -82,7 +82,7 @@ async fn an_exit_scripted_by_another_process_sends_an_event() {
     let directory = tempfile::tempdir().unwrap();
     let driver = FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap());
     let guest = running(&driver).await;
-    let mut events = driver.events().unwrap();
+    let mut events = driver.take_events().unwrap();
     let other = FakeHost::in_directory(directory.path()).unwrap();
     testing::exit_event(&driver, &mut events, guest.id, |_| async { assert!(other.kill(guest.id).unwrap()) }).await;
     assert!(!other.kill(guest.id).unwrap(), "it does not run any more");
@@ -97,12 +97,12 @@ async fn failures_happen_once_before_or_after_the_effect() {
     host.fail_next(guest.id, Op::Start, "no memory").unwrap();
     let error = driver.start(&guest).await.unwrap_err().to_string();
     assert_eq!(error, format!("start of instance {}: no memory", guest.id));
-    assert_eq!(host.running().unwrap(), 0);
+    assert_eq!(host.running_count().unwrap(), 0);
     host.fail_after(guest.id, Op::Start, "lost").unwrap();
     assert!(driver.start(&guest).await.is_err());
-    assert_eq!(host.running().unwrap(), 1, "it started all the same");
+    assert_eq!(host.running_count().unwrap(), 1, "it started all the same");
     driver.start(&guest).await.unwrap();
-    assert_eq!(host.calls(guest.id, Op::Start).unwrap(), 3);
+    assert_eq!(host.call_count(guest.id, Op::Start).unwrap(), 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,7 +112,7 @@ async fn a_guest_that_ignores_stop_times_out_until_killed() {
     driver.host().ignore_stop(guest.id, true).unwrap();
     let clean = StopMode { force: false, timeout_secs: Some(5) };
     assert!(matches!(driver.stop(guest.id, clean).await, Err(Error::Timeout { secs: 5, .. })));
-    assert_eq!(driver.host().running().unwrap(), 1);
+    assert_eq!(driver.host().running_count().unwrap(), 1);
     let kill = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         driver.host().kill(guest.id).unwrap();
@@ -131,9 +131,9 @@ async fn a_reboot_stops_everything() {
         let guest = running(&driver).await;
         driver.host().reboot().unwrap();
         let found = driver.inspect(guest.id).await.unwrap().unwrap();
-        assert_eq!((found.state, found.same_boot, found.start), (State::Stopped, false, 1));
+        assert_eq!((found.state, found.started_in_this_boot, found.start), (State::Stopped, false, 1));
         driver.start(&guest).await.unwrap();
-        assert!(driver.inspect(guest.id).await.unwrap().unwrap().same_boot);
+        assert!(driver.inspect(guest.id).await.unwrap().unwrap().started_in_this_boot);
     }
 }
 
@@ -148,7 +148,7 @@ async fn delays_apply() {
 
 #[tokio::test]
 async fn a_vm_changes_engines_only_while_it_is_stopped() {
-    let driver = |engine| Arc::new(FakeDriver::of_engine(FakeHost::new(), engine)) as Arc<dyn InstanceDriver>;
+    let driver = |engine| Arc::new(FakeDriver::for_engine(FakeHost::new(), engine)) as Arc<dyn InstanceDriver>;
     let qemu = driver(Engine::Qemu);
     let vmm = driver(Engine::Vmm);
     let drivers = Drivers::new([qemu.clone(), vmm.clone()]);
@@ -161,11 +161,11 @@ async fn a_vm_changes_engines_only_while_it_is_stopped() {
         drivers.prepare(wanted).await.unwrap();
         drivers.start(wanted).await.unwrap();
         drivers.prepare(other).await.unwrap();
-        assert!(qemu.has(usual.id) != vmm.has(usual.id));
-        let running = drivers.of(&instance).unwrap();
+        assert!(qemu.has_guest(usual.id) != vmm.has_guest(usual.id));
+        let running = drivers.for_instance(&instance).unwrap();
         assert_eq!(running.engine(), wanted.engine());
         running.stop(usual.id, StopMode { force: true, timeout_secs: None }).await.unwrap();
     }
-    let described = |text| drivers.describing(text).unwrap().engine();
+    let described = |text| drivers.for_description(text).unwrap().engine();
     assert_eq!([described(r#"{"engine": "micro"}"#), described("{}")], [Engine::Vmm, Engine::Qemu]);
 }

@@ -31,7 +31,7 @@ fn whole_disk((major, minor): BlockDevice) -> io::Result<BlockDevice> {
     }
     // The directory of a partition is in that of its disk.
     let disk = fs::read_to_string(format!("{directory}/../dev"))?;
-    parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
+    parse_device_number(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
 
 /// Returns the block devices of a file system whose files have an anonymous device number.
@@ -39,7 +39,7 @@ fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
     block_in_place(|| {
         let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-        let (kind, source) = mount(&mounts, id).unwrap_or(("unknown", ""));
+        let (kind, source) = find_mount(&mounts, id).unwrap_or(("unknown", ""));
         if kind != "btrfs" {
             return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
         }
@@ -55,7 +55,8 @@ fn devices_of_mount(path: &Path) -> io::Result<Vec<BlockDevice>> {
 fn btrfs_devices(sysfs: &Path, number: BlockDevice) -> io::Result<Vec<BlockDevice>> {
     for entry in fs::read_dir(sysfs)? {
         let disks = fs::read_dir(entry?.path().join("devices")).into_iter().flatten();
-        let numbers = disks.filter_map(|disk| parse(&fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
+        let numbers =
+            disks.filter_map(|disk| parse_device_number(&fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
         let numbers: Vec<BlockDevice> = numbers.collect();
         if numbers.contains(&number) {
             return Ok(numbers);
@@ -65,7 +66,7 @@ fn btrfs_devices(sysfs: &Path, number: BlockDevice) -> io::Result<Vec<BlockDevic
 }
 
 /// Finds a mount in a mount table. Returns its type and its source.
-fn mount(mounts: &str, id: u64) -> Option<(&str, &str)> {
+fn find_mount(mounts: &str, id: u64) -> Option<(&str, &str)> {
     let id = id.to_string();
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(id.as_str()))?;
     let mut kind = line.split_once(" - ")?.1.split(' ');
@@ -73,7 +74,7 @@ fn mount(mounts: &str, id: u64) -> Option<(&str, &str)> {
 }
 
 /// Parses numbers as the kernel writes them: `8:16`.
-fn parse(numbers: &str) -> Option<BlockDevice> {
+fn parse_device_number(numbers: &str) -> Option<BlockDevice> {
     let (major, minor) = numbers.trim().split_once(':')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
@@ -87,9 +88,9 @@ mod tests {
         let mounts = "24 30 0:22 / /proc rw,nosuid shared:12 - proc proc rw\n\
                       30 1 0:26 /@ / rw,relatime shared:1 - btrfs /dev/vda2 rw,ssd,subvol=/@\n\
                       300 30 0:40 / /tank rw - zfs tank/data rw,xattr\n";
-        assert_eq!(mount(mounts, 30), Some(("btrfs", "/dev/vda2")));
-        assert_eq!(mount(mounts, 300), Some(("zfs", "tank/data")));
-        assert_eq!(mount(mounts, 3), None);
+        assert_eq!(find_mount(mounts, 30), Some(("btrfs", "/dev/vda2")));
+        assert_eq!(find_mount(mounts, 300), Some(("zfs", "tank/data")));
+        assert_eq!(find_mount(mounts, 3), None);
     }
 
     #[test]
@@ -118,7 +119,7 @@ mod tests {
             let directory = entry.unwrap().path();
             let device = Path::new("/dev").join(directory.file_name().unwrap());
             if device.exists() {
-                let number = parse(&std::fs::read_to_string(directory.join("dev")).unwrap()).unwrap();
+                let number = parse_device_number(&std::fs::read_to_string(directory.join("dev")).unwrap()).unwrap();
                 let is_disk = disks_of(&device).unwrap().contains(&number);
                 assert_eq!(is_disk, !directory.join("partition").exists(), "{}", device.display());
             }

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use basalt_runtime::fs;
 
 pub use files::Group;
-pub use limits::{Setting, live_settings, settings};
+pub use limits::{Setting, live_settings, start_settings};
 
 /// Cgroup version of the hierarchy that has a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,19 +43,19 @@ pub struct Layout {
     /// Sizes of the huge pages that this kernel can have, in KiB.
     hugepages: BTreeSet<u64>,
     /// Whether version 2 can limit swap.
-    limits_swap: bool,
+    can_limit_swap: bool,
 }
 
 impl Layout {
     /// Reads the layout that this process sees.
-    pub fn of_host() -> io::Result<Self> {
+    pub fn read_from_host() -> io::Result<Self> {
         let mut layout = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
         if let Some((mount, controllers)) = &mut layout.v2 {
             let names = fs::read_to_string(mount.join("cgroup.controllers"))?;
             controllers.extend(names.split_whitespace().map(str::to_owned));
             // The root group has no such file, so look in its children.
             let has_limit = |group: std::fs::DirEntry| fs::exists(group.path().join("memory.swap.max"));
-            layout.limits_swap = fs::read_dir(mount)?.flatten().any(has_limit);
+            layout.can_limit_swap = fs::read_dir(mount)?.flatten().any(has_limit);
             if !layout.v1.is_empty() {
                 // LXC sets no version 2 limits on a hybrid host, and only LXC guests use the `hugetlb` controller.
                 controllers.remove("hugetlb");
@@ -72,8 +72,8 @@ impl Layout {
     fn parse(mountinfo: &str) -> Self {
         let mut layout = Layout::default();
         for line in mountinfo.lines() {
-            let Some((place, kind)) = line.split_once(" - ") else { continue };
-            let Some(mount) = place.split(' ').nth(4).map(PathBuf::from) else { continue };
+            let Some((mount_fields, kind)) = line.split_once(" - ") else { continue };
+            let Some(mount) = mount_fields.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut kind = kind.split(' ');
             match (kind.next(), kind.next(), kind.next()) {
                 (Some("cgroup2"), ..) => layout.v2 = layout.v2.or(Some((mount, BTreeSet::new()))),

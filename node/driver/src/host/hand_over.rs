@@ -11,11 +11,11 @@ use rustix::net::{
 };
 
 /// Number of file descriptors that the kernel accepts in one message (`SCM_MAX_FD`).
-const BATCH: usize = 253;
+const MAX_DESCRIPTORS_PER_MESSAGE: usize = 253;
 
 /// Sends the sockets to [`receive`] at the other end of the stream, and closes the stream.
 pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
-    for batch in sockets.chunks(BATCH) {
+    for batch in sockets.chunks(MAX_DESCRIPTORS_PER_MESSAGE) {
         let batch: Vec<BorrowedFd<'_>> = batch.iter().map(AsFd::as_fd).collect();
         let message = SendAncillaryMessage::ScmRights(&batch);
         let mut space = vec![MaybeUninit::<u8>::uninit(); message.size()];
@@ -33,7 +33,7 @@ pub fn send(sender: UnixStream, sockets: &[OwnedFd]) -> io::Result<()> {
 pub fn receive(stream: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut sockets = Vec::new();
     loop {
-        let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(BATCH))];
+        let mut space = [MaybeUninit::<u8>::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS_PER_MESSAGE))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];
         // One byte at a time, so that no message is cut off.
@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn sockets_arrive_in_their_order() {
-        let sockets: Vec<UdpSocket> = (0..BATCH + 2).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
+        let sockets: Vec<UdpSocket> =
+            (0..MAX_DESCRIPTORS_PER_MESSAGE + 2).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         let ports: Vec<u16> = sockets.iter().map(|socket| socket.local_addr().unwrap().port()).collect();
         let sent: Vec<OwnedFd> = sockets.into_iter().map(OwnedFd::from).collect();
         let (sender, stream) = UnixStream::pair().unwrap();

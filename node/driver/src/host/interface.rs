@@ -12,10 +12,10 @@ use rtnetlink::sys::Socket;
 /// `if_nametoindex` is unsuitable: for a missing interface, the kernel runs `modprobe` twice, and loads any module of that
 /// name. `/sys/class/net` may show another namespace.
 pub fn interface_exists(name: &str) -> bool {
-    name.len() < nix::libc::IFNAMSIZ && reply_type(name).is_ok_and(|kind| kind == nix::libc::RTM_NEWLINK)
+    name.len() < nix::libc::IFNAMSIZ && get_link_reply_type(name).is_ok_and(|kind| kind == nix::libc::RTM_NEWLINK)
 }
 
-fn reply_type(name: &str) -> io::Result<u16> {
+fn get_link_reply_type(name: &str) -> io::Result<u16> {
     let mut link = LinkMessage::default();
     // As for LXC, the address label `eth0:1` names `eth0`.
     link.attributes.push(LinkAttribute::IfName(name.split_once(':').map_or(name, |(link, _)| link).into()));

@@ -26,12 +26,12 @@ impl Process {
         (state != 'Z' && state != 'X').then_some(Process { pid, since })
     }
 
-    pub fn alive(self) -> bool {
+    pub fn is_alive(self) -> bool {
         Process::find(self.pid) == Some(self)
     }
 
     /// Whether the process is in interruptible sleep (state `S`).
-    pub fn sleeps(self) -> bool {
+    pub fn is_sleeping(self) -> bool {
         let stat = read(self.pid, "stat").unwrap_or_default();
         parse_stat(&stat) == Some(('S', self.since))
     }
@@ -40,8 +40,8 @@ impl Process {
     pub fn is_before_exec(self) -> bool {
         const PF_FORKNOEXEC: u32 = 0x40;
         let stat = read(self.pid, "stat").unwrap_or_default();
-        let flags = fields(&stat).and_then(|mut fields| fields.nth(6)?.parse::<u32>().ok());
-        flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && self.alive()
+        let flags = stat_fields(&stat).and_then(|mut fields| fields.nth(6)?.parse::<u32>().ok());
+        flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && self.is_alive()
     }
 
     /// Opens a pidfd, which stays unambiguous even when the pid is reused. `None` if the process has ended.
@@ -51,24 +51,24 @@ impl Process {
         let fd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
             Ok(fd) => fd,
             // Not only ESRCH: Linux says EINVAL while the pid still names a session, a process group or a thread.
-            Err(_) if !self.alive() => return Ok(None),
+            Err(_) if !self.is_alive() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         // The pid may have been reused before the pidfd was opened.
-        Ok(self.alive().then_some(PidFd(fd)))
+        Ok(self.is_alive().then_some(PidFd(fd)))
     }
 
     /// Waits until the process has ended. Cancel-safe.
-    pub async fn ended(self) -> io::Result<()> {
+    pub async fn wait_for_exit(self) -> io::Result<()> {
         match self.open()? {
             None => Ok(()),
-            Some(handle) => handle.ended().await,
+            Some(handle) => handle.wait_for_exit().await,
         }
     }
 
     /// Waits for at most `limit`. Returns whether the process has ended.
-    pub async fn ended_within(self, limit: Duration) -> io::Result<bool> {
-        match tokio::time::timeout(limit, self.ended()).await {
+    pub async fn wait_for_exit_within(self, limit: Duration) -> io::Result<bool> {
+        match tokio::time::timeout(limit, self.wait_for_exit()).await {
             Ok(ended) => ended.map(|()| true),
             Err(_) => Ok(false),
         }
@@ -77,7 +77,7 @@ impl Process {
     /// Asks the process to end, and returns whether it has within the limit.
     pub async fn terminate(self, limit: Duration) -> io::Result<bool> {
         self.open()?.map_or(Ok(()), |handle| handle.signal(Signal::TERM))?;
-        self.ended_within(limit).await
+        self.wait_for_exit_within(limit).await
     }
 
     /// Kills the process; succeeds if it has already ended.
@@ -108,30 +108,30 @@ impl Process {
     /// Signals that the process handles, or blocks in order to read them: bit n-1 stands for signal n.
     pub fn handled_signals(self) -> u64 {
         let status = read(self.pid, "status").unwrap_or_default();
-        ["SigCgt:", "SigBlk:"].iter().fold(0, |all, key| all | mask(&status, key))
+        ["SigCgt:", "SigBlk:"].iter().fold(0, |all, key| all | signal_mask(&status, key))
     }
 
     /// Number of nested pid namespaces that the process is in, counted from ours: more than one inside a container.
     pub fn pid_namespace_depth(self) -> usize {
-        depth(self.pid)
+        namespace_depth(self.pid)
     }
 
     /// Whether a child in a nested pid namespace is a zombie.
     pub fn has_zombie_inside(self) -> bool {
-        let outside = depth(self.pid);
-        self.children().into_iter().any(|pid| Process::find(pid).is_none() && depth(pid) > outside)
+        let outside = namespace_depth(self.pid);
+        self.children().into_iter().any(|pid| Process::find(pid).is_none() && namespace_depth(pid) > outside)
     }
 
     /// The parent process.
     pub fn parent(self) -> Option<Process> {
         let stat = read(self.pid, "stat").ok()?;
-        fields(&stat)?.nth(1)?.parse().ok().and_then(Process::find)
+        stat_fields(&stat)?.nth(1)?.parse().ok().and_then(Process::find)
     }
 
     /// Id of the process group.
     pub fn group(self) -> Option<u32> {
         let stat = read(self.pid, "stat").ok()?;
-        fields(&stat)?.nth(2)?.parse().ok()
+        stat_fields(&stat)?.nth(2)?.parse().ok()
     }
 }
 
@@ -148,7 +148,7 @@ impl PidFd {
         }
     }
 
-    pub async fn ended(self) -> io::Result<()> {
+    pub async fn wait_for_exit(self) -> io::Result<()> {
         // Becomes readable when the process ends, and stays so.
         #[expect(deprecated, reason = "its replacement is unsafe; this descriptor is owned only here")]
         let fd = AsyncFd::with_interest(self.0, Interest::READABLE)?;
@@ -166,27 +166,27 @@ fn read(pid: u32, file: &str) -> io::Result<String> {
 }
 
 /// Fields of `/proc/PID/stat` from the third on. The name before them may contain any character.
-fn fields(stat: &str) -> Option<std::str::SplitWhitespace<'_>> {
+fn stat_fields(stat: &str) -> Option<std::str::SplitWhitespace<'_>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace())
 }
 
 fn parse_stat(stat: &str) -> Option<(char, u64)> {
-    let mut fields = fields(stat)?;
+    let mut fields = stat_fields(stat)?;
     let state = fields.next()?.chars().next()?;
     Some((state, fields.nth(18)?.parse().ok()?))
 }
 
-fn line<'a>(status: &'a str, key: &str) -> Option<&'a str> {
+fn status_value<'a>(status: &'a str, key: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(key))
 }
 
-fn depth(pid: u32) -> usize {
+fn namespace_depth(pid: u32) -> usize {
     let status = read(pid, "status").unwrap_or_default();
-    line(&status, "NSpid:").map_or(0, |pids| pids.split_whitespace().count())
+    status_value(&status, "NSpid:").map_or(0, |pids| pids.split_whitespace().count())
 }
 
-fn mask(status: &str, key: &str) -> u64 {
-    line(status, key).and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
+fn signal_mask(status: &str, key: &str) -> u64 {
+    status_value(status, key).and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -214,8 +214,8 @@ mod tests {
     #[test]
     fn a_reused_pid_is_another_process() {
         let me = Process::find(std::process::id()).unwrap();
-        assert!(me.alive());
-        assert!(!Process { since: me.since + 1, ..me }.alive());
+        assert!(me.is_alive());
+        assert!(!Process { since: me.since + 1, ..me }.is_alive());
         assert!(me.open().unwrap().is_some());
         let by_a_thread = || {
             let own = std::fs::read_link("/proc/thread-self").unwrap();

@@ -45,7 +45,7 @@ pub struct Run {
 impl Run {
     /// Converts the content of `starting.json` to a start in progress. After a reboot, it is a copy of the previous
     /// start.
-    fn in_progress(self) -> Self {
+    fn into_start_in_progress(self) -> Self {
         let Run { last: Some(last), starting: None } = self else { return self };
         let starting = Some(Starting { start: last.start, boot: last.boot.clone() });
         Run { last: Some(Started { monitor: None, init: None, ..last }), starting }
@@ -75,7 +75,7 @@ pub struct Starting {
 pub struct Directory(PathBuf);
 
 impl Directory {
-    pub fn of(root: &Path, id: InstanceId) -> Self {
+    pub fn for_instance(root: &Path, id: InstanceId) -> Self {
         Directory(root.join(id.to_string()))
     }
 
@@ -88,7 +88,7 @@ impl Directory {
     }
 
     /// `None` if there is no such instance.
-    pub fn stamp(&self) -> io::Result<Option<Stamp>> {
+    pub fn read_stamp(&self) -> io::Result<Option<Stamp>> {
         read(&self.file("runtime.json"))
     }
 
@@ -97,14 +97,14 @@ impl Directory {
     }
 
     /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
-    pub fn run(&self) -> io::Result<Option<Run>> {
+    pub fn read_run(&self) -> io::Result<Option<Run>> {
         let reboot = self.file("reboot.json");
         // This runs at every inspection, and even a failing rename costs more than the existence check.
         if fs::exists(&reboot) {
             ignore_missing(fs::rename(reboot, self.file("starting.json")))?;
         }
         let read = read(&self.file("starting.json")).and_then(|starting| match starting {
-            Some(run) => Ok(Some(Run::in_progress(run))),
+            Some(run) => Ok(Some(Run::into_start_in_progress(run))),
             None => read(&self.file("run.json")),
         });
         match read {
@@ -116,7 +116,7 @@ impl Directory {
         }
     }
 
-    /// Whether a start is in progress, or was interrupted. Costs less than [`Self::run`].
+    /// Whether a start is in progress, or was interrupted. Costs less than [`Self::read_run`].
     pub fn is_starting(&self) -> io::Result<bool> {
         // Check in this order, because `reboot.json` is renamed to `starting.json`.
         Ok(fs::try_exists(self.file("reboot.json"))? || fs::try_exists(self.file("starting.json"))?)
@@ -199,7 +199,7 @@ mod tests {
     fn writers_replace_the_record_without_a_gap() {
         let root = tempfile::tempdir().unwrap();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        let directory = Directory::of(root.path(), id);
+        let directory = Directory::for_instance(root.path(), id);
         std::fs::create_dir(directory.path()).unwrap();
         directory.write_run(None).unwrap();
         std::thread::scope(|scope| {
@@ -220,15 +220,15 @@ mod tests {
     fn records_are_read_back_until_the_directory_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        let directory = Directory::of(root.path(), id);
-        assert_eq!(directory.stamp().unwrap(), None);
+        let directory = Directory::for_instance(root.path(), id);
+        assert_eq!(directory.read_stamp().unwrap(), None);
         std::fs::create_dir(directory.path()).unwrap();
         let stamp = Stamp { id, epoch: Epoch(2), generation: Generation(3), host_names: vec!["v1".into()] };
         directory.write_stamp(&stamp).unwrap();
-        assert_eq!(directory.stamp().unwrap(), Some(stamp));
-        assert_eq!(directory.run().unwrap(), Some(Run::default()));
+        assert_eq!(directory.read_stamp().unwrap(), Some(stamp));
+        assert_eq!(directory.read_run().unwrap(), Some(Run::default()));
         std::fs::write(directory.file("run.json"), "").unwrap();
-        assert_eq!(directory.run().unwrap(), None, "damaged is not the same as never");
+        assert_eq!(directory.read_run().unwrap(), None, "damaged is not the same as never");
         directory.remove().unwrap();
         directory.remove().unwrap();
         assert!(!directory.path().exists());
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn a_start_is_in_progress_until_its_result_is_recorded() {
         let root = tempfile::tempdir().unwrap();
-        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let directory = Directory::for_instance(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         assert!(!directory.is_starting().unwrap());
         directory.write_starting(None, Starting { start: 1, boot: "a".into() }).unwrap();
@@ -259,7 +259,7 @@ mod tests {
         ] {
             std::fs::write(directory.file("reboot.json"), record).unwrap();
             assert!(directory.is_starting().unwrap());
-            let run = directory.run().unwrap().unwrap();
+            let run = directory.read_run().unwrap().unwrap();
             assert_eq!(run.starting, Some(starting.clone()));
             assert!(run.last.is_some_and(|last| last.start == 1 && last.monitor.is_none() && last.init.is_none()));
             assert!(directory.is_starting().unwrap());
@@ -269,9 +269,9 @@ mod tests {
     #[test]
     fn a_damaged_stamp_is_an_error() {
         let root = tempfile::tempdir().unwrap();
-        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let directory = Directory::for_instance(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         std::fs::write(directory.file("runtime.json"), "{").unwrap();
-        assert!(directory.stamp().unwrap_err().to_string().contains("runtime.json is damaged"));
+        assert!(directory.read_stamp().unwrap_err().to_string().contains("runtime.json is damaged"));
     }
 }

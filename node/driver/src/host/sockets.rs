@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::calls::Call;
 
 /// Connections that one guest may have at a time. More wait in the kernel.
-pub const PLACES: usize = 16;
+pub const MAX_CONNECTIONS_PER_GUEST: usize = 16;
 /// Capacity of the queue of accepted calls, for all guests together.
 const CALL_QUEUE_CAPACITY: usize = 64;
 /// Temporary name of a new socket, in the guest's runtime directory.
@@ -47,7 +47,7 @@ impl Default for Sockets {
 
 impl Sockets {
     /// Returns the calls from all sockets. The receiver can be taken only once.
-    pub fn calls(&self) -> Option<mpsc::Receiver<Call>> {
+    pub fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
         self.receiver.lock().take()
     }
 
@@ -62,8 +62,8 @@ impl Sockets {
     /// `directory` is the guest's runtime directory, where no one else can change anything.
     pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
         let mut listeners = self.listeners.lock();
-        let is_there = fs::symlink_metadata(path).is_ok_and(|found| [found.uid(), found.gid()] == owner);
-        if is_there && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
+        let socket_exists = fs::symlink_metadata(path).is_ok_and(|found| [found.uid(), found.gid()] == owner);
+        if socket_exists && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
             return Ok(());
         }
         let listener = bind(directory, path, owner)?;
@@ -81,23 +81,23 @@ fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<Un
     block_in_place(|| {
         // Bind through the directory's descriptor, because socket addresses are limited to 108 bytes.
         let opened = File::open(directory)?;
-        let next = PathBuf::from(format!("/proc/self/fd/{}/{TEMPORARY_NAME}", opened.as_raw_fd()));
-        ignore_missing(std::fs::remove_file(&next))?;
-        let listener = Listener::bind(&next)?;
+        let temporary_path = PathBuf::from(format!("/proc/self/fd/{}/{TEMPORARY_NAME}", opened.as_raw_fd()));
+        ignore_missing(std::fs::remove_file(&temporary_path))?;
+        let listener = Listener::bind(&temporary_path)?;
         listener.set_nonblocking(true)?;
-        std::fs::set_permissions(&next, Permissions::from_mode(0o600))?;
-        lchown(&next, Some(user), Some(group))?;
+        std::fs::set_permissions(&temporary_path, Permissions::from_mode(0o600))?;
+        lchown(&temporary_path, Some(user), Some(group))?;
         std::fs::rename(directory.join(TEMPORARY_NAME), path)?;
         UnixListener::from_std(listener)
     })
 }
 
 async fn accept(listener: UnixListener, id: InstanceId, calls: mpsc::Sender<Call>) {
-    let places = Arc::new(Semaphore::new(PLACES));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_GUEST));
+    while let Ok(place) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                if calls.send(Call { id, stream, place }).await.is_err() {
+                if calls.send(Call { id, stream, connection_permit: place }).await.is_err() {
                     return;
                 }
             }
@@ -129,8 +129,8 @@ mod tests {
         for _ in 0..2 {
             // Dropped without a word, as by a kill.
             let sockets = Sockets::default();
-            let mut calls = sockets.calls().unwrap();
-            assert!(sockets.calls().is_none());
+            let mut calls = sockets.take_calls().unwrap();
+            assert!(sockets.take_calls().is_none());
             sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
             sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -148,14 +148,14 @@ mod tests {
         let path = directory.path().join("sock");
         let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         let sockets = Sockets::default();
-        let mut calls = sockets.calls().unwrap();
+        let mut calls = sockets.take_calls().unwrap();
         sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
         let mut guest = Vec::new();
-        for _ in 0..=PLACES {
+        for _ in 0..=MAX_CONNECTIONS_PER_GUEST {
             guest.push(UnixStream::connect(&path).await.unwrap());
         }
         let mut taken = Vec::new();
-        for _ in 0..PLACES {
+        for _ in 0..MAX_CONNECTIONS_PER_GUEST {
             taken.push(calls.recv().await.unwrap());
         }
         tokio::task::yield_now().await;

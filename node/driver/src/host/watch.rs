@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::Event;
 use basalt_model::InstanceId;
-use basalt_runtime::{OnExit, Supervisor};
+use basalt_runtime::{OnPanic, Supervisor};
 use tokio::sync::mpsc;
 
 use crate::host::process::Process;
@@ -46,11 +46,11 @@ impl Watcher {
         let events = self.events.clone();
         let watched = Arc::clone(&self.watched);
         let shutdown = self.supervisor.shutdown().token();
-        self.supervisor.spawn("guest watch", OnExit::Log, async move {
+        self.supervisor.spawn("guest watch", OnPanic::Log, async move {
             let ended = async {
-                process.ended().await?;
+                process.wait_for_exit().await?;
                 match init {
-                    Some(init) => init.ended().await,
+                    Some(init) => init.wait_for_exit().await,
                     None => Ok(()),
                 }
             };

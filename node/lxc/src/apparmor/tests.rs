@@ -1,5 +1,5 @@
 use basalt_driver::host::find_program;
-use basalt_driver::{IdMap, LowLevel, RootFs, Syscalls};
+use basalt_driver::{IdMap, LowLevelSettings, RootFs, Syscalls};
 use basalt_runtime::{Answer, HostRunner, ScriptedRunner};
 
 use super::*;
@@ -11,8 +11,8 @@ fn ordinary() -> Container {
         privileged: false,
         nesting: false,
         environment: Default::default(),
-        low_level: LowLevel::default(),
-        raw: None,
+        low_level: LowLevelSettings::default(),
+        raw_lxc: None,
     }
 }
 
@@ -22,17 +22,20 @@ fn only_ordinary_containers_share_a_profile() {
         support.settings(&container).iter().map(|(_, value)| *value).collect::<Vec<_>>().join("|")
     };
     assert_eq!(values(Support::None, ordinary()), "");
-    assert_eq!(values(Support::Shared, ordinary()), SHARED);
+    assert_eq!(values(Support::Shared, ordinary()), SHARED_PROFILE_NAME);
     let generated = "generated|1|deny network vsock,";
     assert_eq!(values(Support::Generated, ordinary()), generated);
-    let rules = LowLevel { apparmor: Some("\n  deny /x r,\n".into()), ..LowLevel::default() };
+    let rules = LowLevelSettings { apparmor: Some("\n  deny /x r,\n".into()), ..LowLevelSettings::default() };
     let syscalls = Syscalls::Deny { default: false, more: String::new() };
     for (container, expected) in [
         (Container { nesting: true, ..ordinary() }, generated),
-        (Container { raw: Some("lxc.apparmor.raw = deny /x r,".into()), ..ordinary() }, generated),
+        (Container { raw_lxc: Some("lxc.apparmor.raw = deny /x r,".into()), ..ordinary() }, generated),
         (Container { privileged: true, id_map: None, ..ordinary() }, "generated|deny network vsock,"),
         (Container { low_level: rules, ..ordinary() }, "generated|1|deny network vsock,|deny /x r,"),
-        (Container { low_level: LowLevel { syscalls, ..LowLevel::default() }, ..ordinary() }, "generated|1"),
+        (
+            Container { low_level: LowLevelSettings { syscalls, ..LowLevelSettings::default() }, ..ordinary() },
+            "generated|1",
+        ),
     ] {
         assert_eq!(values(Support::Shared, container), expected);
     }
@@ -42,16 +45,16 @@ fn only_ordinary_containers_share_a_profile() {
 async fn the_profile_is_compiled_once_unless_it_is_no_longer_enforced() {
     let list = tempfile::NamedTempFile::new().unwrap();
     let runner = ScriptedRunner::new();
-    let loader = Loader { list: list.path().to_owned(), ..Loader::new() };
+    let loader = Loader { loaded_profiles_path: list.path().to_owned(), ..Loader::new() };
     runner.on_prefix(&["apparmor_parser"], Answer::fail(1, "Permission denied"));
     runner.on_prefix(&["apparmor_parser"], Answer::ok(""));
     // As an earlier release may have left it.
-    std::fs::write(list.path(), format!("{SHARED} (enforce)\n")).unwrap();
-    let refused = loader.ensure(&runner).await.unwrap_err().to_string();
+    std::fs::write(list.path(), format!("{SHARED_PROFILE_NAME} (enforce)\n")).unwrap();
+    let refused = loader.ensure_loaded(&runner).await.unwrap_err().to_string();
     assert!(refused.contains("Permission denied; check that securityfs is mounted"), "{refused}");
     for (mode, runs) in [("enforce", 2), ("enforce", 2), ("complain", 3)] {
-        std::fs::write(list.path(), format!("other (enforce)\n{SHARED} ({mode})\n")).unwrap();
-        loader.ensure(&runner).await.unwrap();
+        std::fs::write(list.path(), format!("other (enforce)\n{SHARED_PROFILE_NAME} ({mode})\n")).unwrap();
+        loader.ensure_loaded(&runner).await.unwrap();
         assert_eq!(runner.calls().len(), runs, "{mode}");
     }
 }
@@ -63,14 +66,14 @@ async fn the_profile_compiles_and_has_the_denials_of_lxc() {
         find_program("apparmor_parser").is_none().then(|| "apparmor is not installed".to_owned())
     );
     assert_eq!(Support::with_parser(), Support::Shared);
-    HostRunner.run(load().arg("--skip-kernel-load")).await.unwrap();
+    HostRunner.run(load_profile_command().arg("--skip-kernel-load")).await.unwrap();
     let print = async |what: &str| {
         let parser = Invocation::new("apparmor_parser").args(["--skip-kernel-load", "--skip-cache", what]);
-        HostRunner.run(parser.stdin(TEXT)).await.unwrap().text()
+        HostRunner.run(parser.stdin(SHARED_PROFILE_TEXT)).await.unwrap().text()
     };
-    assert_eq!(print("--names").await.trim(), SHARED);
+    assert_eq!(print("--names").await.trim(), SHARED_PROFILE_NAME);
     let rules = print("--preprocess").await;
-    for rule in [NO_VSOCK, "deny @{PROC}/sysrq-trigger ", "deny /proc/sys/", "deny /sys/kernel/security/** r"] {
+    for rule in [DENY_VSOCK_RULE, "deny @{PROC}/sysrq-trigger ", "deny /proc/sys/", "deny /sys/kernel/security/** r"] {
         assert!(rules.contains(rule), "{rule}");
     }
     assert!(!rules.contains("change_profile"));

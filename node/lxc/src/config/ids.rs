@@ -5,10 +5,10 @@ use basalt_model::id_map::{HostIds, IdKind};
 
 /// Values of `lxc.idmap`: the container's own range, except where it has host ids. Sorted by guest id, so that the
 /// first line shows where its root is mapped.
-pub(super) fn id_map(own: IdMap, host_ids: &[HostIds]) -> Vec<String> {
+pub(super) fn id_map_values(container_range: IdMap, host_ids: &[HostIds]) -> Vec<String> {
     let lines = |(kind, letter): (IdKind, char)| {
         let host_ids = host_ids.iter().filter(|ids| ids.kind == kind).copied().collect();
-        let ranges = ranges(own, host_ids).into_iter();
+        let ranges = split_around_host_ids(container_range, host_ids).into_iter();
         ranges.map(move |range| format!("{letter} {} {} {}", range.guest, range.host, range.count))
     };
     [(IdKind::User, 'u'), (IdKind::Group, 'g')].into_iter().flat_map(lines).collect()
@@ -20,22 +20,30 @@ struct Range {
     count: u32,
 }
 
-fn ranges(own: IdMap, mut host_ids: Vec<HostIds>) -> Vec<Range> {
+fn split_around_host_ids(container_range: IdMap, mut host_ids: Vec<HostIds>) -> Vec<Range> {
     host_ids.sort_by_key(|ids| ids.guest);
-    let mut all = Vec::new();
-    let mut next = 0;
+    let mut mapped = Vec::new();
+    let mut next_guest_id = 0;
     for ids in host_ids {
-        let end = ids.guest.min(own.size);
-        if next < end {
-            all.push(Range { guest: next, host: own.base + next, count: end - next });
+        let end = ids.guest.min(container_range.size);
+        if next_guest_id < end {
+            mapped.push(Range {
+                guest: next_guest_id,
+                host: container_range.base + next_guest_id,
+                count: end - next_guest_id,
+            });
         }
-        all.push(Range { guest: ids.guest, host: ids.host, count: ids.count });
-        next = ids.guest + ids.count;
+        mapped.push(Range { guest: ids.guest, host: ids.host, count: ids.count });
+        next_guest_id = ids.guest + ids.count;
     }
-    if next < own.size {
-        all.push(Range { guest: next, host: own.base + next, count: own.size - next });
+    if next_guest_id < container_range.size {
+        mapped.push(Range {
+            guest: next_guest_id,
+            host: container_range.base + next_guest_id,
+            count: container_range.size - next_guest_id,
+        });
     }
-    all
+    mapped
 }
 
 #[cfg(test)]
@@ -46,7 +54,7 @@ mod tests {
 
     #[test]
     fn ids_of_the_host_interrupt_the_range() {
-        let map = |text: &str| id_map(IdMap { base: 1_000_000, size: 65_536 }, &parse_host_ids(text).unwrap());
+        let map = |text: &str| id_map_values(IdMap { base: 1_000_000, size: 65_536 }, &parse_host_ids(text).unwrap());
         assert_eq!(map(""), ["u 0 1000000 65536", "g 0 1000000 65536"]);
         let lines = [
             "u 0 1000000 1000",

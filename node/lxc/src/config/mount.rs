@@ -4,7 +4,7 @@ use std::path::Path;
 
 use basalt_driver::{DeviceFile, Disk, Error, GuestSpec};
 
-use super::IDMAP;
+use super::IDMAP_OPTION;
 use crate::{links, staged};
 
 /// The line for a disk. `directory` is the guest's runtime directory.
@@ -12,39 +12,42 @@ pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Re
     let Some(path) = &disk.path else {
         return Err(Error::Unsupported(format!("device {}: containers do not have their own disks", disk.device)));
     };
-    let create = if staged::is_dir(disk) { "dir" } else { "file" };
+    let create = if staged::exposes_directory(disk) { "dir" } else { "file" };
     let readonly = if disk.readonly { ",ro" } else { "" };
     let propagation = disk.options.propagation.map(|word| format!(",{word}")).unwrap_or_default();
-    let shift = if is_shifted(guest, disk) { format!(",{IDMAP}") } else { String::new() };
+    let shift = if is_shifted(guest, disk) { format!(",{IDMAP_OPTION}") } else { String::new() };
     let options = format!("rbind,create={create}{readonly}{propagation}{shift}");
-    Ok(mount(&staged::source(directory, disk)?, &inside(guest, &disk.device, path)?, &options))
+    Ok(mount(&staged::mount_source(directory, disk)?, &resolve_guest_path(guest, &disk.device, path)?, &options))
 }
 
 /// The line for a device file at `source`. It has the same form as a disk's, and is hot-plugged in the same way.
 pub(super) fn file_entry(guest: &GuestSpec, source: &Path, file: &DeviceFile) -> Result<String, Error> {
-    Ok(mount(source, &inside(guest, &file.device, &file.path)?, "rbind,create=file"))
+    Ok(mount(source, &resolve_guest_path(guest, &file.device, &file.path)?, "rbind,create=file"))
 }
 
 /// Resolves the symbolic links in a guest path, as LXC requires.
-fn inside(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> {
+fn resolve_guest_path(guest: &GuestSpec, device: &str, path: &str) -> Result<String, Error> {
     let root = &guest.container()?.root.path;
-    let place = links::follow(root, Path::new(path));
-    if place.parent().is_none() || path.split('/').any(|part| part == "..") {
+    let resolved = links::resolve_in_root(root, Path::new(path));
+    if resolved.parent().is_none() || path.split('/').any(|part| part == "..") {
         return Err(Error::Unsupported(format!("device {device}: path {path:?}")));
     }
     // LXC mounts id-mapped disks after all others.
-    let is_last = guest.disks.iter().any(|disk| disk.device == device && is_shifted(guest, disk));
+    let is_mounted_last = guest.disks.iter().any(|disk| disk.device == device && is_shifted(guest, disk));
     let covers = |disk: &&Disk| {
-        !is_last
+        !is_mounted_last
             && is_shifted(guest, disk)
-            && disk.path.as_ref().is_some_and(|other| place.starts_with(links::follow(root, Path::new(other))))
+            && disk
+                .path
+                .as_ref()
+                .is_some_and(|other| resolved.starts_with(links::resolve_in_root(root, Path::new(other))))
     };
     match guest.disks.iter().find(covers) {
         Some(Disk { device: other, .. }) => Err(Error::Unsupported(format!(
             "device {device}: path {path:?} is below that of device {other}, whose files keep their owners (shift=true, \
              or a storage volume): choose another one"
         ))),
-        None => Ok(place.to_string_lossy().into_owned()),
+        None => Ok(resolved.to_string_lossy().into_owned()),
     }
 }
 
@@ -53,13 +56,13 @@ fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
     disk.options.shift && guest.container().is_ok_and(|container| container.id_map.is_some())
 }
 
-pub(super) fn mount(source: &Path, inside: &str, options: &str) -> String {
-    let source = escape(&source.to_string_lossy());
-    let inside = escape(inside.trim_start_matches('/'));
-    format!("{source} {inside} none {options} 0 0")
+pub(super) fn mount(source: &Path, guest_path: &str, options: &str) -> String {
+    let source = escape_fstab_path(&source.to_string_lossy());
+    let guest_path = escape_fstab_path(guest_path.trim_start_matches('/'));
+    format!("{source} {guest_path} none {options} 0 0")
 }
 
 /// Escapes a path as in fstab(5), where blanks end a field.
-fn escape(path: &str) -> String {
+fn escape_fstab_path(path: &str) -> String {
     path.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011")
 }

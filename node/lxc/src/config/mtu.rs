@@ -4,21 +4,21 @@
 //! veth ends, so one guest's MTU would affect the host and all other guests on the bridge. Therefore LXC gives both
 //! ends the bridge's MTU, and a hook then sets the guest's.
 
-const BEGIN: &str = "/bin/sh -ec 'set -- ";
-const END: &str = "' #";
+const HOOK_PREFIX: &str = "/bin/sh -ec 'set -- ";
+const HOOK_SUFFIX: &str = "' #";
 
 /// Returns the hook for the guest's interface `name`, whose host end is `port`.
-pub(crate) fn hook(port: &str, name: &str, mtu: u32) -> String {
+pub(crate) fn hook_command(port: &str, name: &str, mtu: u32) -> String {
     // A port with a lower MTU than the guest's end would drop the guest's packets. `#` hides the arguments that LXC
     // appends.
     format!(
-        "{BEGIN}$(/sbin/ip -o link show dev {port}); [ \"$5\" -ge {mtu} ] || /sbin/ip link set dev {port} mtu {mtu}; \
-         /usr/bin/nsenter -t $LXC_PID -n /sbin/ip link set dev {name} mtu {mtu}{END}"
+        "{HOOK_PREFIX}$(/sbin/ip -o link show dev {port}); [ \"$5\" -ge {mtu} ] || /sbin/ip link set dev {port} mtu {mtu}; \
+         /usr/bin/nsenter -t $LXC_PID -n /sbin/ip link set dev {name} mtu {mtu}{HOOK_SUFFIX}"
     )
 }
 
 /// Reads the MTU from such a hook; `None` for any other one.
-pub(crate) fn of_hook(hook: &str) -> Option<&str> {
-    let (_, mtu) = hook.strip_circumfix(BEGIN, END)?.rsplit_once(" mtu ")?;
+pub(crate) fn parse_from_hook(hook: &str) -> Option<&str> {
+    let (_, mtu) = hook.strip_circumfix(HOOK_PREFIX, HOOK_SUFFIX)?.rsplit_once(" mtu ")?;
     Some(mtu)
 }

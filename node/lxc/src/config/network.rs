@@ -8,30 +8,30 @@ use basalt_driver::{Attachment, Error, Nic, Routed, SwitchPort};
 
 use super::{Config, GuestContext, mtu};
 
-pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestContext<'_>) -> Result<(), Error> {
+pub(super) fn network(out: &mut Config, index: usize, nic: &Nic, context: &GuestContext<'_>) -> Result<(), Error> {
     if let Attachment::Userspace(port) = &nic.attachment {
         out.set("lxc.hook.start-host", &registration_hook(nic, port)?)?;
     }
     if let Attachment::Ipvlan(shared, addresses) = &nic.attachment
-        && let Some(release) = ipvlan::release(shared, addresses)
+        && let Some(cleanup_command) = ipvlan::cleanup_command(shared, addresses)
     {
         // Removes the routes and proxy entries that remain if LXC's monitor was killed.
-        out.set("lxc.hook.pre-start", &release)?;
+        out.set("lxc.hook.pre-start", &cleanup_command)?;
     }
-    let is_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
-    if let Some(own) = nic.mtu
-        && is_port
+    let is_bridge_port = matches!(nic.attachment, Attachment::Bridge(_) | Attachment::Vlans(..));
+    if let Some(guest_mtu) = nic.mtu
+        && is_bridge_port
     {
         check_shell_safe(nic, &[&nic.host_name, &nic.name])?;
-        out.set("lxc.hook.start-host", &mtu::hook(&nic.host_name, &nic.name, own))?;
+        out.set("lxc.hook.start-host", &mtu::hook_command(&nic.host_name, &nic.name, guest_mtu))?;
     }
-    let mut set = |key: &str, value: &str| out.set(&format!("lxc.net.{n}.{key}"), value);
+    let mut set = |key: &str, value: &str| out.set(&format!("lxc.net.{index}.{key}"), value);
     let kind = match &nic.attachment {
         Attachment::Bridge(_)
         | Attachment::Vlans(..)
         | Attachment::Kernel
         | Attachment::Userspace(_)
-        | Attachment::Loose
+        | Attachment::Unattached
         | Attachment::Routed(_) => "veth",
         Attachment::Ipvlan(..) => "ipvlan",
         Attachment::Macvlan(_) => "macvlan",
@@ -39,13 +39,13 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
     };
     set("type", kind)?;
     set("flags", "up")?;
-    let host = &nic.host_name;
+    let host_interface = &nic.host_name;
     match &nic.attachment {
         // LXC runs this in a shell each time it creates the interface, also when the guest reboots. `#` hides the
         // arguments that it appends.
         Attachment::Bridge(bridge) if context.hidden_bridges.contains(bridge) => {
-            check_shell_safe(nic, &[host, bridge])?;
-            set("script.up", &format!("/sbin/ip link set dev {host} master {bridge} #"))?;
+            check_shell_safe(nic, &[host_interface, bridge])?;
+            set("script.up", &format!("/sbin/ip link set dev {host_interface} master {bridge} #"))?;
         }
         Attachment::Bridge(bridge) => set("link", bridge)?,
         // LXC checks that the bridge filters VLANs.
@@ -60,7 +60,7 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
         }
         Attachment::Kernel | Attachment::Userspace(_) => {}
         // LXC's default. It distinguishes the interface from those of logical networks: see `crate::device`.
-        Attachment::Loose => set("veth.mode", "bridge")?,
+        Attachment::Unattached => set("veth.mode", "bridge")?,
         Attachment::Ipvlan(shared, addresses) => {
             check_shell_safe(nic, &[&shared.link])?;
             for (key, value) in ipvlan::settings(shared, addresses) {
@@ -73,46 +73,47 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
         }
         Attachment::Physical(parent) => set("link", parent)?,
         Attachment::Routed(routed) => {
-            check_shell_safe(nic, &[host, routed.parent.as_deref().unwrap_or_default()])?;
-            for (key, value) in routes(host, routed) {
+            check_shell_safe(nic, &[host_interface, routed.parent.as_deref().unwrap_or_default()])?;
+            for (key, value) in routed_settings(host_interface, routed) {
                 set(&key, &value)?;
             }
         }
     }
     if kind == "veth" {
-        set("veth.pair", host)?;
+        set("veth.pair", host_interface)?;
     }
     set("name", &nic.name)?;
     if !["ipvlan", "phys"].contains(&kind) {
         set("hwaddr", &nic.mac.to_string())?;
     }
     match nic.mtu {
-        Some(mtu) if !is_port => set("mtu", &mtu.to_string()),
+        Some(mtu) if !is_bridge_port => set("mtu", &mtu.to_string()),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Returns the settings with which LXC adds routes and addresses on both ends, and proxy ARP/NDP entries on the parent.
-fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
+fn routed_settings(host_interface: &str, routed: &Routed) -> Vec<(String, String)> {
     let mut lines = vec![("veth.mode".to_owned(), "router".to_owned())];
     if let Some(parent) = &routed.parent {
         lines.extend([("link".into(), parent.clone()), ("l2proxy".into(), "1".into())]);
     }
     let mut next_hops = Vec::new();
-    let mut answers = Vec::new();
+    let mut proxy_removals = Vec::new();
     for (ip, gateway) in &routed.addresses {
         // The next hops are link-local addresses, the same on every host.
-        let (family, length, next_hop, flag) = match ip {
+        let (family, prefix_length, next_hop, flag) = match ip {
             IpAddr::V4(_) => (4, 32, "169.254.0.1", ""),
             IpAddr::V6(_) => (6, 128, "fe80::1", " nodad"),
         };
-        lines.push((format!("ipv{family}.address"), format!("{ip}/{length}")));
+        lines.push((format!("ipv{family}.address"), format!("{ip}/{prefix_length}")));
         if let Some(parent) = &routed.parent {
-            answers.push(format!("/sbin/ip -{family} neigh del proxy {ip} dev {parent}"));
+            proxy_removals.push(format!("/sbin/ip -{family} neigh del proxy {ip} dev {parent}"));
         }
         if *gateway {
             lines.push((format!("ipv{family}.gateway"), next_hop.to_owned()));
-            next_hops.push(format!("/sbin/ip -{family} address add {next_hop}/{length} dev {host}{flag}"));
+            next_hops
+                .push(format!("/sbin/ip -{family} address add {next_hop}/{prefix_length} dev {host_interface}{flag}"));
         }
     }
     if !next_hops.is_empty() {
@@ -120,17 +121,17 @@ fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
         // the addresses to the host end. `#` hides the arguments that LXC appends.
         lines.push(("script.up".into(), format!("/bin/sh -c '{}' #", next_hops.join(" && "))));
     }
-    if !answers.is_empty() {
+    if !proxy_removals.is_empty() {
         // LXC 5.0 fails to remove the proxy entries itself.
-        lines.push(("script.down".into(), format!("/bin/sh -c '{}' #", answers.join("; "))));
+        lines.push(("script.down".into(), format!("/bin/sh -c '{}' #", proxy_removals.join("; "))));
     }
     lines
 }
 
 /// Refuses names with characters that are special to a shell.
 fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
-    let plain = |name: &&str| name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    if names.iter().all(plain) {
+    let is_safe = |name: &&str| name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+    if names.iter().all(is_safe) {
         Ok(())
     } else {
         Err(Error::Unsupported(format!("device {}: interface name {names:?}", nic.device)))
@@ -140,22 +141,24 @@ fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
 /// Returns the hook that registers a new interface with a userspace switch, each time before the guest's init runs. It
 /// never fails, so that a guest can reboot while the switch is down: the switch attaches the interface once it is back.
 /// It finally brings the interface up again, because a switch that attached it concurrently may have reset that flag.
-fn registration_hook(nic: &Nic, to: &SwitchPort) -> Result<String, Error> {
-    let host = &nic.host_name;
-    let bridge = &to.bridge;
-    let database = to.database.to_string_lossy();
-    check_shell_safe(nic, &[host, &nic.name, bridge])?;
-    if [&to.port, &*database].iter().any(|text| text.contains(['\'', '"', '\\', '$', '`'])) {
-        return Err(Error::Unsupported(format!("device {}: port {:?} of {database:?}", nic.device, to.port)));
+fn registration_hook(nic: &Nic, switch_port: &SwitchPort) -> Result<String, Error> {
+    let host_interface = &nic.host_name;
+    let bridge = &switch_port.bridge;
+    let database = switch_port.database.to_string_lossy();
+    check_shell_safe(nic, &[host_interface, &nic.name, bridge])?;
+    if [&switch_port.port, &*database].iter().any(|text| text.contains(['\'', '"', '\\', '$', '`'])) {
+        return Err(Error::Unsupported(format!("device {}: port {:?} of {database:?}", nic.device, switch_port.port)));
     }
     let fill_checksums = format!("/usr/bin/nsenter -t $LXC_PID -n /sbin/ethtool -K {} tx off", nic.name);
     let switch = format!("/usr/bin/ovs-vsctl --timeout=10 \"--db=unix:{database}\"");
     // Two transactions: within one, the switch would see no change.
-    let register = format!("{switch} --if-exists del-port {host}; {switch} --may-exist add-port {bridge} {host}");
-    let id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", to.port);
-    let ids = to.keys.iter().map(id).collect::<Vec<_>>().join(" ");
+    let register = format!(
+        "{switch} --if-exists del-port {host_interface}; {switch} --may-exist add-port {bridge} {host_interface}"
+    );
+    let id = |key: &&str| format!("\"external_ids:{key}=\\\"{}\\\"\"", switch_port.port);
+    let ids = switch_port.keys.iter().map(id).collect::<Vec<_>>().join(" ");
     // Use a separate shell, as LXC accepts only a program here. `#` hides the arguments that LXC appends.
     Ok(format!(
-        "/bin/sh -c '{fill_checksums}; {register} -- set interface {host} {ids}; /sbin/ip link set dev {host} up; :' #"
+        "/bin/sh -c '{fill_checksums}; {register} -- set interface {host_interface} {ids}; /sbin/ip link set dev {host_interface} up; :' #"
     ))
 }

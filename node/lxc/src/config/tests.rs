@@ -10,7 +10,7 @@ use basalt_model::id_map::parse_host_ids;
 use basalt_model::instance::{Ability, Engine};
 
 use super::*;
-use crate::device::{Device, of_config};
+use crate::device::{Device, parse_devices};
 use crate::proxy::settings_of;
 
 fn guest() -> GuestSpec {
@@ -21,27 +21,33 @@ fn guest() -> GuestSpec {
         nesting: false,
         environment: Default::default(),
         low_level: Default::default(),
-        raw: None,
+        raw_lxc: None,
     });
     basalt_driver::testing::spec("00000000-0000-4000-8000-000000000001".parse().unwrap(), "c1", guest)
 }
 
-fn host(layout: Layout) -> Host {
-    Host { layout, apparmor: Support::None, seccomp: true, devices: vec!["/dev/fuse".into()], lxcfs: "/nowhere".into() }
+fn host(layout: Layout) -> HostFacts {
+    HostFacts {
+        cgroup_layout: layout,
+        apparmor: Support::None,
+        has_seccomp: true,
+        devices: vec!["/dev/fuse".into()],
+        lxcfs_directory: "/nowhere".into(),
+    }
 }
 
-fn text(guest: &GuestSpec, host: &Host) -> String {
+fn text(guest: &GuestSpec, host: &HostFacts) -> String {
     let context = GuestContext {
         directory: Path::new("/s/lxc/1"),
-        prefix: "basalt/n1",
+        cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
     };
     complete(guest, &context, host).unwrap()
 }
 
-fn complete(guest: &GuestSpec, context: &GuestContext<'_>, host: &Host) -> Result<String, Error> {
-    render(guest, context, host)?.complete()
+fn complete(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostFacts) -> Result<String, Error> {
+    render(guest, context, host)?.into_text_if_complete()
 }
 
 const PLAIN: &str = "\
@@ -108,7 +114,7 @@ fn network_limits_and_disks() {
     };
     guest.disks.push(disk);
     container(&mut guest).environment.insert("K".into(), "v \"w\" ".into());
-    container(&mut guest).raw = Some("lxc.init.cmd = /bin/x\n".into());
+    container(&mut guest).raw_lxc = Some("lxc.init.cmd = /bin/x\n".into());
     let common = ["-lxc.net.0.type = empty"];
     let net = [
         "# device = eth0",
@@ -144,7 +150,7 @@ fn weights_are_set_on_the_group_of_the_whole_instance() {
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
     guest.nics = vec![Nic { device: name.clone(), name, host_name: "v1".into(), attachment, mac, mtu: None }];
-    let without = of_config(&text(&guest, &host(unified())));
+    let without = parse_devices(&text(&guest, &host(unified())));
     guest.limits.cpu_share_percent = Some(50);
     guest.limits.disk_priority = Some(10);
     let disks = ["io.bfq.weight", "io.weight"].map(|file| {
@@ -159,7 +165,7 @@ fn weights_are_set_on_the_group_of_the_whole_instance() {
         let script = script.replace("ID", &guest.id.to_string());
         assert!(text.contains(&format!("lxc.hook.start-host = /bin/sh -ec '{script}' #\n")), "{text}");
         assert_eq!(text.matches("cpu.weight").count() + text.matches("cpu.shares").count(), 1, "{text}");
-        assert_eq!(of_config(&text), without, "the hook is not one of the interface");
+        assert_eq!(parse_devices(&text), without, "the hook is not one of the interface");
     }
 }
 
@@ -175,7 +181,7 @@ fn each_limited_disk_has_a_line() {
 #[test]
 fn hidden_bridges_are_attached_by_a_hook() {
     let hidden_bridges = BTreeSet::from(["br0".to_owned()]);
-    let context = GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges };
+    let context = GuestContext { directory: Path::new("/s"), cgroup_prefix: "p", init: Init::Other, hidden_bridges };
     let mut guest = guest();
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
@@ -195,7 +201,7 @@ fn hidden_bridges_are_attached_by_a_hook() {
         /usr/bin/ovs-vsctl --timeout=10 \"--db=unix:/run/db.sock\" --may-exist add-port br-int v1 \
         -- set interface v1 \"external_ids:iface-id=\\\"net-1 e\\\"\" \"external_ids:own=\\\"net-1 e\\\"\"; /sbin/ip link set dev v1 up; :' #";
     assert!(text.contains(&format!("lxc.hook.start-host = {script}\n")), "{text}");
-    for attachment in [Attachment::Kernel, Attachment::Loose] {
+    for attachment in [Attachment::Kernel, Attachment::Unattached] {
         guest.nics[0].attachment = attachment;
         let text = complete(&guest, &context, &host(unified())).unwrap();
         let attached = ["start-host", "script.up", "lxc.net.0.link"].iter().any(|line| text.contains(line));
@@ -307,7 +313,7 @@ fn privileged_nested_shifted() {
     container(&mut guest).privileged = true;
     container(&mut guest).id_map = None;
     container(&mut guest).low_level.apparmor = Some("mount fstype=nfs,\n\n  deny /x r,\n".into());
-    let lines = diff(&text(&guest, &Host { apparmor: Support::Shared, ..host(hybrid()) }));
+    let lines = diff(&text(&guest, &HostFacts { apparmor: Support::Shared, ..host(hybrid()) }));
     for line in [
         "-lxc.idmap = u 0 1000000 65536",
         "-lxc.rootfs.options = idmap=container",
@@ -332,8 +338,10 @@ fn a_container_sees_its_own_resources_if_lxcfs_runs() {
     let cpus = directory.path().join("sys/devices/system/cpu");
     std::fs::create_dir_all(directory.path().join("proc")).unwrap();
     std::fs::create_dir_all(&cpus).unwrap();
-    let host = Host { lxcfs: directory.path().to_owned(), ..host(unified()) };
-    let entry = |file: &str| format!("lxc.mount.entry = {}/{file} {file} none bind,optional 0 0", host.lxcfs.display());
+    let host = HostFacts { lxcfs_directory: directory.path().to_owned(), ..host(unified()) };
+    let entry = |file: &str| {
+        format!("lxc.mount.entry = {}/{file} {file} none bind,optional 0 0", host.lxcfs_directory.display())
+    };
     let complete =
         ["proc dev/.lxc/proc proc create=dir,optional 0 0", "sys dev/.lxc/sys sysfs create=dir,optional 0 0"];
     let mut guest = guest();
@@ -373,8 +381,12 @@ fn only_unprivileged_containers_translate_owners() {
     assert_eq!(lines[1], "lxc.mount.entry = / mnt none rbind,create=dir,idmap=container 0 0");
     // LXC mounts it last.
     guest.disks = vec![disk("d", "/mnt", true), disk("more", "/mnt/a", false)];
-    let context =
-        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+    let context = GuestContext {
+        directory: Path::new("/s"),
+        cgroup_prefix: "p",
+        init: Init::Other,
+        hidden_bridges: BTreeSet::new(),
+    };
     let refused = complete(&guest, &context, &host(unified())).unwrap_err().to_string();
     assert!(refused.contains("device more: path \"/mnt/a\" is below that of device d"), "{refused}");
     guest.disks = vec![disk("d", "/mnt", true), disk("more", "/mnt/a", true)];
@@ -406,8 +418,12 @@ fn device_files_are_mounted_and_allowed() {
     assert!(text(&guest, &host(unified())).contains(&entry("c-4-64-1000000-50-660")), "the group is one of the host");
     container(&mut guest).low_level = Default::default();
     guest.device_files[0].uid = 65536;
-    let context =
-        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+    let context = GuestContext {
+        directory: Path::new("/s"),
+        cgroup_prefix: "p",
+        init: Init::Other,
+        hidden_bridges: BTreeSet::new(),
+    };
     let refused = complete(&guest, &context, &host(unified())).unwrap_err().to_string();
     assert!(refused.starts_with("device serial: uid: "), "{refused}");
     guest.device_files[0].uid = 0;
@@ -427,7 +443,7 @@ fn proxies_are_comments_to_lxc() {
     let text = text(&guest, &host(unified()));
     let line = diff(&text);
     assert!(line.len() == 1 && line[0].starts_with("# proxy.web = {"), "{line:?}");
-    let read = of_config(&text);
+    let read = parse_devices(&text);
     assert_eq!(read, [Device::Proxy(Proxy::new(&guest.proxies[0]).unwrap())]);
 }
 
@@ -435,7 +451,7 @@ fn proxies_are_comments_to_lxc() {
 fn users_cannot_add_config_lines() {
     let context = GuestContext {
         directory: Path::new("/s"),
-        prefix: "p",
+        cgroup_prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::from(["br0".to_owned()]),
     };
@@ -458,7 +474,7 @@ fn users_cannot_add_config_lines() {
 fn abilities_are_those_of_the_table() {
     let context = GuestContext {
         directory: Path::new("/s/lxc/1"),
-        prefix: "basalt/n1",
+        cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
     };
@@ -485,12 +501,16 @@ fn what_is_refused_costs_nothing_else() {
     guest.disks = vec![disk("bad", "../../etc"), disk("good", "/mnt")];
     guest.limits.memory = Some(1 << 30);
     container(&mut guest).environment.insert("A=B".into(), String::new());
-    let context =
-        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+    let context = GuestContext {
+        directory: Path::new("/s"),
+        cgroup_prefix: "p",
+        init: Init::Other,
+        hidden_bridges: BTreeSet::new(),
+    };
     // Without any controller.
     let config = render(&guest, &context, &host(Layout::default())).unwrap();
     let refused: Vec<&Section> = config.refused.iter().map(|(section, _)| section).collect();
-    assert_eq!(refused, [&Section::Limits, &Section::Device("bad".into()), &Section::Start]);
+    assert_eq!(refused, [&Section::Limits, &Section::Device("bad".into()), &Section::StartOnly]);
     assert!(config.text.contains("# device = good\nlxc.mount.entry = / mnt none "), "{}", config.text);
     assert!(!config.text.contains("bad") && !config.text.contains("A=B"), "{}", config.text);
 }
@@ -499,14 +519,14 @@ fn what_is_refused_costs_nothing_else() {
 fn what_a_host_cannot_confine_is_refused() {
     let context = GuestContext {
         directory: Path::new("/s/lxc/1"),
-        prefix: "basalt/n1",
+        cgroup_prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
     };
-    let refusal = |guest: &GuestSpec, host: &Host| complete(guest, &context, host).unwrap_err().to_string();
+    let refusal = |guest: &GuestSpec, host: &HostFacts| complete(guest, &context, host).unwrap_err().to_string();
     let without_apparmor = host(unified());
-    let with_apparmor = Host { apparmor: Support::Shared, ..host(unified()) };
-    let without_seccomp = Host { seccomp: false, ..host(unified()) };
+    let with_apparmor = HostFacts { apparmor: Support::Shared, ..host(unified()) };
+    let without_seccomp = HostFacts { has_seccomp: false, ..host(unified()) };
 
     let mut with_rules = guest();
     container(&mut with_rules).low_level.apparmor = Some("deny /x r,".into());

@@ -3,22 +3,22 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::{Device, Interface, Kind, disk};
+use super::{Device, Interface, InterfaceKind, parse_disk_entry};
 use crate::cgroup::Setting;
-use crate::config::{DEVICE, PROXY, RAW, mtu};
+use crate::config::{DEVICE_NAME_KEY, PROXY_KEY_PREFIX, RAW_LXC_MARKER, mtu};
 use crate::proxy::Proxy;
 
 /// Key of the start hook, which connects the following interface or sets the weights.
-const HOOK: &str = "lxc.hook.start-host";
+const START_HOOK_KEY: &str = "lxc.hook.start-host";
 /// Key prefixes of cgroup control files.
-const CONTROL: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
+const CGROUP_KEY_PREFIXES: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
 
 /// The option of a mount that may fail.
-const OPTIONAL: &str = ",optional";
+const OPTIONAL_MOUNT_OPTION: &str = ",optional";
 
 /// A device with its lines of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct DeviceEntry {
     /// Name in the instance's configuration. Earlier releases did not record it.
     name: Option<String>,
     pub(crate) device: Device,
@@ -27,107 +27,109 @@ pub(crate) struct Entry {
 
 /// The lines of a config.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Parts {
-    /// Lines that take effect only at a start, other than `raw`.
-    start: Vec<String>,
-    pub(crate) devices: Vec<Entry>,
+pub(crate) struct ConfigParts {
+    /// Lines that take effect only at a start, other than those of `raw.lxc`.
+    start_only_lines: Vec<String>,
+    pub(crate) devices: Vec<DeviceEntry>,
     pub(crate) limits: Vec<String>,
     /// The user's lines from `raw.lxc`.
-    raw: Vec<String>,
+    raw_lxc_lines: Vec<String>,
 }
 
 /// Reads the devices from a config. Those in `raw.lxc` are left out: they change only at the next start.
-pub(crate) fn of_config(config: &str) -> Vec<Device> {
-    Parts::of(config).devices.into_iter().map(|entry| entry.device).collect()
+pub(crate) fn parse_devices(config: &str) -> Vec<Device> {
+    ConfigParts::parse(config).devices.into_iter().map(|entry| entry.device).collect()
 }
 
-impl Entry {
+impl DeviceEntry {
     /// The device's name in the instance's configuration or, if that is unknown, in the guest.
     pub(crate) fn id(&self) -> Cow<'_, str> {
-        self.name.as_deref().map_or_else(|| self.device.place(), Cow::Borrowed)
+        self.name.as_deref().map_or_else(|| self.device.name_in_guest(), Cow::Borrowed)
     }
 
     /// Adapts a device that the guest keeps, so that a reboot succeeds even if the host no longer has the underlying
-    /// resource. `exists` returns whether the host has an interface. `None` if the guest has lost the device too.
-    pub(crate) fn kept(mut self, exists: impl Fn(&str) -> bool) -> Option<Self> {
+    /// resource. `None` if the guest has lost the device too.
+    pub(crate) fn adapt_for_reboot(mut self, host_has_interface: impl Fn(&str) -> bool) -> Option<Self> {
         let lines = self.lines.iter_mut();
         match &mut self.device {
             Device::Disk(_) => {
-                for line in lines.filter(|line| !line.contains(OPTIONAL)) {
-                    *line = line.replace(" 0 0", &format!("{OPTIONAL} 0 0"));
+                for line in lines.filter(|line| !line.contains(OPTIONAL_MOUNT_OPTION)) {
+                    *line = line.replace(" 0 0", &format!("{OPTIONAL_MOUNT_OPTION} 0 0"));
                 }
             }
-            Device::Interface(interface) if interface.at_start.is_empty() => {
-                let has_lost_link = interface.link.take_if(|link| !exists(link)).is_some();
-                if has_lost_link && interface.kind == Kind::Macvlan {
+            Device::Interface(interface) if interface.start_only_settings.is_empty() => {
+                let has_lost_link = interface.link.take_if(|link| !host_has_interface(link)).is_some();
+                if has_lost_link && interface.kind == InterfaceKind::Macvlan {
                     return None;
                 }
                 // The interface's bridge is gone, so it is now attached to no network.
-                interface.loose |= has_lost_link;
+                interface.is_unattached |= has_lost_link;
                 if has_lost_link {
                     for line in lines {
-                        let link = numbered(line).filter(|(_, setting)| is_link(setting));
+                        let link = split_interface_line(line).filter(|(_, setting)| is_bridge_setting(setting));
                         if let Some(number) = link.map(|(number, _)| number) {
                             *line = format!("lxc.net.{number}.veth.mode = bridge");
                         }
                     }
                 }
             }
-            Device::Interface(_) | Device::Rule(_) | Device::Proxy(_) => {}
+            Device::Interface(_) | Device::CgroupRule(_) | Device::Proxy(_) => {}
         }
         Some(self)
     }
 }
 
-impl Parts {
-    pub(crate) fn of(config: &str) -> Self {
-        let mut parts = Parts::default();
+impl ConfigParts {
+    pub(crate) fn parse(config: &str) -> Self {
+        let mut parts = ConfigParts::default();
         // The name comment and the hook precede their device.
         let mut name = None;
         let mut hook = None;
         let mut lines = config.lines();
-        for line in lines.by_ref().take_while(|line| *line != RAW) {
+        for line in lines.by_ref().take_while(|line| *line != RAW_LXC_MARKER) {
             let (key, value) = line.split_once(" = ").unwrap_or((line, ""));
-            let mut own = vec![line.to_owned()];
-            let device = match (key, numbered(line)) {
-                (DEVICE, _) => {
+            let mut own_lines = vec![line.to_owned()];
+            let device = match (key, split_interface_line(line)) {
+                (DEVICE_NAME_KEY, _) => {
                     name = Some(value.to_owned());
                     continue;
                 }
-                (HOOK, _) => {
+                (START_HOOK_KEY, _) => {
                     hook = Some(value.to_owned());
                     continue;
                 }
                 (_, Some((_, setting))) => {
-                    let new = setting.strip_prefix("type = ").and_then(Interface::of_type);
-                    let Some(new) = new else {
+                    let interface = setting.strip_prefix("type = ").and_then(Interface::of_type);
+                    let Some(interface) = interface else {
                         parts.add_setting(line, setting);
                         continue;
                     };
                     if let Some(hook) = &hook {
-                        own.insert(0, format!("{HOOK} = {hook}"));
+                        own_lines.insert(0, format!("{START_HOOK_KEY} = {hook}"));
                     }
                     // The MTU comes from the hook. Configs of earlier releases have LXC's `mtu` key instead.
-                    let mtu = hook.as_deref().and_then(mtu::of_hook).map(str::to_owned);
+                    let mtu = hook.as_deref().and_then(mtu::parse_from_hook).map(str::to_owned);
                     let hook = hook.take();
                     let hook = if mtu.is_none() { hook } else { None };
-                    Some(Device::Interface(Interface { mtu, hook, ..new }))
+                    Some(Device::Interface(Interface { mtu, switch_hook: hook, ..interface }))
                 }
-                ("lxc.mount.entry", None) => disk(value).map(Device::Disk),
-                (_, None) if control(key) == Some("devices.allow") => Some(Device::Rule(value.to_owned())),
+                ("lxc.mount.entry", None) => parse_disk_entry(value).map(Device::Disk),
+                (_, None) if cgroup_file_of_key(key) == Some("devices.allow") => {
+                    Some(Device::CgroupRule(value.to_owned()))
+                }
                 (_, None) => key
-                    .strip_prefix(PROXY)
+                    .strip_prefix(PROXY_KEY_PREFIX)
                     .map(|device| Device::Proxy(Proxy { device: device.to_owned(), settings: value.to_owned() })),
             };
             match device {
-                Some(device) => parts.devices.push(Entry { name: name.take(), device, lines: own }),
-                None if is_limit(key) => parts.limits.append(&mut own),
-                None => parts.start.append(&mut own),
+                Some(device) => parts.devices.push(DeviceEntry { name: name.take(), device, lines: own_lines }),
+                None if is_limit(key) => parts.limits.append(&mut own_lines),
+                None => parts.start_only_lines.append(&mut own_lines),
             }
         }
         // A hook that no interface follows sets the weights.
-        parts.limits.extend(hook.map(|hook| format!("{HOOK} = {hook}")));
-        parts.raw = lines.map(str::to_owned).collect();
+        parts.limits.extend(hook.map(|hook| format!("{START_HOOK_KEY} = {hook}")));
+        parts.raw_lxc_lines = lines.map(str::to_owned).collect();
         parts
     }
 
@@ -136,87 +138,90 @@ impl Parts {
         if let (Some(entry), Some((key, value))) = (self.devices.last_mut(), setting.split_once(" = "))
             && let Device::Interface(interface) = &mut entry.device
         {
-            interface.set(key, value);
+            interface.parse_setting(key, value);
             entry.lines.push(line.to_owned());
         }
     }
 
     /// Whether an interface or a disk has no name, as in the config of a container started before release 0.1.0.
     pub(crate) fn has_unnamed_devices(&self) -> bool {
-        let needs_name = |entry: &&Entry| matches!(entry.device, Device::Interface(_) | Device::Disk(_));
+        let needs_name = |entry: &&DeviceEntry| matches!(entry.device, Device::Interface(_) | Device::Disk(_));
         self.devices.iter().filter(needs_name).any(|entry| entry.name.is_none())
     }
 
     /// Keeps the start-only settings of `current`.
-    pub(crate) fn keep_start(&mut self, current: &Parts) {
-        self.start.clone_from(&current.start);
-        self.raw.clone_from(&current.raw);
+    pub(crate) fn keep_start_only_settings(&mut self, current: &ConfigParts) {
+        self.start_only_lines.clone_from(&current.start_only_lines);
+        self.raw_lxc_lines.clone_from(&current.raw_lxc_lines);
         // Unnamed rules are the defaults of every privileged guest. Rules for its own devices have names.
-        let is_general = |entry: &Entry| entry.name.is_none() && matches!(entry.device, Device::Rule(_));
-        self.devices.retain(|entry| !is_general(entry));
-        self.devices.extend(current.devices.iter().filter(|entry| is_general(entry)).cloned());
+        let is_default_rule =
+            |entry: &DeviceEntry| entry.name.is_none() && matches!(entry.device, Device::CgroupRule(_));
+        self.devices.retain(|entry| !is_default_rule(entry));
+        self.devices.extend(current.devices.iter().filter(|entry| is_default_rule(entry)).cloned());
     }
 
     /// Reverts the `refused` limits to their values in `current`, or removes them if it has none.
-    pub(crate) fn keep_limits(&mut self, current: &Parts, refused: &[Setting]) {
-        let is_refused = |line: &String| refused.iter().any(|setting| is_for(line, setting));
+    pub(crate) fn revert_refused_limits(&mut self, current: &ConfigParts, refused: &[Setting]) {
+        let is_refused = |line: &String| refused.iter().any(|setting| is_line_for_limit(line, setting));
         self.limits.retain(|line| !is_refused(line));
         self.limits.extend(current.limits.iter().filter(|line| is_refused(line)).cloned());
     }
 
     /// Returns the config.
-    pub(crate) fn text(&self) -> String {
-        let mut lines = self.start.clone();
-        let mut numbers = BTreeSet::new();
+    pub(crate) fn to_config_text(&self) -> String {
+        let mut lines = self.start_only_lines.clone();
+        let mut used_numbers = BTreeSet::new();
         for entry in &self.devices {
-            lines.extend(entry.name.iter().map(|name| format!("{DEVICE} = {name}")));
-            let own = entry.lines.iter().find_map(|line| numbered(line)).map(|(number, _)| number);
+            lines.extend(entry.name.iter().map(|name| format!("{DEVICE_NAME_KEY} = {name}")));
+            let old_number = entry.lines.iter().find_map(|line| split_interface_line(line)).map(|(number, _)| number);
             // Keep the number if possible: lines of `raw.lxc` may refer to it.
-            let is_free = |number: &usize| !numbers.contains(number);
-            let number = own.and_then(|own| std::iter::once(own).chain(0..).find(is_free)).unwrap_or_default();
-            if own.is_some() {
-                numbers.insert(number);
+            let is_free = |number: &usize| !used_numbers.contains(number);
+            let number = old_number
+                .and_then(|old_number| std::iter::once(old_number).chain(0..).find(is_free))
+                .unwrap_or_default();
+            if old_number.is_some() {
+                used_numbers.insert(number);
             }
-            lines.extend(entry.lines.iter().map(|line| match numbered(line) {
+            lines.extend(entry.lines.iter().map(|line| match split_interface_line(line) {
                 Some((_, setting)) => format!("lxc.net.{number}.{setting}"),
                 None => line.clone(),
             }));
         }
-        if numbers.is_empty() {
+        if used_numbers.is_empty() {
             lines.push("lxc.net.0.type = empty".to_owned());
         }
         // Limits follow the interfaces, so that the hook for weights is not parsed as an interface's hook.
         lines.extend(self.limits.iter().cloned());
-        if !self.raw.is_empty() {
-            lines.push(RAW.to_owned());
-            lines.extend(self.raw.iter().cloned());
+        if !self.raw_lxc_lines.is_empty() {
+            lines.push(RAW_LXC_MARKER.to_owned());
+            lines.extend(self.raw_lxc_lines.iter().cloned());
         }
         lines.join("\n") + "\n"
     }
 }
 
 /// Splits a line about an interface into the interface's number and the setting.
-fn numbered(line: &str) -> Option<(usize, &str)> {
+fn split_interface_line(line: &str) -> Option<(usize, &str)> {
     let (number, setting) = line.strip_prefix("lxc.net.")?.split_once('.')?;
     Some((number.parse().ok()?, setting))
 }
 
 /// Whether a setting attaches an interface to a bridge.
-fn is_link(setting: &str) -> bool {
+fn is_bridge_setting(setting: &str) -> bool {
     setting.starts_with("link = ") || setting.starts_with("script.up = ")
 }
 
 /// Returns the control file that a key is for.
-fn control(key: &str) -> Option<&str> {
-    CONTROL.iter().find_map(|section| key.strip_prefix(*section))
+fn cgroup_file_of_key(key: &str) -> Option<&str> {
+    CGROUP_KEY_PREFIXES.iter().find_map(|section| key.strip_prefix(*section))
 }
 
 fn is_limit(key: &str) -> bool {
-    control(key).is_some_and(|file| !file.starts_with("dir.") && !file.starts_with("devices."))
+    cgroup_file_of_key(key).is_some_and(|file| !file.starts_with("dir.") && !file.starts_with("devices."))
 }
 
 /// Whether a line is about this limit. All weights have one line, the hook.
-fn is_for(line: &str, setting: &Setting) -> bool {
+fn is_line_for_limit(line: &str, setting: &Setting) -> bool {
     let key = line.split_once(" = ").map_or(line, |(key, _)| key);
-    control(key).map_or(setting.is_weight(), |file| file == setting.file)
+    cgroup_file_of_key(key).map_or(setting.is_weight(), |file| file == setting.file)
 }

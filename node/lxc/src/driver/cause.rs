@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use basalt_driver::{Container, GuestSpec, LowLevel, Syscalls};
+use basalt_driver::{Container, GuestSpec, LowLevelSettings, Syscalls};
 use basalt_model::keys::instance::{
     LIMITS_KERNEL, LINUX_SYSCTL, RAW_APPARMOR, RAW_LXC, RAW_SECCOMP, SECURITY_SYSCALLS_ALLOW, SECURITY_SYSCALLS_DENY,
 };
@@ -11,70 +11,75 @@ use crate::{device_file, staged};
 
 /// Maps names in LXC's log to the user's devices and keys.
 #[derive(Debug, Default)]
-pub(super) struct Terms {
+pub(super) struct ErrorExplanations {
     /// Fragments of LXC's error messages, each with its explanation.
-    known: Vec<(String, String)>,
+    by_fragment: Vec<(String, String)>,
     architecture: String,
     /// Keys that can keep a guest from starting in ways that LXC does not explain.
-    suspects: Vec<&'static str>,
+    suspect_keys: Vec<&'static str>,
 }
 
-impl Terms {
+impl ErrorExplanations {
     /// `directory` is the guest's runtime directory.
-    pub(super) fn of(directory: &Path, guest: &GuestSpec, container: &Container) -> Self {
+    pub(super) fn for_guest(directory: &Path, guest: &GuestSpec, container: &Container) -> Self {
         let disks = guest.disks.iter().map(|disk| {
-            let inside = disk.path.as_deref().unwrap_or("/");
+            let guest_path = disk.path.as_deref().unwrap_or("/");
             let device = &disk.device;
             let from = disk.source.display();
-            let meaning = format!("device {device}: its source {from} cannot be mounted at {inside}");
-            let source = staged::source(directory, disk).unwrap_or_else(|_| disk.source.clone());
-            let part = match disk.options.shift {
+            let explanation = format!("device {device}: its source {from} cannot be mounted at {guest_path}");
+            let source = staged::mount_source(directory, disk).unwrap_or_else(|_| disk.source.clone());
+            let fragment = match disk.options.shift {
                 // As in: Failed to create detached recursive mount of 13/srv/data
                 true => source.display().to_string(),
                 false => format!("Failed to mount \"{}\"", source.display()),
             };
-            (part, meaning)
+            (fragment, explanation)
         });
         let files = guest.device_files.iter().filter_map(|file| {
-            let source = device_file::path(directory, container, file).ok()?;
-            let meaning = format!("device {}: it cannot be mounted at {}", file.device, file.path);
-            Some((format!("Failed to mount \"{}\"", source.display()), meaning))
+            let source = device_file::host_path(directory, container, file).ok()?;
+            let explanation = format!("device {}: it cannot be mounted at {}", file.device, file.path);
+            Some((format!("Failed to mount \"{}\"", source.display()), explanation))
         });
         let nics = guest.nics.iter().map(|nic| {
             (format!("\"{}\"", nic.host_name), format!("device {}: its interface cannot be set up", nic.device))
         });
-        let refused = |key: String| format!("{key}: the kernel does not accept the value");
+        let refused_message = |key: String| format!("{key}: the kernel does not accept the value");
         let sysctls = guest.limits.sysctls.keys();
-        let sysctls = sysctls.map(|name| (format!("sysctl parameters {name} "), refused(LINUX_SYSCTL.with(name))));
+        let sysctls =
+            sysctls.map(|name| (format!("sysctl parameters {name} "), refused_message(LINUX_SYSCTL.key_for(name))));
         let limits = guest.limits.rlimits.keys();
-        let limits = limits.map(|name| (format!("Failed to set limit {name}"), refused(LIMITS_KERNEL.with(name))));
-        Terms {
-            known: disks.chain(files).chain(nics).chain(sysctls).chain(limits).collect(),
+        let limits =
+            limits.map(|name| (format!("Failed to set limit {name}"), refused_message(LIMITS_KERNEL.key_for(name))));
+        ErrorExplanations {
+            by_fragment: disks.chain(files).chain(nics).chain(sysctls).chain(limits).collect(),
             architecture: guest.architecture.clone(),
-            suspects: suspects(&container.low_level, container.raw.is_some()),
+            suspect_keys: list_suspect_keys(&container.low_level, container.raw_lxc.is_some()),
         }
     }
 }
 
-/// Returns the low-level keys that may have caused a failure. `raw` means that `raw.lxc` is set.
-fn suspects(LowLevel { syscalls, apparmor, .. }: &LowLevel, raw: bool) -> Vec<&'static str> {
-    let calls = match syscalls {
+/// Returns the low-level keys that may have caused a failure. `has_raw_lxc` means that `raw.lxc` is set.
+fn list_suspect_keys(
+    LowLevelSettings { syscalls, apparmor, .. }: &LowLevelSettings,
+    has_raw_lxc: bool,
+) -> Vec<&'static str> {
+    let syscall_key = match syscalls {
         Syscalls::Deny { more, .. } => (!more.is_empty()).then_some(SECURITY_SYSCALLS_DENY.name()),
         Syscalls::Allow(_) => Some(SECURITY_SYSCALLS_ALLOW.name()),
         Syscalls::Profile(_) => Some(RAW_SECCOMP.name()),
     };
-    let rules = apparmor.is_some().then_some(RAW_APPARMOR.name());
-    calls.into_iter().chain(rules).chain(raw.then_some(RAW_LXC.name())).collect()
+    let apparmor_key = apparmor.is_some().then_some(RAW_APPARMOR.name());
+    syscall_key.into_iter().chain(apparmor_key).chain(has_raw_lxc.then_some(RAW_LXC.name())).collect()
 }
 
 /// Finds the cause in LXC's log: its first error, as the others follow from it.
-pub(super) fn cause(log: &str, terms: &Terms) -> Option<String> {
+pub(super) fn explain_start_failure(log: &str, explanations: &ErrorExplanations) -> Option<String> {
     // Skip "Script exited": the next error says which step the script belonged to.
-    let error = log.lines().filter_map(message).find(|error| !error.starts_with("Script exited"))?;
+    let error = log.lines().filter_map(error_text).find(|error| !error.starts_with("Script exited"))?;
     // The system's reason comes first, if there is one.
     let (reason, step) = error.split_once(" - ").unwrap_or(("", error));
     let bridge = step.strip_suffix("\", bridge interface doesn't exist").and_then(|step| step.rsplit('"').next());
-    let because = match (bridge, reason) {
+    let reason_suffix = match (bridge, reason) {
         (Some(bridge), _) => format!(": this member has no bridge {bridge}"),
         (None, "") => String::new(),
         (None, _) => format!(": {reason}"),
@@ -83,23 +88,23 @@ pub(super) fn cause(log: &str, terms: &Terms) -> Option<String> {
         return Some(match reason {
             "Exec format error" => format!(
                 "the programs on its root disk are for another processor than that of this member: use an image for {}",
-                terms.architecture
+                explanations.architecture
             ),
-            _ => format!("/sbin/init on its root disk cannot be run{because}: use an image of a complete system"),
+            _ => format!("/sbin/init on its root disk cannot be run{reason_suffix}: use an image of a complete system"),
         });
     }
-    if let Some((_, meaning)) = terms.known.iter().find(|(part, _)| step.contains(part.as_str())) {
-        return Some(format!("{meaning}{because}"));
+    if let Some((_, meaning)) = explanations.by_fragment.iter().find(|(fragment, _)| step.contains(fragment.as_str())) {
+        return Some(format!("{meaning}{reason_suffix}"));
     }
-    let hint = match &terms.suspects[..] {
+    let hint = match &explanations.suspect_keys[..] {
         [] => String::new(),
         suspects => format!(" ({} may be the cause)", suspects.join(" or ")),
     };
-    Some(format!("LXC {}{because}{hint}", step.replacen("Failed to", "failed to", 1)))
+    Some(format!("LXC {}{reason_suffix}{hint}", step.replacen("Failed to", "failed to", 1)))
 }
 
 /// The text of a line if it is an error: `lxc-start ID TIME ERROR  module - file:function:line - text`.
-fn message(line: &str) -> Option<&str> {
+fn error_text(line: &str) -> Option<&str> {
     line.split_once(" ERROR ")?.1.splitn(3, " - ").nth(2)
 }
 
@@ -120,14 +125,14 @@ mod tests {
         )
     }
 
-    fn terms(suspects: &[&'static str]) -> Terms {
+    fn terms(suspects: &[&'static str]) -> ErrorExplanations {
         let known = [
             ("Failed to mount \"/srv/data\"", "device data: its source cannot be mounted at /data"),
             ("\"bst1\"", "device eth0: its interface cannot be set up"),
             ("Failed to set limit nofile", "limits.kernel.nofile: the kernel does not accept the value"),
         ];
         let known = known.map(|(part, meaning)| (part.to_owned(), meaning.to_owned())).into();
-        Terms { known, architecture: "x86_64".into(), suspects: suspects.to_vec() }
+        ErrorExplanations { by_fragment: known, architecture: "x86_64".into(), suspect_keys: suspects.to_vec() }
     }
 
     #[test]
@@ -162,23 +167,23 @@ mod tests {
                 "LXC failed to setup mount entries",
             ),
         ] {
-            assert_eq!(cause(&log(error), &terms(&[])).as_deref(), Some(reported));
+            assert_eq!(explain_start_failure(&log(error), &terms(&[])).as_deref(), Some(reported));
         }
         let unknown = log("network - ../src/lxc/network.c:f:1 - Failed to parse mtu");
-        let reported = |suspects: &[&'static str]| cause(&unknown, &terms(suspects)).unwrap();
+        let reported = |suspects: &[&'static str]| explain_start_failure(&unknown, &terms(suspects)).unwrap();
         assert_eq!(reported(&["raw.lxc"]), "LXC failed to parse mtu (raw.lxc may be the cause)");
         assert!(reported(&["raw.seccomp", "raw.lxc"]).ends_with(" (raw.seccomp or raw.lxc may be the cause)"));
-        assert_eq!(cause("", &terms(&["raw.lxc"])), None);
+        assert_eq!(explain_start_failure("", &terms(&["raw.lxc"])), None);
     }
 
     #[test]
     fn keys_that_lxc_does_not_name_are_suspects() {
-        let with = |syscalls| LowLevel { syscalls, ..LowLevel::default() };
-        assert_eq!(suspects(&with(Syscalls::default()), false), Vec::<&str>::new());
-        assert_eq!(suspects(&with(Syscalls::Allow("read\n".into())), false), ["security.syscalls.allow"]);
+        let with = |syscalls| LowLevelSettings { syscalls, ..LowLevelSettings::default() };
+        assert_eq!(list_suspect_keys(&with(Syscalls::default()), false), Vec::<&str>::new());
+        assert_eq!(list_suspect_keys(&with(Syscalls::Allow("read\n".into())), false), ["security.syscalls.allow"]);
         let denied = Syscalls::Deny { default: true, more: "execve errno 1\n".into() };
-        assert_eq!(suspects(&with(denied), true), ["security.syscalls.deny", "raw.lxc"]);
-        let rules = LowLevel { apparmor: Some("deny /** w,".into()), ..with(Syscalls::Profile("2\n".into())) };
-        assert_eq!(suspects(&rules, false), ["raw.seccomp", "raw.apparmor"]);
+        assert_eq!(list_suspect_keys(&with(denied), true), ["security.syscalls.deny", "raw.lxc"]);
+        let rules = LowLevelSettings { apparmor: Some("deny /** w,".into()), ..with(Syscalls::Profile("2\n".into())) };
+        assert_eq!(list_suspect_keys(&rules, false), ["raw.seccomp", "raw.apparmor"]);
     }
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use basalt_driver::Error;
 use basalt_model::InstanceId;
 
-use super::{LxcDriver, step};
-use crate::process::{Process, find_engine, init_of};
+use super::{LxcDriver, step_error};
+use crate::process::{Process, find_lxc_processes, init_of};
 use crate::record::{Run, Stamp, Started};
 use crate::watch::WatchTarget;
 
@@ -22,13 +22,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The last start of an instance, and its live processes.
 #[derive(Debug, Default)]
-pub(crate) struct Discovered {
-    pub(crate) last: Option<Started>,
+pub(crate) struct GuestProcesses {
+    pub(crate) last_start: Option<Started>,
     pub(crate) monitor: Option<Process>,
     pub(crate) init: Option<Process>,
 }
 
-impl Discovered {
+impl GuestProcesses {
     /// A monitor without an init is still working for the guest.
     pub(crate) fn is_running(&self) -> bool {
         self.init.is_some() || self.monitor.is_some()
@@ -36,106 +36,108 @@ impl Discovered {
 }
 
 impl LxcDriver {
-    /// Finds the processes, and adopts those that this driver did not know. Without `wait`, a guest in transition is
+    /// Finds the processes, and adopts those that this driver did not know. Without waiting, a guest in transition is
     /// reported as it is.
-    pub(super) async fn discover(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
-        let seen = self.discover_once(stamp, wait).await?;
+    pub(super) async fn discover(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestProcesses, Error> {
+        let processes = self.discover_once(stamp, wait_for_transition).await?;
         // The guest may have begun to reboot after its record was read.
-        if wait && !seen.is_running() && self.is_starting(stamp.id)? {
-            self.discover_once(stamp, wait).await
+        if wait_for_transition && !processes.is_running() && self.is_starting(stamp.id)? {
+            self.discover_once(stamp, wait_for_transition).await
         } else {
-            Ok(seen)
+            Ok(processes)
         }
     }
 
     /// Whether a start is in progress or was interrupted.
     pub(super) fn is_starting(&self, id: InstanceId) -> Result<bool, Error> {
-        self.directory(id).is_starting().map_err(step(id, "read the record"))
+        self.directory(id).is_starting().map_err(step_error(id, "read the record"))
     }
 
-    async fn discover_once(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
+    async fn discover_once(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestProcesses, Error> {
         let id = stamp.id;
         let directory = self.directory(id);
-        let mut run = directory.run().map_err(step(id, "read the record"))?;
-        let unresolved = run.as_ref().is_none_or(|run| run.starting.is_some());
-        if unresolved && wait {
+        let mut run = directory.read_run().map_err(step_error(id, "read the record"))?;
+        let is_unresolved = run.as_ref().is_none_or(|run| run.starting.is_some());
+        if is_unresolved && wait_for_transition {
             run = Some(self.resolve_start(stamp, run).await?);
         }
-        let Some(mut last) = run.and_then(|run| run.last) else { return Ok(Discovered::default()) };
-        if last.boot != self.boot {
-            return Ok(Discovered { last: Some(last), ..Discovered::default() });
+        let Some(mut last) = run.and_then(|run| run.last) else { return Ok(GuestProcesses::default()) };
+        if last.boot != self.boot_id {
+            return Ok(GuestProcesses { last_start: Some(last), ..GuestProcesses::default() });
         }
-        let monitor = last.monitor.filter(|monitor| monitor.alive());
-        let mut init = last.init.filter(|init| init.alive());
+        let monitor = last.monitor.filter(|monitor| monitor.is_alive());
+        let mut init = last.init.filter(|init| init.is_alive());
         let deadline = Instant::now() + NO_INIT_TIMEOUT;
         while let (None, Some(monitor)) = (init, monitor) {
             // Either the guest rebooted and the monitor has another init now, or it is ending and the monitor will,
             // too.
             init = init_of(monitor);
             if init.is_some()
-                || !wait
+                || !wait_for_transition
                 || Instant::now() > deadline
-                || monitor.ended_within(POLL_INTERVAL).await.map_err(step(id, "watch"))?
+                || monitor.wait_for_exit_within(POLL_INTERVAL).await.map_err(step_error(id, "watch"))?
             {
                 break;
             }
         }
-        let monitor = monitor.filter(|monitor| monitor.alive());
+        let monitor = monitor.filter(|monitor| monitor.is_alive());
         if let Some(process) = monitor.or(init) {
             self.watcher.watch(WatchTarget { id, process, init });
         }
-        if wait && init.is_some() && init != last.init {
+        if wait_for_transition && init.is_some() && init != last.init {
             last.init = init;
-            directory.write_run(Some(last.clone())).map_err(step(id, "write the record"))?;
+            directory.write_run(Some(last.clone())).map_err(step_error(id, "write the record"))?;
         }
-        Ok(Discovered { last: Some(last), monitor, init })
+        Ok(GuestProcesses { last_start: Some(last), monitor, init })
     }
 
     /// Finds out how a reboot from inside the guest, or a start interrupted by a crash, ended, and records the result.
     async fn resolve_start(&self, stamp: &Stamp, run: Option<Run>) -> Result<Run, Error> {
         let id = stamp.id;
         let run = run.unwrap_or_default();
-        let engine = self.wait_for_starts(id).await.map_err(step(id, "look for processes"))?;
-        let mut settled = Run { last: run.last, starting: None };
-        if let Some(monitor) = engine {
-            let known = settled.last.as_ref().is_some_and(|last| last.monitor == Some(monitor));
+        let live_monitor = self.wait_for_starts(id).await.map_err(step_error(id, "look for processes"))?;
+        let mut resolved_run = Run { last: run.last, starting: None };
+        if let Some(monitor) = live_monitor {
+            let is_recorded = resolved_run.last.as_ref().is_some_and(|last| last.monitor == Some(monitor));
             // The init of a failed start outlives `lxc-start` for a moment. Its monitor then runs hooks, and unloads its
             // AppArmor profile.
-            let ends = async |limit| monitor.ended_within(limit).await.map_err(step(id, "wait for the monitor"));
+            let exits_within =
+                async |limit| monitor.wait_for_exit_within(limit).await.map_err(step_error(id, "wait for the monitor"));
             let has_failed = self.logged_failure(id).is_some()
-                && (ends(NO_INIT_TIMEOUT).await? || init_of(monitor).is_none() && ends(START_TIMEOUT).await?);
-            if !known && !has_failed {
+                && (exits_within(NO_INIT_TIMEOUT).await?
+                    || init_of(monitor).is_none() && exits_within(START_TIMEOUT).await?);
+            if !is_recorded && !has_failed {
                 let start = run.starting.map(|starting| starting.start);
-                let start = start.or(settled.last.as_ref().map(|last| last.start)).unwrap_or(0);
+                let start = start.or(resolved_run.last.as_ref().map(|last| last.start)).unwrap_or(0);
                 tracing::info!(instance = %id, start, pid = monitor.pid, "adopted a guest after a reboot or crash");
-                settled.last = Some(self.started(start, Some(monitor), init_of(monitor)));
+                resolved_run.last = Some(self.new_start_record(start, Some(monitor), init_of(monitor)));
             }
         }
-        self.directory(id).write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
-        Ok(settled)
+        self.directory(id).write_run(resolved_run.last.clone()).map_err(step_error(id, "write the record"))?;
+        Ok(resolved_run)
     }
 
     /// Waits until no start is in progress, and returns the monitor that is left.
     async fn wait_for_starts(&self, id: InstanceId) -> std::io::Result<Option<Process>> {
         let deadline = Instant::now() + START_TIMEOUT;
-        let mut missed = 0;
+        let mut empty_scans = 0;
         loop {
-            let engine = find_engine(&self.lxc_path, &id.to_string())?;
+            let engine = find_lxc_processes(&self.lxc_path, &id.to_string())?;
             // A monitor without an init may be the old one, which exits while the reboot script begins.
             let is_done = engine.monitor.and_then(init_of).is_some();
-            if engine.starting.is_none() && !is_done && missed + 1 < SCAN_ATTEMPTS {
-                missed += 1;
+            if engine.starter.is_none() && !is_done && empty_scans + 1 < SCAN_ATTEMPTS {
+                empty_scans += 1;
                 tokio::time::sleep(START_POLL_INTERVAL).await;
                 continue;
             }
             // A monitor looks like the `lxc-start` that it came from until it changes its command line.
-            let Some(starting) = engine.starting else { return Ok(engine.monitor) };
+            let Some(starting) = engine.starter else { return Ok(engine.monitor) };
             if Instant::now() > deadline {
                 return Ok(engine.monitor.or(Some(starting).filter(|process| init_of(*process).is_some())));
             }
-            missed = 0;
+            empty_scans = 0;
             tracing::debug!(instance = %id, pid = starting.pid, "waiting for a start that this driver did not initiate");
-            starting.ended_within(START_POLL_INTERVAL).await?;
+            starting.wait_for_exit_within(START_POLL_INTERVAL).await?;
         }
     }
 }

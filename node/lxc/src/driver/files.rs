@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use basalt_runtime::{fs, ignore_missing};
 
 /// Directory where LXC keeps a lock file for each container name it was ever given.
-fn locks(lxc_path: &Path) -> PathBuf {
+fn lock_directory(lxc_path: &Path) -> PathBuf {
     Path::new("/run/lxc/lock").join(lxc_path.strip_prefix("/").unwrap_or(lxc_path))
 }
 
 pub(super) fn remove_lock(lxc_path: &Path, name: &str) -> std::io::Result<()> {
-    ignore_missing(fs::remove_file(locks(lxc_path).join(format!(".{name}"))))
+    ignore_missing(fs::remove_file(lock_directory(lxc_path).join(format!(".{name}"))))
 }

@@ -6,50 +6,50 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use async_trait::async_trait;
-use basalt_driver::host::instances;
+use basalt_driver::host::list_instance_ids;
 use basalt_driver::{Call, Error, GuestCalls, GuestSpec};
 use basalt_runtime::{block_in_place, fs, ignore_missing};
 use tokio::sync::mpsc;
 
-use super::{LxcDriver, step};
-use crate::config::API;
-use crate::device_file::root_of;
+use super::{LxcDriver, step_error};
+use crate::config::API_DIRECTORY;
+use crate::device_file::host_ids_of_root;
 
 /// The socket's name in the directory.
-const SOCKET: &str = "sock";
+const SOCKET_NAME: &str = "sock";
 
 impl LxcDriver {
     /// Makes the directory, with or without the socket. A container that runs sees the change at once.
     pub(super) fn update_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
         block_in_place(|| {
             // Without an ID for its root, nobody in the container can connect.
-            let root = root_of(guest.container()?).map(Option::unwrap_or_default);
-            let own = self.directory(guest.id);
-            let directory = own.file(API);
-            let socket = directory.join(SOCKET);
-            let offer = || -> io::Result<()> {
+            let root_ids = host_ids_of_root(guest.container()?).map(Option::unwrap_or_default);
+            let runtime_directory = self.directory(guest.id);
+            let directory = runtime_directory.file(API_DIRECTORY);
+            let socket = directory.join(SOCKET_NAME);
+            let update = || -> io::Result<()> {
                 DirBuilder::new().recursive(true).create(&directory)?;
                 // Override the umask: on the host, the container's root is an unprivileged user.
                 set_permissions(&directory, Permissions::from_mode(0o755))?;
                 if guest.has_api {
-                    self.sockets.open(guest.id, own.path(), &socket, root)
+                    self.guest_api_sockets.open(guest.id, runtime_directory.path(), &socket, root_ids)
                 } else {
-                    self.sockets.close(guest.id);
+                    self.guest_api_sockets.close(guest.id);
                     ignore_missing(std::fs::remove_file(&socket))
                 }
             };
-            offer().map_err(step(guest.id, "create the socket of the guest API"))
+            update().map_err(step_error(guest.id, "create the socket of the guest API"))
         })
     }
 
     /// Listens for the containers that an earlier process has started.
-    fn resume_apis(&self) -> Result<(), Error> {
-        for id in instances(&self.lxc_path)? {
-            let own = self.directory(id);
-            let socket = own.file(API).join(SOCKET);
-            let Ok(found) = fs::symlink_metadata(&socket) else { continue };
-            let owner = [found.uid(), found.gid()];
-            if let Err(error) = self.sockets.open(id, own.path(), &socket, owner) {
+    fn reopen_api_sockets(&self) -> Result<(), Error> {
+        for id in list_instance_ids(&self.lxc_path)? {
+            let runtime_directory = self.directory(id);
+            let socket = runtime_directory.file(API_DIRECTORY).join(SOCKET_NAME);
+            let Ok(metadata) = fs::symlink_metadata(&socket) else { continue };
+            let owner = [metadata.uid(), metadata.gid()];
+            if let Err(error) = self.guest_api_sockets.open(id, runtime_directory.path(), &socket, owner) {
                 tracing::error!(instance = %id, %error, "the guest cannot use its API until it starts again");
             }
         }
@@ -59,9 +59,9 @@ impl LxcDriver {
 
 #[async_trait]
 impl GuestCalls for LxcDriver {
-    fn calls(&self) -> Option<mpsc::Receiver<Call>> {
-        let calls = self.sockets.calls()?;
-        if let Err(error) = self.resume_apis() {
+    fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
+        let calls = self.guest_api_sockets.take_calls()?;
+        if let Err(error) = self.reopen_api_sockets() {
             tracing::error!(%error, "running containers cannot use their API until they are restarted");
         }
         Some(calls)

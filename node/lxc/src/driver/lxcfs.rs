@@ -17,87 +17,89 @@ use crate::record::Directory;
 use crate::{lxcfs, mount};
 
 /// Records the guest's init and the files to mount once lxcfs runs again. The list is void for a later init.
-const MISSING: &str = "lxcfs.json";
+const MISSING_MOUNTS_FILE: &str = "lxcfs.json";
 
 impl LxcDriver {
     /// Replaces the files of an lxcfs that has ended. Does nothing while another operation works on the guest.
-    pub(super) async fn renew_lxcfs(&self, found: &GuestStatus) {
-        if found.state != State::Running {
+    pub(super) async fn remount_stale_lxcfs(&self, status: &GuestStatus) {
+        if status.state != State::Running {
             return;
         }
-        let Some(init) = found.pid.and_then(Process::find) else { return };
+        let Some(init) = status.pid.and_then(Process::find) else { return };
         let mounts = fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
-        let source = &self.host.lxcfs;
-        let directory = self.directory(found.id);
-        let stale_files = stale_files(&mounts, &device(source));
-        if stale_files.is_empty() && !(fs::exists(directory.file(MISSING)) && lxcfs::runs(source)) {
+        let source = &self.host.lxcfs_directory;
+        let directory = self.directory(status.id);
+        let stale_files = stale_files(&mounts, &device_number(source));
+        if stale_files.is_empty() && !(fs::exists(directory.file(MISSING_MOUNTS_FILE)) && lxcfs::is_running(source)) {
             return;
         }
-        let Some(_lock) = self.locks.try_lock(found.id) else { return };
+        let Some(_lock) = self.locks.try_lock(status.id) else { return };
         let disk = |file: &String| Disk {
             source: source.join(file),
             path: Path::new("/").join(file),
             readonly: false,
             propagation: None,
-            shift: false,
+            is_id_mapped: false,
         };
-        let failed = |file: &str, error: std::io::Error| {
-            tracing::warn!(instance = %found.id, file, %error, "cannot replace a stale lxcfs file");
+        let log_failure = |file: &str, error: std::io::Error| {
+            tracing::warn!(instance = %status.id, file, %error, "cannot replace a stale lxcfs file");
         };
-        let mut files = missing(&directory, init);
+        let mut files = read_missing_mounts(&directory, init);
         for file in stale_files {
             match mount::detach(init, disk(&file), directory.path()).await {
                 Ok(()) => files.push(file),
-                Err(error) => failed(&file, error),
+                Err(error) => log_failure(&file, error),
             }
         }
-        let noted = if lxcfs::runs(source) {
+        let record_result = if lxcfs::is_running(source) {
             for file in &files {
                 if let Err(error) = mount::attach(init, disk(file), directory.path().to_owned()).await {
-                    failed(file, error);
+                    log_failure(file, error);
                 }
             }
-            ignore_missing(fs::remove_file(directory.file(MISSING)))
+            ignore_missing(fs::remove_file(directory.file(MISSING_MOUNTS_FILE)))
         } else {
-            note_missing(&directory, init, &files)
+            record_missing_mounts(&directory, init, &files)
         };
-        if let Err(error) = noted {
-            failed(MISSING, error);
+        if let Err(error) = record_result {
+            log_failure(MISSING_MOUNTS_FILE, error);
         }
     }
 }
 
 /// Reads which files are missing in this run of the guest.
-fn missing(directory: &Directory, init: Process) -> Vec<String> {
-    let noted = fs::read(directory.file(MISSING)).unwrap_or_default();
-    match serde_json::from_slice::<(Process, Vec<String>)>(&noted) {
-        Ok((of, files)) if of == init => files,
+fn read_missing_mounts(directory: &Directory, init: Process) -> Vec<String> {
+    let json = fs::read(directory.file(MISSING_MOUNTS_FILE)).unwrap_or_default();
+    match serde_json::from_slice::<(Process, Vec<String>)>(&json) {
+        Ok((recorded_init, files)) if recorded_init == init => files,
         Ok(_) | Err(_) => Vec::new(),
     }
 }
 
-fn note_missing(directory: &Directory, init: Process, files: &[String]) -> std::io::Result<()> {
-    directory.write_if_changed(MISSING, &serde_json::to_string(&(init, files))?)
+fn record_missing_mounts(directory: &Directory, init: Process, files: &[String]) -> std::io::Result<()> {
+    directory.write_if_changed(MISSING_MOUNTS_FILE, &serde_json::to_string(&(init, files))?)
 }
 
 /// Number of the device that a directory is on, as in a mount table. Asks only the kernel: lxcfs may hang.
-fn device(directory: &Path) -> String {
+fn device_number(directory: &Path) -> String {
     block_in_place(|| {
-        let found = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
-        found.map(|found| format!("{}:{}", found.stx_dev_major, found.stx_dev_minor)).unwrap_or_default()
+        let stat = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
+        stat.map(|stat| format!("{}:{}", stat.stx_dev_major, stat.stx_dev_minor)).unwrap_or_default()
     })
 }
 
 /// Finds lxcfs's files in a guest's mount table that are not on `device`, where the present lxcfs is.
 fn stale_files(mounts: &str, device: &str) -> Vec<String> {
     let file = |line: &str| {
-        let (place, kind) = line.split_once(" - ")?;
-        let mut fields = place.split(' ').skip(2);
+        let (mount_fields, fs_fields) = line.split_once(" - ")?;
+        let mut fields = mount_fields.split(' ').skip(2);
         let number = fields.next()?;
         let source = fields.next()?;
         let path = fields.next()?;
-        let is_ours = kind.starts_with("fuse.lxcfs ") && source == path;
-        path.strip_prefix('/').filter(|path| is_ours && number != device && lxcfs::is_file(path)).map(str::to_owned)
+        let is_ours = fs_fields.starts_with("fuse.lxcfs ") && source == path;
+        path.strip_prefix('/')
+            .filter(|path| is_ours && number != device && lxcfs::provides_file(path))
+            .map(str::to_owned)
     };
     mounts.lines().filter_map(file).collect()
 }
@@ -109,14 +111,14 @@ mod tests {
     #[test]
     fn a_guest_gets_back_only_what_its_own_run_had() {
         let place = tempfile::tempdir().unwrap();
-        let directory = Directory::of(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        let directory = Directory::for_instance(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         let init = Process::find(std::process::id()).unwrap();
         let other = Process::find(1).unwrap();
-        assert!(missing(&directory, init).is_empty());
-        note_missing(&directory, init, &["proc/uptime".to_owned()]).unwrap();
-        assert_eq!(missing(&directory, init), ["proc/uptime"]);
-        assert!(missing(&directory, other).is_empty());
+        assert!(read_missing_mounts(&directory, init).is_empty());
+        record_missing_mounts(&directory, init, &["proc/uptime".to_owned()]).unwrap();
+        assert_eq!(read_missing_mounts(&directory, init), ["proc/uptime"]);
+        assert!(read_missing_mounts(&directory, other).is_empty());
     }
 
     #[test]

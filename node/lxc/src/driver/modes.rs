@@ -1,13 +1,13 @@
 //! Modes of `ipvlan` interfaces. The kernel has one mode per parent interface, so a new interface with another mode
 //! would disconnect running guests.
 
-use basalt_driver::host::stamps;
+use basalt_driver::host::list_stamps;
 use basalt_driver::{Error, State};
 use basalt_model::InstanceId;
 use basalt_runtime::fs;
 
 use super::LxcDriver;
-use crate::device::{Device, Entry, Parts};
+use crate::device::{ConfigParts, Device, DeviceEntry};
 
 /// An ipvlan interface.
 #[derive(Debug)]
@@ -20,18 +20,18 @@ struct IpvlanInterface {
 impl LxcDriver {
     /// Refuses to start a guest with a config that would change the mode of interfaces in use.
     pub(super) async fn check_ipvlan_modes(&self, id: InstanceId, config: &str) -> Result<(), Error> {
-        let wanted = ipvlan_interfaces(config);
-        if wanted.is_empty() {
+        let requested = ipvlan_interfaces(config);
+        if requested.is_empty() {
             return Ok(());
         }
         let refuse = |why| Err(Error::Host(why));
-        if let Some(why) = find_conflict(&wanted, &wanted) {
+        if let Some(why) = find_conflict(&requested, &requested) {
             return refuse(why);
         }
-        for other in stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other| other.id != id) {
+        for other in list_stamps(&self.lxc_path, &self.locks)?.into_iter().filter(|other| other.id != id) {
             let config = fs::read_to_string(self.directory(other.id).file("config")).unwrap_or_default();
-            if let Some(why) = find_conflict(&wanted, &ipvlan_interfaces(&config))
-                && self.status(&other, false).await.is_ok_and(|found| found.state != State::Stopped)
+            if let Some(why) = find_conflict(&requested, &ipvlan_interfaces(&config))
+                && self.status(&other, false).await.is_ok_and(|other_status| other_status.state != State::Stopped)
             {
                 return refuse(why);
             }
@@ -41,18 +41,18 @@ impl LxcDriver {
 }
 
 fn ipvlan_interfaces(config: &str) -> Vec<IpvlanInterface> {
-    let read = |entry: &Entry| {
+    let read = |entry: &DeviceEntry| {
         let Device::Interface(interface) = &entry.device else { return None };
         let mode = interface.ipvlan_mode()?.to_owned();
         Some(IpvlanInterface { device: entry.id().into_owned(), link: interface.link.clone()?, mode })
     };
-    Parts::of(config).devices.iter().filter_map(read).collect()
+    ConfigParts::parse(config).devices.iter().filter_map(read).collect()
 }
 
-/// Describes the first `wanted` interface whose mode conflicts with one of `held`.
-fn find_conflict(wanted: &[IpvlanInterface], held: &[IpvlanInterface]) -> Option<String> {
-    wanted.iter().find_map(|new| {
-        let old = held.iter().find(|old| old.link == new.link && old.mode != new.mode)?;
+/// Describes the first `requested` interface whose mode conflicts with one of `in_use`.
+fn find_conflict(requested: &[IpvlanInterface], in_use: &[IpvlanInterface]) -> Option<String> {
+    requested.iter().find_map(|new| {
+        let old = in_use.iter().find(|old| old.link == new.link && old.mode != new.mode)?;
         let IpvlanInterface { device, link, mode } = new;
         Some(format!("device {device}: mode={mode} does not work while others share {link} with mode={}", old.mode))
     })

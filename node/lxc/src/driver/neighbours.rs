@@ -10,7 +10,7 @@ use basalt_driver::{GuestStatus, State};
 use basalt_runtime::{ExecError, Invocation, fs};
 
 use super::LxcDriver;
-use crate::device::{Device, of_config};
+use crate::device::{Device, parse_devices};
 use crate::process::Process;
 
 /// A proxy entry: an address, and the host interface that answers for it.
@@ -18,47 +18,47 @@ type ProxyEntry = (IpAddr, String);
 
 impl LxcDriver {
     /// Restores the missing proxy entries of a running guest. Does nothing while another operation works on the guest.
-    pub(super) async fn restore_neighbour_proxies(&self, found: &GuestStatus) {
-        let id = found.id;
-        if found.state == State::Stopped {
+    pub(super) async fn restore_neighbour_proxies(&self, status: &GuestStatus) {
+        let id = status.id;
+        if status.state == State::Stopped {
             return;
         }
-        let Some(init) = found.pid.and_then(Process::find) else { return };
+        let Some(init) = status.pid.and_then(Process::find) else { return };
         let config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
         // Skip missing parent interfaces; they may come back later.
-        let wanted: Vec<ProxyEntry> =
-            proxy_entries(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
-        if wanted.is_empty() {
+        let needed: Vec<ProxyEntry> =
+            needed_proxy_entries(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
+        if needed.is_empty() {
             return;
         }
-        let known = match self.neighbours(&["show", "proxy"]).await {
-            Ok(shown) => known(&shown),
+        let known = match self.run_ip_neigh(&["show", "proxy"]).await {
+            Ok(ip_output) => parse_proxy_entries(&ip_output),
             Err(error) => {
                 tracing::warn!(instance = %id, %error, "cannot list the host's neighbour proxy entries");
                 return;
             }
         };
         let Some(_lock) = self.locks.try_lock(id) else { return };
-        for (address, link) in wanted.into_iter().filter(|entry| !known.contains(entry)) {
+        for (address, link) in needed.into_iter().filter(|entry| !known.contains(entry)) {
             // LXC removes the entries when the guest stops, so do not add any afterwards.
-            if !init.alive() {
+            if !init.is_alive() {
                 return;
             }
-            if let Err(error) = self.neighbours(&["add", "proxy", &address.to_string(), "dev", &link]).await {
+            if let Err(error) = self.run_ip_neigh(&["add", "proxy", &address.to_string(), "dev", &link]).await {
                 tracing::warn!(instance = %id, %address, %error, "cannot add a neighbour proxy entry on the host");
             }
         }
     }
 
-    async fn neighbours(&self, args: &[&str]) -> Result<String, ExecError> {
+    async fn run_ip_neigh(&self, args: &[&str]) -> Result<String, ExecError> {
         let command = Invocation::new("ip").arg("neigh").args(args.iter().copied());
         self.runner.run(command).await.map(|output| output.text())
     }
 }
 
-fn proxy_entries(config: &str) -> Vec<ProxyEntry> {
+fn needed_proxy_entries(config: &str) -> Vec<ProxyEntry> {
     let mut proxy_entries = Vec::new();
-    for device in of_config(config) {
+    for device in parse_devices(config) {
         if let Device::Interface(interface) = device {
             let link = interface.link.clone().unwrap_or_default();
             proxy_entries.extend(interface.proxied_addresses().into_iter().map(|address| (address, link.clone())));
@@ -68,12 +68,12 @@ fn proxy_entries(config: &str) -> Vec<ProxyEntry> {
 }
 
 /// Reads lines such as `192.0.2.5 dev eth0 proxy`.
-fn known(shown: &str) -> Vec<ProxyEntry> {
+fn parse_proxy_entries(ip_output: &str) -> Vec<ProxyEntry> {
     let entry = |line: &str| {
         let mut words = line.split_whitespace();
         Some((words.next()?.parse::<IpAddr>().ok()?, words.skip_while(|word| *word != "dev").nth(1)?.to_owned()))
     };
-    shown.lines().filter_map(entry).collect()
+    ip_output.lines().filter_map(entry).collect()
 }
 
 #[cfg(test)]
@@ -86,8 +86,8 @@ mod tests {
                       lxc.net.0.l2proxy = 1\nlxc.net.0.ipv4.address = 192.0.2.5/32\n\
                       lxc.net.0.ipv4.gateway = 169.254.0.1\nlxc.net.0.ipv6.address = 2001:db8::5/128\n";
         let shown = "192.0.2.5 dev up0  proxy \n2001:db8::5 dev up0  proxy \n";
-        assert_eq!(proxy_entries(routed), known(shown));
-        assert_eq!(known(shown)[0], ("192.0.2.5".parse().unwrap(), "up0".to_owned()));
-        assert_eq!(proxy_entries(&routed.replace("lxc.net.0.l2proxy = 1\n", "")), []);
+        assert_eq!(needed_proxy_entries(routed), parse_proxy_entries(shown));
+        assert_eq!(parse_proxy_entries(shown)[0], ("192.0.2.5".parse().unwrap(), "up0".to_owned()));
+        assert_eq!(needed_proxy_entries(&routed.replace("lxc.net.0.l2proxy = 1\n", "")), []);
     }
 }

@@ -9,28 +9,28 @@ use basalt_runtime::{ExecError, Invocation, chain, fs};
 
 use super::LxcDriver;
 use super::follow::Hotplug;
-use crate::device::{Device, Interface, Kind};
+use crate::device::{Device, Interface, InterfaceKind};
 use crate::mount;
 use crate::process::Process;
 
 /// A running guest.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Running<'a> {
+pub(super) struct RunningGuest<'a> {
     pub(super) driver: &'a LxcDriver,
     pub(super) id: InstanceId,
     pub(super) init: Process,
 }
 
 #[async_trait]
-impl Hotplug for Running<'_> {
+impl Hotplug for RunningGuest<'_> {
     async fn plug(&self, device: &Device) -> io::Result<()> {
         let runner = &*self.driver.runner;
         let directory = self.driver.directory(self.id);
         let plugged = match device {
             Device::Interface(interface) => self.plug_interface(interface).await.map_err(io::Error::other),
             Device::Disk(disk) => return mount::attach(self.init, disk.clone(), directory.path().to_owned()).await,
-            Device::Rule(rule) => return self.set_rule("devices.allow", rule).await,
-            Device::Proxy(proxy) => proxy.listen()?.serve(runner, directory.path(), self.init).await,
+            Device::CgroupRule(rule) => return self.write_device_rule("devices.allow", rule).await,
+            Device::Proxy(proxy) => proxy.listen()?.spawn_forwarder(runner, directory.path(), self.init).await,
         };
         if plugged.is_err()
             && let Err(error) = self.unplug(device).await
@@ -45,31 +45,31 @@ impl Hotplug for Running<'_> {
         match device {
             Device::Interface(interface) => self.unplug_interface(interface).await,
             Device::Disk(disk) => mount::detach(self.init, disk.clone(), directory.path()).await,
-            Device::Rule(rule) => self.set_rule("devices.deny", rule).await,
-            Device::Proxy(proxy) => proxy.end(directory.path()).await,
+            Device::CgroupRule(rule) => self.write_device_rule("devices.deny", rule).await,
+            Device::Proxy(proxy) => proxy.stop(directory.path()).await,
         }
     }
 
     fn has_interface(&self, name: &str) -> bool {
-        let found = fs::read_to_string(format!("/proc/{}/net/dev", self.init.pid)).unwrap_or_default();
-        found.lines().any(|line| line.trim_start().split_once(':').is_some_and(|(one, _)| one == name))
+        let net_dev = fs::read_to_string(format!("/proc/{}/net/dev", self.init.pid)).unwrap_or_default();
+        net_dev.lines().any(|line| line.trim_start().split_once(':').is_some_and(|(one, _)| one == name))
     }
 }
 
-impl Running<'_> {
+impl RunningGuest<'_> {
     async fn unplug_interface(&self, interface: &Interface) -> io::Result<()> {
         let Interface { kind, host_name, name, .. } = interface;
         let is_there = || match kind {
-            Kind::Pair => interface_exists(host_name),
-            Kind::Macvlan => self.has_interface(name),
+            InterfaceKind::Veth => interface_exists(host_name),
+            InterfaceKind::Macvlan => self.has_interface(name),
         };
         if !is_there() {
             return Ok(());
         }
         let delete = match kind {
             // Deleting the host end also deletes the guest's end.
-            Kind::Pair => ip(&["link", "delete", "dev", host_name]),
-            Kind::Macvlan => self.ip_inside(&["link", "delete", "dev", name]),
+            InterfaceKind::Veth => ip_command(&["link", "delete", "dev", host_name]),
+            InterfaceKind::Macvlan => self.ip_command_in_guest(&["link", "delete", "dev", name]),
         };
         let deleted = self.run(delete).await;
         deleted.map(drop).or_else(|error| if is_there() { Err(io::Error::other(error)) } else { Ok(()) })
@@ -77,42 +77,43 @@ impl Running<'_> {
 
     /// Changes what a privileged guest may do with a device. On cgroup version 2 only its monitor can: the rules are a
     /// program that the monitor has loaded.
-    async fn set_rule(&self, list: &str, rule: &str) -> io::Result<()> {
+    async fn write_device_rule(&self, cgroup_file: &str, rule: &str) -> io::Result<()> {
         let path = self.driver.lxc_path.to_string_lossy();
-        let args = ["-P", &path, "-n", &self.id.to_string(), list, rule].map(str::to_owned);
+        let args = ["-P", &path, "-n", &self.id.to_string(), cgroup_file, rule].map(str::to_owned);
         self.run(Invocation::new("lxc-cgroup").args(args)).await.map(drop).map_err(io::Error::other)
     }
 
     /// Creates the interface as LXC does at start.
     async fn plug_interface(&self, interface: &Interface) -> Result<(), ExecError> {
         match interface.kind {
-            Kind::Pair => self.add_pair(interface).await?,
-            Kind::Macvlan => self.add_macvlan(interface).await?,
+            InterfaceKind::Veth => self.add_veth_pair(interface).await?,
+            InterfaceKind::Macvlan => self.add_macvlan(interface).await?,
         }
-        self.run(self.ip_inside(&["link", "set", "dev", &interface.name, "up"])).await?;
-        if let Some(hook) = &interface.hook {
+        self.run(self.ip_command_in_guest(&["link", "set", "dev", &interface.name, "up"])).await?;
+        if let Some(hook) = &interface.switch_hook {
             let pid = self.init.pid.to_string();
-            self.run(without_modules("/bin/sh").args(["-c", hook]).env("LXC_PID", pid)).await?;
+            self.run(command_without_module_loading("/bin/sh").args(["-c", hook]).env("LXC_PID", pid)).await?;
         }
         Ok(())
     }
 
-    async fn add_pair(&self, interface: &Interface) -> Result<(), ExecError> {
+    async fn add_veth_pair(&self, interface: &Interface) -> Result<(), ExecError> {
         let Interface { host_name, name, mac, link, .. } = interface;
         let pid = self.init.pid.to_string();
-        let of_bridge = match link {
-            Some(bridge) => mtu(&self.run(ip(&["-o", "link", "show", "dev", bridge])).await?),
+        let bridge_mtu = match link {
+            Some(bridge) => parse_mtu(&self.run(ip_command(&["-o", "link", "show", "dev", bridge])).await?),
             None => None,
         };
-        let inside = interface.mtu.as_deref().or(of_bridge.as_deref());
+        let guest_mtu = interface.mtu.as_deref().or(bridge_mtu.as_deref());
         // As at a start: see `config::mtu`.
         let number = |mtu: &&str| mtu.parse::<u32>().unwrap_or_default();
-        let outside = inside.into_iter().chain(of_bridge.as_deref()).max_by_key(number);
-        let [inside, outside] = [inside, outside].map(|mtu| mtu.map_or_else(Vec::new, |mtu| vec!["mtu", mtu]));
-        let add = ip(&["link", "add", "dev", host_name]).args(outside).args(["type", "veth", "peer", "name", name]);
-        self.run(add.args(["address", mac]).args(inside).args(["netns", &pid])).await?;
+        let host_mtu = guest_mtu.into_iter().chain(bridge_mtu.as_deref()).max_by_key(number);
+        let [guest_mtu, host_mtu] = [guest_mtu, host_mtu].map(|mtu| mtu.map_or_else(Vec::new, |mtu| vec!["mtu", mtu]));
+        let add =
+            ip_command(&["link", "add", "dev", host_name]).args(host_mtu).args(["type", "veth", "peer", "name", name]);
+        self.run(add.args(["address", mac]).args(guest_mtu).args(["netns", &pid])).await?;
         let master: Vec<&str> = link.iter().flat_map(|bridge| ["master", bridge]).collect();
-        self.run(ip(&["link", "set", "dev", host_name]).args(master).arg("up")).await.map(drop)
+        self.run(ip_command(&["link", "set", "dev", host_name]).args(master).arg("up")).await.map(drop)
     }
 
     async fn add_macvlan(&self, interface: &Interface) -> Result<(), ExecError> {
@@ -120,14 +121,14 @@ impl Running<'_> {
         let pid = self.init.pid.to_string();
         let link: Vec<&str> = link.iter().flat_map(|link| ["link", link]).collect();
         let mtu: Vec<&str> = mtu.iter().flat_map(|mtu| ["mtu", mtu]).collect();
-        let add = ip(&["link", "add"]).args(link).args(["name", name, "address", mac]).args(mtu);
+        let add = ip_command(&["link", "add"]).args(link).args(["name", name, "address", mac]).args(mtu);
         self.run(add.args(["netns", &pid, "type", "macvlan", "mode", "bridge"])).await.map(drop)
     }
 
     /// Builds an `ip` command that runs in the guest's network namespace.
-    fn ip_inside(&self, args: &[&str]) -> Invocation {
+    fn ip_command_in_guest(&self, args: &[&str]) -> Invocation {
         let enter = ["--target", &self.init.pid.to_string(), "--net", "ip"].map(str::to_owned);
-        without_modules("nsenter").args(enter).args(args.iter().copied())
+        command_without_module_loading("nsenter").args(enter).args(args.iter().copied())
     }
 
     /// Runs a program of the host, and returns its output.
@@ -139,15 +140,15 @@ impl Running<'_> {
 /// Builds a command that cannot load kernel modules, for programs that name an interface of the guest. The guest can
 /// rename the interface at any time, and the kernel would then load the module with the old name, which the guest's
 /// owner has chosen.
-fn without_modules(program: &str) -> Invocation {
+fn command_without_module_loading(program: &str) -> Invocation {
     Invocation::new("setpriv").args(["--bounding-set=-sys_module", "--inh-caps=-sys_module", program])
 }
 
-fn ip(args: &[&str]) -> Invocation {
+fn ip_command(args: &[&str]) -> Invocation {
     Invocation::new("ip").args(args.iter().copied())
 }
 
 /// Reads the MTU from the output of `ip link show`.
-fn mtu(shown: &str) -> Option<String> {
-    shown.split_whitespace().skip_while(|word| *word != "mtu").nth(1).map(str::to_owned)
+fn parse_mtu(ip_output: &str) -> Option<String> {
+    ip_output.split_whitespace().skip_while(|word| *word != "mtu").nth(1).map(str::to_owned)
 }

@@ -10,10 +10,10 @@ use basalt_driver::{Attachment, Container, Error, GuestSpec};
 use basalt_model::{Generation, InstanceId, Timestamp};
 use basalt_runtime::{ExecError, Invocation, block_in_place, fs, ignore_missing, spawn_blocking};
 
-use super::cause::{Terms, cause};
-use super::change::{Outcome, forget_change};
+use super::cause::{ErrorExplanations, explain_start_failure};
+use super::change::{ChangeOutcome, clear_pending_change};
 use super::files::remove_lock;
-use super::{Discovered, LxcDriver, step};
+use super::{GuestProcesses, LxcDriver, step_error};
 use crate::config::{Config, GuestContext, Section, render};
 use crate::init::Init;
 use crate::mount_points::CreatedMountPoints;
@@ -28,12 +28,12 @@ const START_TIMEOUT: Duration = Duration::from_secs(90);
 const MONITOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much of LXC's log is searched when a start fails, in bytes: it begins with the start, and its first error is the
 /// cause.
-const LOG_HEAD: usize = 16 * 1024;
+const LOG_HEAD_BYTES: usize = 16 * 1024;
 /// Number of LXC's errors that are logged.
-const MAX_ERRORS: usize = 8;
+const MAX_LOGGED_ERRORS: usize = 8;
 /// LXC's programs look for newuidmap in `PATH`, and if they find it they obey /etc/subuid, which limits what users may
 /// map, not what the host's own manager may. Root needs no such helper; it is never in these directories.
-const ENGINE_PATH: &str = "/usr/sbin:/sbin";
+const LXC_PATH_VARIABLE: &str = "/usr/sbin:/sbin";
 
 impl LxcDriver {
     /// Writes the runtime directory, after checking the epoch. A running guest first gets the changes that it can
@@ -41,69 +41,77 @@ impl LxcDriver {
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.directory(id);
-        let old = self.stamp(id)?;
-        if let Some(old) = old.as_ref().filter(|old| old.epoch > guest.epoch) {
-            return Err(Error::Epoch { id, found: old.epoch, given: guest.epoch });
+        let old_stamp = self.read_stamp(id)?;
+        if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
+            return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
-        let Outcome { config, has_start, failure } = loop {
-            let seen = match &old {
-                Some(old) => self.discover(old, true).await?,
-                None => Discovered::default(),
+        let ChangeOutcome { config, includes_start_settings, failure } = loop {
+            let processes = match &old_stamp {
+                Some(old_stamp) => self.discover(old_stamp, true).await?,
+                None => GuestProcesses::default(),
             };
-            let config = self.checked_config(guest, &directory).await?;
-            let Some(init) = seen.init else {
-                break Outcome { config: config.complete()?, has_start: true, failure: None };
+            let config = self.render_and_prepare_host(guest, &directory).await?;
+            let Some(init) = processes.init else {
+                break ChangeOutcome {
+                    config: config.into_text_if_complete()?,
+                    includes_start_settings: true,
+                    failure: None,
+                };
             };
             if let Some(outcome) = self.change_guest(guest, config, init).await? {
                 break outcome;
             }
         };
-        let stamp = stamp(guest, old.as_ref(), failure.is_some());
+        let stamp = build_stamp(guest, old_stamp.as_ref(), failure.is_some());
         let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
-        let profile = has_start.then_some(profile);
-        let is_stamped = old.as_ref() == Some(&stamp);
-        let work = move || -> std::io::Result<()> {
+        let profile = includes_start_settings.then_some(profile);
+        let is_stamp_current = old_stamp.as_ref() == Some(&stamp);
+        let write_files = move || -> std::io::Result<()> {
             match std::fs::DirBuilder::new().mode(0o711).create(directory.path()) {
                 Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(error),
                 Ok(()) | Err(_) => {}
             }
             write_config(&directory, &config, profile.as_deref())?;
-            forget_change(&directory)?;
+            clear_pending_change(&directory)?;
             staged::remove_unused(directory.path(), &config)?;
-            if is_stamped { Ok(()) } else { directory.write_stamp(&stamp) }
+            if is_stamp_current { Ok(()) } else { directory.write_stamp(&stamp) }
         };
-        let written = match is_stamped {
+        let written = match is_stamp_current {
             // Little or nothing is written, which is faster than handing the work to another thread.
-            true => block_in_place(work),
+            true => block_in_place(write_files),
             // Writing the stamp waits for an fsync.
             false => {
-                let written = spawn_blocking("lxc prepare", work).await;
+                let written = spawn_blocking("lxc prepare", write_files).await;
                 written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
             }
         };
-        written.map_err(step(id, "prepare"))?;
+        written.map_err(step_error(id, "prepare"))?;
         failure.map_or(Ok(()), Err)
     }
 
     /// Renders the config, and runs the checks that need the host.
-    async fn checked_config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
-        let mut config = self.config(guest, directory)?;
+    async fn render_and_prepare_host(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
+        let mut config = self.render_config(guest, directory)?;
         let container = guest.container()?;
-        let accepted = match container.raw {
+        let raw_lxc_result = match container.raw_lxc {
             Some(_) => self.check_config(guest.id, &config.text).await,
             None => Ok(()),
         };
         // Do this before the start: a restart must not stop a guest that could not start again.
-        let loaded = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
-        let confined = self.load_profile(container).await;
-        let refused = [accepted, loaded, confined].into_iter().filter_map(Result::err);
-        config.refused.extend(refused.map(|error| (Section::Start, error)));
+        let modules_result = modules::load(&*self.runner, &container.low_level.kernel_modules).await;
+        let apparmor_result = self.load_apparmor_profile(container).await;
+        let refused = [raw_lxc_result, modules_result, apparmor_result].into_iter().filter_map(Result::err);
+        config.refused.extend(refused.map(|error| (Section::StartOnly, error)));
         Ok(config)
     }
 
     /// Loads the AppArmor profile of a container, unless LXC does. A reboot from inside needs it, too.
-    async fn load_profile(&self, container: &Container) -> Result<(), Error> {
-        if self.host.apparmor.shares(container) { self.apparmor.ensure(&*self.runner).await } else { Ok(()) }
+    async fn load_apparmor_profile(&self, container: &Container) -> Result<(), Error> {
+        if self.host.apparmor.uses_shared_profile(container) {
+            self.apparmor.ensure_loaded(&*self.runner).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Makes LXC parse a config, to validate the lines of `raw.lxc`.
@@ -111,115 +119,118 @@ impl LxcDriver {
         // Under a separate name: LXC would also read the current config, which may have the error that this one fixes.
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
-        let failed = |error| step(id, "check the config")(error);
+        let check_error = |error| step_error(id, "check the config")(error);
         let write = || {
             let mut created =
                 std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file)?;
             created.write_all(config.as_bytes())
         };
-        block_in_place(write).map_err(failed)?;
+        block_in_place(write).map_err(check_error)?;
         let [path, rcfile] = [&self.lxc_path, &file].map(|path| path.to_string_lossy());
         let args = ["-P", &path, "-n", &name, "-s", "--rcfile", &rcfile, "-o", "/dev/stderr", "-l", "ERROR"];
-        let read = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
-        ignore_missing(fs::remove_file(&file)).and_then(|()| remove_lock(&self.lxc_path, &name)).map_err(failed)?;
-        let Err(error) = read else { return Ok(()) };
+        let parse_result = self.runner.run(Invocation::new(self.programs.info.to_string_lossy()).args(args)).await;
+        ignore_missing(fs::remove_file(&file))
+            .and_then(|()| remove_lock(&self.lxc_path, &name))
+            .map_err(check_error)?;
+        let Err(error) = parse_result else { return Ok(()) };
         match error.stderr().lines().find_map(|line| line.split_once(" at line ")) {
             Some((_, line)) => Err(Error::Unsupported(format!("raw.lxc: LXC rejects the line {line}"))),
-            None => Err(failed(std::io::Error::other(error))),
+            None => Err(check_error(std::io::Error::other(error))),
         }
     }
 
-    fn config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
-        let init = Init::of_root(&guest.container()?.root.path);
+    fn render_config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
+        let init = Init::detect_in_root(&guest.container()?.root.path);
         let bridges = guest.nics.iter().filter_map(|nic| match &nic.attachment {
             Attachment::Bridge(bridge) => Some(bridge),
             Attachment::Vlans(..)
             | Attachment::Kernel
             | Attachment::Userspace(_)
-            | Attachment::Loose
+            | Attachment::Unattached
             | Attachment::Ipvlan(..)
             | Attachment::Macvlan(_)
             | Attachment::Physical(_)
             | Attachment::Routed(_) => None,
         });
-        let hidden_bridges = bridges.filter(|bridge| is_hidden(bridge)).cloned().collect();
+        let hidden_bridges = bridges.filter(|bridge| is_hidden_in_sysfs(bridge)).cloned().collect();
         render(
             guest,
-            &GuestContext { directory: directory.path(), prefix: &self.prefix, init, hidden_bridges },
+            &GuestContext { directory: directory.path(), cgroup_prefix: &self.cgroup_prefix, init, hidden_bridges },
             &self.host,
         )
     }
 
     pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let stamp = self.stamp(id)?.ok_or(Error::NotFound { id })?;
+        let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
             return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
         }
-        let seen = self.discover(&stamp, true).await?;
-        if let (Some(last), true) = (&seen.last, seen.init.is_some()) {
+        let processes = self.discover(&stamp, true).await?;
+        if let (Some(last), true) = (&processes.last_start, processes.init.is_some()) {
             if last.start == guest.start {
                 return Ok(());
             }
             let detail = format!("it is still running (start {})", last.start);
             return Err(Error::Step { id, doing: "start", detail, source: None });
         }
-        self.clean_up(&stamp, &seen).await?;
+        self.clean_up(&stamp, &processes).await?;
         self.update_api_socket(guest)?;
         let directory = self.directory(id);
-        let starting = Starting { start: guest.start, boot: self.boot.clone() };
-        let not_mounted = staged::make_all(directory.path(), guest).await;
-        let failed = device_file::make_all(directory.path(), guest).into_iter().chain(not_mounted).next();
+        let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
+        let mount_failures = staged::mount_all(directory.path(), guest).await;
+        let failed = device_file::create_all(directory.path(), guest).into_iter().chain(mount_failures).next();
         if let Some((_, error)) = failed {
             return Err(error);
         }
         // The root may have been mounted, or its init replaced, since prepare.
-        let config = self.config(guest, &directory)?.complete()?;
-        self.load_profile(guest.container()?).await?;
+        let config = self.render_config(guest, &directory)?.into_text_if_complete()?;
+        self.load_apparmor_profile(guest.container()?).await?;
         self.check_ipvlan_modes(id, &config).await?;
-        let listening = self.listen(id, &config)?;
+        let listeners = self.open_proxy_listeners(id, &config)?;
         let profile = seccomp::profile(&guest.container()?.low_level, self.host.has_apparmor());
-        let written = write_config(&directory, &config, Some(&profile)).and_then(|()| forget_change(&directory));
-        written.map_err(step(id, "write the config"))?;
+        let written = write_config(&directory, &config, Some(&profile)).and_then(|()| clear_pending_change(&directory));
+        written.map_err(step_error(id, "write the config"))?;
         let files = guest.device_files.iter().map(|file| file.path.as_str());
-        let covered = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
-        let noted = CreatedMountPoints::of(directory.path()).add_missing(&guest.container()?.root.path, covered);
-        noted.map_err(step(id, "write the record"))?;
-        self.write_reboot_script(&directory, id).map_err(step(id, "write the reboot script"))?;
-        directory.write_starting(seen.last.clone(), starting).map_err(step(id, "write the record"))?;
-        let ended = self.run_engine(id, &directory).await;
+        let mount_points = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
+        let record_result =
+            CreatedMountPoints::of(directory.path()).add_missing(&guest.container()?.root.path, mount_points);
+        record_result.map_err(step_error(id, "write the record"))?;
+        self.write_reboot_script(&directory, id).map_err(step_error(id, "write the reboot script"))?;
+        directory.write_starting(processes.last_start.clone(), starting).map_err(step_error(id, "write the record"))?;
+        let start_result = self.run_lxc_start(id, &directory).await;
         // LXC may have failed after the guest was up, or succeeded with a guest that has already ended.
         let monitor = read_pid(&directory.file("monitor.pid")).and_then(Process::find);
-        if let (Err(_), Some(monitor)) = (&ended, monitor) {
+        if let (Err(_), Some(monitor)) = (&start_result, monitor) {
             // The monitor is about to end together with its init, unless only `lxc-start` itself failed.
-            monitor.ended_within(MONITOR_TIMEOUT).await.map_err(step(id, "wait for the monitor"))?;
+            monitor.wait_for_exit_within(MONITOR_TIMEOUT).await.map_err(step_error(id, "wait for the monitor"))?;
         }
-        let monitor = monitor.filter(|monitor| ended.is_ok() || monitor.alive());
+        let monitor = monitor.filter(|monitor| start_result.is_ok() || monitor.is_alive());
         let init = monitor.and_then(init_of);
-        if let (Err(error), None) = (ended, init) {
-            self.undo(&stamp, seen.last, monitor).await?;
+        if let (Err(error), None) = (start_result, init) {
+            self.undo_failed_start(&stamp, processes.last_start, monitor).await?;
             return Err(start_error(guest, &directory, error));
         }
-        let last = Some(self.started(guest.start, monitor, init));
-        let served = match init {
-            Some(init) => self.serve(id, init, listening).await,
+        let last = Some(self.new_start_record(guest.start, monitor, init));
+        let proxies_result = match init {
+            Some(init) => self.start_proxies(id, init, listeners).await,
             None => Ok(()),
         };
-        directory.write_run(last).map_err(step(id, "write the record"))?;
+        directory.write_run(last).map_err(step_error(id, "write the record"))?;
         if let Some(process) = monitor {
             self.watcher.watch(WatchTarget { id, process, init });
         }
-        served
+        proxies_result
     }
 
     /// Writes the script that starts the guest again when it reboots from inside.
     pub(super) fn write_reboot_script(&self, directory: &Directory, id: InstanceId) -> std::io::Result<()> {
         let command = std::iter::once(self.programs.start.to_string_lossy().into_owned());
-        let command: Vec<String> = command.chain(self.engine_args(id, directory)).collect();
-        directory.write_if_changed(REBOOT_SCRIPT, &reboot::script(&command, ENGINE_PATH, &self.group(id)))
+        let command: Vec<String> = command.chain(self.lxc_start_args(id, directory)).collect();
+        directory.write_if_changed(REBOOT_SCRIPT, &reboot::script(&command, LXC_PATH_VARIABLE, &self.cgroup(id)))
     }
 
-    fn engine_args(&self, id: InstanceId, directory: &Directory) -> Vec<String> {
+    fn lxc_start_args(&self, id: InstanceId, directory: &Directory) -> Vec<String> {
         let text = |name: &str| directory.file(name).to_string_lossy().into_owned();
         let path = self.lxc_path.to_string_lossy().into_owned();
         let config = text("config");
@@ -229,34 +240,39 @@ impl LxcDriver {
         ["-P", &path, "-n", &name, "-f", &config, "-p", &pid, "-o", &log, "-l", "WARN", "-d"].map(str::to_owned).into()
     }
 
-    async fn run_engine(&self, id: InstanceId, directory: &Directory) -> Result<(), ExecError> {
+    async fn run_lxc_start(&self, id: InstanceId, directory: &Directory) -> Result<(), ExecError> {
         for name in ["monitor.pid", "lxc.log", "attach.log"] {
             // Left by an earlier start. If one cannot be removed, LXC will report why.
             let _ = ignore_missing(fs::remove_file(directory.file(name)));
         }
-        let invocation = seccomp::engine(directory, &self.programs.start)
-            .args(self.engine_args(id, directory))
-            .env("PATH", ENGINE_PATH)
+        let invocation = seccomp::lxc_command(directory, &self.programs.start)
+            .args(self.lxc_start_args(id, directory))
+            .env("PATH", LXC_PATH_VARIABLE)
             .deadline(START_TIMEOUT);
         self.runner.run(invocation).await.map(drop)
     }
 
     /// Cleans up after a failed start: only the directory stays.
-    async fn undo(&self, stamp: &Stamp, before: Option<Started>, monitor: Option<Process>) -> Result<(), Error> {
-        let seen = Discovered { monitor, ..Discovered::default() };
-        self.clean_up(stamp, &seen).await?;
-        self.directory(stamp.id).write_run(before).map_err(step(stamp.id, "write the record"))
+    async fn undo_failed_start(
+        &self,
+        stamp: &Stamp,
+        previous_start: Option<Started>,
+        monitor: Option<Process>,
+    ) -> Result<(), Error> {
+        let processes = GuestProcesses { monitor, ..GuestProcesses::default() };
+        self.clean_up(stamp, &processes).await?;
+        self.directory(stamp.id).write_run(previous_start).map_err(step_error(stamp.id, "write the record"))
     }
 
     /// Why the latest start failed, according to LXC's log.
     pub(super) fn logged_failure(&self, id: InstanceId) -> Option<String> {
-        cause(&log_head(&self.directory(id)), &Terms::default())
+        explain_start_failure(&log_head(&self.directory(id)), &ErrorExplanations::default())
     }
 
-    pub(super) fn started(&self, start: u64, monitor: Option<Process>, init: Option<Process>) -> Started {
+    pub(super) fn new_start_record(&self, start: u64, monitor: Option<Process>, init: Option<Process>) -> Started {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-        Started { start, boot: self.boot.clone(), monitor, init, at }
+        Started { start, boot: self.boot_id.clone(), monitor, init, at }
     }
 }
 
@@ -267,26 +283,29 @@ fn start_error(guest: &GuestSpec, directory: &Directory, error: ExecError) -> Er
     }
     let id = guest.id;
     let log = log_head(directory);
-    let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).take(MAX_ERRORS).collect();
+    let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).take(MAX_LOGGED_ERRORS).collect();
     tracing::warn!(instance = %id, %error, errors = errors.join("\n"), "LXC did not start the guest");
-    let terms = guest.container().map(|container| Terms::of(directory.path(), guest, container)).unwrap_or_default();
-    let detail = cause(&log, &terms).unwrap_or_else(|| error.to_string());
+    let explanations = guest
+        .container()
+        .map(|container| ErrorExplanations::for_guest(directory.path(), guest, container))
+        .unwrap_or_default();
+    let detail = explain_start_failure(&log, &explanations).unwrap_or_else(|| error.to_string());
     Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
 }
 
 fn log_head(directory: &Directory) -> String {
     let log = fs::read(directory.file("lxc.log")).unwrap_or_default();
-    String::from_utf8_lossy(&log[..log.len().min(LOG_HEAD)]).into_owned()
+    String::from_utf8_lossy(&log[..log.len().min(LOG_HEAD_BYTES)]).into_owned()
 }
 
 /// Whether the interface exists but is missing in `/sys`, which then was mounted in another network namespace.
-fn is_hidden(bridge: &str) -> bool {
+fn is_hidden_in_sysfs(bridge: &str) -> bool {
     interface_exists(bridge) && !fs::exists(Path::new("/sys/class/net").join(bridge))
 }
 
 /// Returns the stamp of a prepared guest. After a failure it has no generation, because the guest has neither the
 /// complete old nor the complete new configuration.
-fn stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
+fn build_stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
     let mut host_names: Vec<String> = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
     if has_failed {
         let old = old.into_iter().flat_map(|old| old.host_names.clone());

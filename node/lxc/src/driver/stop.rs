@@ -9,7 +9,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::Invocation;
 use rustix::process::Signal;
 
-use super::{LxcDriver, step};
+use super::{LxcDriver, step_error};
 use crate::init::Init;
 use crate::process::Process;
 
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl LxcDriver {
     /// Asks the guest to shut down, and waits until its init has exited. Cancel-safe.
-    pub(super) async fn ask_to_stop(&self, id: InstanceId, init: Process) -> Result<(), Error> {
+    pub(super) async fn shut_down_cleanly(&self, id: InstanceId, init: Process) -> Result<(), Error> {
         let kind = wait_for_handlers(init).await;
         match kind {
             // A real-time signal: LXC sends the one that its config names.
@@ -41,27 +41,27 @@ impl LxcDriver {
                     tracing::warn!(instance = %id, %error, "lxc-stop failed");
                 }
             }
-            Some(Init::Busybox) => self.signal(id, init, Signal::USR2)?,
-            Some(Init::Other) => self.signal(id, init, other_signal(init))?,
+            Some(Init::Busybox) => self.signal_init(id, init, Signal::USR2)?,
+            Some(Init::Other) => self.signal_init(id, init, generic_stop_signal(init))?,
             None => return Ok(()),
         }
-        init.ended().await.map_err(step(id, "stop"))
+        init.wait_for_exit().await.map_err(step_error(id, "stop"))
     }
 
-    fn signal(&self, id: InstanceId, init: Process, signal: Signal) -> Result<(), Error> {
-        let handle = init.open().map_err(step(id, "stop"))?;
-        handle.map_or(Ok(()), |handle| handle.signal(signal)).map_err(step(id, "stop"))
+    fn signal_init(&self, id: InstanceId, init: Process, signal: Signal) -> Result<(), Error> {
+        let handle = init.open().map_err(step_error(id, "stop"))?;
+        handle.map_or(Ok(()), |handle| handle.signal(signal)).map_err(step_error(id, "stop"))
     }
 }
 
-fn bit(signal: i32) -> u64 {
+fn signal_mask_bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
 /// An init that is no system manager handles SIGTERM, if any signal at all.
-fn other_signal(init: Process) -> Signal {
+fn generic_stop_signal(init: Process) -> Signal {
     let handled = init.handled_signals();
-    if handled & bit(nix::libc::SIGPWR) == 0 && handled & bit(nix::libc::SIGTERM) != 0 {
+    if handled & signal_mask_bit(nix::libc::SIGPWR) == 0 && handled & signal_mask_bit(nix::libc::SIGTERM) != 0 {
         Signal::TERM
     } else {
         Signal::POWER
@@ -73,53 +73,53 @@ fn other_signal(init: Process) -> Signal {
 async fn wait_for_handlers(init: Process) -> Option<Init> {
     let deadline = Instant::now() + HANDLER_TIMEOUT;
     loop {
-        if !init.alive() {
+        if !init.is_alive() {
             return None;
         }
         let program = init.program().unwrap_or_default();
-        let kind = Init::named(&program);
+        let kind = Init::from_program_name(&program);
         // LXC's child becomes the init only at its exec.
-        let ready = !program.starts_with("lxc-start") && init.handled_signals() & stop_signals(kind) != 0;
-        if ready || Instant::now() > deadline {
+        let is_ready = !program.starts_with("lxc-start") && init.handled_signals() & stop_signal_mask(kind) != 0;
+        if is_ready || Instant::now() > deadline {
             return Some(kind);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn stop_signals(kind: Init) -> u64 {
+fn stop_signal_mask(kind: Init) -> u64 {
     match kind {
         // Blocked for its signalfd.
-        Init::Systemd => bit(37),
+        Init::Systemd => signal_mask_bit(37),
         // Busybox waits for its signals in a way that the kernel does not show; it sets this handler at the same time.
-        Init::Busybox => bit(nix::libc::SIGTSTP) | bit(nix::libc::SIGUSR2),
-        Init::Other => bit(nix::libc::SIGPWR) | bit(nix::libc::SIGTERM),
+        Init::Busybox => signal_mask_bit(nix::libc::SIGTSTP) | signal_mask_bit(nix::libc::SIGUSR2),
+        Init::Other => signal_mask_bit(nix::libc::SIGPWR) | signal_mask_bit(nix::libc::SIGTERM),
     }
 }
 
 /// Waits for a killed init to end.
-pub(super) async fn wait_for_init(init: Process) -> io::Result<()> {
-    if init.ended_within(KILL_TIMEOUT).await? {
+pub(super) async fn wait_for_init_exit(init: Process) -> io::Result<()> {
+    if init.wait_for_exit_within(KILL_TIMEOUT).await? {
         return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("init {} did not exit: it is stuck in the kernel", init.pid)))
 }
 
 /// Waits for the monitor of an ended guest, and kills it if it hangs.
-pub(super) async fn wait_for_monitor(monitor: Process) -> io::Result<()> {
-    if monitor.ended_within(CLEAN_UP_TIMEOUT).await? {
+pub(super) async fn await_or_kill_monitor(monitor: Process) -> io::Result<()> {
+    if monitor.wait_for_exit_within(CLEAN_UP_TIMEOUT).await? {
         return Ok(());
     }
     tracing::warn!(pid = monitor.pid, "the monitor of an exited guest is hung; killing it");
     monitor.kill()?;
-    if monitor.ended_within(KILL_TIMEOUT).await? {
+    if monitor.wait_for_exit_within(KILL_TIMEOUT).await? {
         return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("monitor {} did not exit", monitor.pid)))
 }
 
 /// Waits until the host ends of a guest's interfaces are gone: the kernel removes them some time after the guest.
-pub(super) async fn wait_for_links(names: &[String]) -> io::Result<()> {
+pub(super) async fn wait_for_links_gone(names: &[String]) -> io::Result<()> {
     let deadline = Instant::now() + CLEAN_UP_TIMEOUT;
     while let Some(name) = names.iter().find(|name| interface_exists(name)) {
         if Instant::now() > deadline {

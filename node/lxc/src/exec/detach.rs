@@ -20,22 +20,26 @@ const IDLE_POLLS: u32 = 3;
 /// Maximum bytes that LXC may still copy: more than the guest's terminal buffers. Any further output is from jobs.
 const MAX_DRAIN_BYTES: u64 = 64 * 1024;
 
-/// Waits for `process` to end (`None` if it has), then ends `engine`, the LXC program that copies for it. Succeeds if
+/// Waits for `process` to end (`None` if it has), then ends the `lxc_program` that copies for it. Succeeds if
 /// that ends first.
-pub(super) async fn detach_after(process: Option<Process>, engine: Process, terminal: OwnedFd) -> io::Result<()> {
+pub(super) async fn detach_after_exit(
+    process: Option<Process>,
+    lxc_program: Process,
+    terminal: OwnedFd,
+) -> io::Result<()> {
     if let Some(process) = process {
-        process.ended().await?;
+        process.wait_for_exit().await?;
     }
-    let before = bytes_read(engine);
-    let mut idle = 0;
-    while idle < IDLE_POLLS && bytes_read(engine).saturating_sub(before) < MAX_DRAIN_BYTES {
-        if engine.ended_within(POLL_INTERVAL).await? {
+    let bytes_at_exit = bytes_read(lxc_program);
+    let mut idle_polls = 0;
+    while idle_polls < IDLE_POLLS && bytes_read(lxc_program).saturating_sub(bytes_at_exit) < MAX_DRAIN_BYTES {
+        if lxc_program.wait_for_exit_within(POLL_INTERVAL).await? {
             return Ok(());
         }
         // LXC also sleeps while our terminal is full because the client reads slowly, which does not count as idle.
-        idle = if engine.sleeps() && !has_output(&terminal)? { idle + 1 } else { 0 };
+        idle_polls = if lxc_program.is_sleeping() && !has_unread_output(&terminal)? { idle_polls + 1 } else { 0 };
     }
-    match engine.open()? {
+    match lxc_program.open()? {
         // LXC finishes the write that it is in, and exits with the code of the process.
         Some(handle) => handle.signal(Signal::TERM),
         None => Ok(()),
@@ -50,7 +54,7 @@ fn bytes_read(process: Process) -> u64 {
 }
 
 /// Whether the client has yet to read from the terminal.
-fn has_output(terminal: &OwnedFd) -> io::Result<bool> {
+fn has_unread_output(terminal: &OwnedFd) -> io::Result<bool> {
     let mut polled = [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)];
     poll(&mut polled, PollTimeout::ZERO)?;
     Ok(polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)))

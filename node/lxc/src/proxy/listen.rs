@@ -17,91 +17,103 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chmodat, chownat, openat2};
 
-use crate::guest::{Guest, on_thread};
+use crate::guest::{GuestNamespaces, run_on_own_thread};
 use crate::process::Process;
 
 /// Where this process finds its open files, also when it sees the paths of a guest.
-const DESCRIPTORS: &str = "/proc/self/fd";
+const OWN_FD_DIRECTORY: &str = "/proc/self/fd";
 
 /// Opens the sockets of a proxy on the host, in the order of their ports. If one cannot be opened, the error names it.
 pub(super) fn on_host(proxy: &Proxy) -> io::Result<Vec<OwnedFd>> {
-    block_in_place(|| open(proxy, None, &File::open(DESCRIPTORS)?))
+    block_in_place(|| open_sockets(proxy, None, &File::open(OWN_FD_DIRECTORY)?))
 }
 
 /// Like [`on_host`], in the guest with this init.
 pub(super) async fn in_guest(init: Process, proxy: Proxy) -> io::Result<Vec<OwnedFd>> {
-    on_thread(move || {
-        let descriptors = File::open(DESCRIPTORS)?;
-        open(&proxy, Some(&enter(init)?), &descriptors)
+    run_on_own_thread(move || {
+        let fd_directory = File::open(OWN_FD_DIRECTORY)?;
+        open_sockets(&proxy, Some(&enter_guest(init)?), &fd_directory)
     })
     .await
 }
 
 /// Moves this thread into the guest's network and mount namespaces.
-fn enter(init: Process) -> io::Result<Guest> {
+fn enter_guest(init: Process) -> io::Result<GuestNamespaces> {
     let network = File::open(format!("/proc/{}/ns/net", init.pid))?;
     // Fails if the pid already belongs to another process.
-    let guest = Guest::open(init)?;
+    let guest = GuestNamespaces::open(init)?;
     setns(&network, CloneFlags::CLONE_NEWNET)?;
     unshare(CloneFlags::CLONE_FS)?;
-    guest.enter()?;
+    guest.enter_mount_namespace()?;
     Ok(guest)
 }
 
-fn open(proxy: &Proxy, guest: Option<&Guest>, descriptors: &File) -> io::Result<Vec<OwnedFd>> {
-    let one = |at: &Socket| {
-        let opened = match at {
+fn open_sockets(proxy: &Proxy, guest: Option<&GuestNamespaces>, fd_directory: &File) -> io::Result<Vec<OwnedFd>> {
+    let open_one = |endpoint: &Socket| {
+        let opened = match endpoint {
             Socket::Tcp(address) => TcpListener::bind(address).map(OwnedFd::from),
             Socket::Udp(address) => UdpSocket::bind(address).map(OwnedFd::from),
             Socket::Unix(path) => match path.strip_prefix('@') {
                 Some(name) => SocketAddr::from_abstract_name(name)
                     .and_then(|address| UnixListener::bind_addr(&address))
                     .map(OwnedFd::from),
-                None => open_file(path, proxy, guest, descriptors).map(OwnedFd::from),
+                None => bind_socket_file(path, proxy, guest, fd_directory).map(OwnedFd::from),
             },
         };
-        opened.map_err(|error| io::Error::new(error.kind(), format!("listen: {at}: {error}")))
+        opened.map_err(|error| io::Error::new(error.kind(), format!("listen: {endpoint}: {error}")))
     };
-    proxy.listen.sockets().iter().map(one).collect()
+    proxy.listen.sockets().iter().map(open_one).collect()
 }
 
-fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &File) -> io::Result<UnixListener> {
+fn bind_socket_file(
+    path: &str,
+    proxy: &Proxy,
+    guest: Option<&GuestNamespaces>,
+    fd_directory: &File,
+) -> io::Result<UnixListener> {
     let (uid, gid) = match guest {
         None => (proxy.uid, proxy.gid),
         Some(guest) => {
-            let lacks = |key: &str, id: u32| io::Error::other(format!("{key}: the container has no id {id}"));
-            let uid = guest.users.of(proxy.uid).ok_or_else(|| lacks(UID.name(), proxy.uid))?;
-            (uid, guest.groups.of(proxy.gid).ok_or_else(|| lacks(GID.name(), proxy.gid))?)
+            let unmapped_id_error =
+                |key: &str, id: u32| io::Error::other(format!("{key}: the container has no id {id}"));
+            let uid = guest.uid_map.to_host(proxy.uid).ok_or_else(|| unmapped_id_error(UID.name(), proxy.uid))?;
+            (uid, guest.gid_map.to_host(proxy.gid).ok_or_else(|| unmapped_id_error(GID.name(), proxy.gid))?)
         }
     };
-    remove_unused(path, guest)?;
-    let listener = in_directory(path, guest, || UnixListener::bind(path))?;
+    remove_stale_socket(path, guest)?;
+    let listener = run_as_directory_owner(path, guest, || UnixListener::bind(path))?;
     // Verify the new file: a container that can write to the directory could have replaced it with a link. It could
     // also replace the directory with a mounted host directory, whose sockets must not be handed to the container.
     let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
-    let found = file.metadata()?;
-    if !found.file_type().is_socket() || guest.is_some_and(|guest| !guest.users.has(found.uid())) {
+    let socket_metadata = file.metadata()?;
+    if !socket_metadata.file_type().is_socket()
+        || guest.is_some_and(|guest| !guest.uid_map.contains_host_id(socket_metadata.uid()))
+    {
         return Err(io::Error::other("another process replaced the socket"));
     }
     let name = file.as_raw_fd().to_string();
-    chownat(descriptors, &name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::empty())?;
-    chmodat(descriptors, &name, Mode::from_raw_mode(proxy.mode), AtFlags::empty())?;
+    chownat(fd_directory, &name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::empty())?;
+    chmodat(fd_directory, &name, Mode::from_raw_mode(proxy.mode), AtFlags::empty())?;
     Ok(listener)
 }
 
 /// Runs `work`, which modifies the directory of `path`. In a guest, it runs as that directory's owner.
-fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn run_as_directory_owner<T>(
+    path: &str,
+    guest: Option<&GuestNamespaces>,
+    work: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     match guest.zip(Path::new(path).parent()) {
-        Some((guest, directory)) => guest.as_owner(directory, work),
+        Some((guest, directory)) => guest.run_as_directory_owner(directory, work),
         None => work(),
     }
 }
 
 /// Removes a stale socket file, whose process was killed. With a `guest`, this thread must have entered it.
-fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
+fn remove_stale_socket(path: &str, guest: Option<&GuestNamespaces>) -> io::Result<()> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && refuses_connections(path)? {
-        ignore_missing(in_directory(path, guest, || fs::remove_file(path)))
+        ignore_missing(run_as_directory_owner(path, guest, || fs::remove_file(path)))
     } else {
         Ok(())
     }
@@ -109,12 +121,12 @@ fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
 
 /// Removes a stale socket file on the host.
 pub(super) fn remove_on_host(path: &str) -> io::Result<()> {
-    remove_unused(path, None)
+    remove_stale_socket(path, None)
 }
 
 /// Removes a stale socket file in the guest with this init.
 pub(super) async fn remove_in_guest(init: Process, path: String) -> io::Result<()> {
-    on_thread(move || remove_unused(&path, Some(&enter(init)?))).await
+    run_on_own_thread(move || remove_stale_socket(&path, Some(&enter_guest(init)?))).await
 }
 
 fn refuses_connections(path: &str) -> io::Result<bool> {
@@ -125,7 +137,7 @@ fn refuses_connections(path: &str) -> io::Result<bool> {
 }
 
 /// Returns the device and inode of `path` in the guest with this init; `None` if it does not exist.
-pub(super) fn identity(init: Process, path: &str) -> Option<(u64, u64)> {
+pub(super) fn device_and_inode(init: Process, path: &str) -> Option<(u64, u64)> {
     block_in_place(|| {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let root =

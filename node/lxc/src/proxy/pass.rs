@@ -15,22 +15,22 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::JoinSet;
 
 /// How long to wait when no connection can be accepted because file descriptors are exhausted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Idle time after which a UDP client's session ends.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent UDP clients per port. Datagrams of further clients are dropped.
-const MAX_CLIENTS: usize = 1024;
+const MAX_UDP_CLIENTS: usize = 1024;
 /// Number of datagrams that wait for the guest, for each client.
 const UDP_QUEUE_CAPACITY: usize = 64;
-const MAX_DATAGRAM: usize = 65_536;
+const MAX_DATAGRAM_BYTES: usize = 65_536;
 
 type Connections = JoinSet<io::Result<()>>;
 
 /// Forwards traffic from the `sockets` of `proxy`. Returns only if one of them fails.
-pub(super) async fn all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
+pub(super) async fn forward_all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> {
     let mut serving = JoinSet::new();
-    for (socket, (listen, to)) in sockets.into_iter().zip(proxy.routes()) {
-        serving.spawn(serve(socket, listen, to, proxy.tells_client));
+    for (socket, (listen, upstream)) in sockets.into_iter().zip(proxy.socket_pairs()) {
+        serving.spawn(serve_socket(socket, listen, upstream, proxy.tells_client));
     }
     match serving.join_next().await {
         Some(ended) => ended.map_err(io::Error::other)?,
@@ -38,51 +38,51 @@ pub(super) async fn all(sockets: Vec<OwnedFd>, proxy: &Proxy) -> io::Result<()> 
     }
 }
 
-async fn serve(socket: OwnedFd, listen: Socket, to: Socket, tells_client: bool) -> io::Result<()> {
-    let mut running = Connections::new();
-    match (listen, to) {
-        (Socket::Tcp(_), to) => {
+async fn serve_socket(socket: OwnedFd, listen: Socket, upstream: Socket, uses_proxy_protocol: bool) -> io::Result<()> {
+    let mut connections = Connections::new();
+    match (listen, upstream) {
+        (Socket::Tcp(_), upstream) => {
             let listener = std::net::TcpListener::from(socket);
             listener.set_nonblocking(true)?;
             let listener = TcpListener::from_std(listener)?;
             loop {
                 let Ok((client, from)) = listener.accept().await else {
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 set_socket_options(&client);
                 // Never forward without the PROXY header: a client could forge its own.
-                let Ok(here) = client.local_addr() else { continue };
-                let proxy_header = tells_client.then(|| proxy_header(from, here));
-                add(&mut running, pass(client, to.clone(), proxy_header));
+                let Ok(local_address) = client.local_addr() else { continue };
+                let proxy_header = uses_proxy_protocol.then(|| proxy_header(from, local_address));
+                spawn_connection(&mut connections, forward_connection(client, upstream.clone(), proxy_header));
             }
         }
-        (Socket::Unix(_), to) => {
+        (Socket::Unix(_), upstream) => {
             let listener = std::os::unix::net::UnixListener::from(socket);
             listener.set_nonblocking(true)?;
             let listener = UnixListener::from_std(listener)?;
             loop {
                 let Ok((client, _)) = listener.accept().await else {
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
-                let proxy_header = tells_client.then(|| "PROXY UNKNOWN\r\n".to_owned());
-                add(&mut running, pass(client, to.clone(), proxy_header));
+                let proxy_header = uses_proxy_protocol.then(|| "PROXY UNKNOWN\r\n".to_owned());
+                spawn_connection(&mut connections, forward_connection(client, upstream.clone(), proxy_header));
             }
         }
-        (Socket::Udp(_), Socket::Udp(to)) => {
+        (Socket::Udp(_), Socket::Udp(upstream)) => {
             let socket = std::net::UdpSocket::from(socket);
             socket.set_nonblocking(true)?;
-            datagrams(UdpSocket::from_std(socket)?, to, &mut running).await
+            forward_datagrams(UdpSocket::from_std(socket)?, upstream, &mut connections).await
         }
         (Socket::Udp(_), Socket::Tcp(_) | Socket::Unix(_)) => Err(io::ErrorKind::Unsupported.into()),
     }
 }
 
-fn add(running: &mut Connections, connection: impl Future<Output = io::Result<()>> + Send + 'static) {
+fn spawn_connection(connections: &mut Connections, connection: impl Future<Output = io::Result<()>> + Send + 'static) {
     // Reap the finished connections.
-    while running.try_join_next().is_some() {}
-    running.spawn(connection);
+    while connections.try_join_next().is_some() {}
+    connections.spawn(connection);
 }
 
 /// Enables `TCP_NODELAY` and keepalive. Failures are ignored, as the connection works without them.
@@ -100,26 +100,26 @@ fn proxy_header(from: SocketAddr, to: SocketAddr) -> String {
     format!("PROXY {family} {source} {target} {} {}\r\n", from.port(), to.port())
 }
 
-async fn pass<C>(client: C, to: Socket, proxy_header: Option<String>) -> io::Result<()>
+async fn forward_connection<C>(client: C, upstream: Socket, proxy_header: Option<String>) -> io::Result<()>
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
-    match to {
+    match upstream {
         Socket::Tcp(address) => {
             let server = TcpStream::connect(address).await?;
             set_socket_options(&server);
-            join(client, server, proxy_header).await
+            copy_both_ways(client, server, proxy_header).await
         }
         Socket::Unix(path) => {
             // Addresses in the abstract namespace begin with a zero byte.
             let address = path.strip_prefix('@').map(|name| format!("\0{name}"));
-            join(client, UnixStream::connect(address.unwrap_or(path)).await?, proxy_header).await
+            copy_both_ways(client, UnixStream::connect(address.unwrap_or(path)).await?, proxy_header).await
         }
         Socket::Udp(_) => Err(io::ErrorKind::Unsupported.into()),
     }
 }
 
-async fn join<C, S>(mut client: C, mut server: S, proxy_header: Option<String>) -> io::Result<()>
+async fn copy_both_ways<C, S>(mut client: C, mut server: S, proxy_header: Option<String>) -> io::Result<()>
 where
     C: AsyncRead + AsyncWrite + Unpin,
     S: AsyncRead + AsyncWrite + Unpin,
@@ -129,49 +129,49 @@ where
 }
 
 /// Forwards datagrams. Each client has its own upstream socket, so that replies reach the right client.
-async fn datagrams(socket: UdpSocket, to: SocketAddr, running: &mut Connections) -> io::Result<()> {
+async fn forward_datagrams(socket: UdpSocket, upstream: SocketAddr, connections: &mut Connections) -> io::Result<()> {
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
-    let mut buffer = vec![0; MAX_DATAGRAM];
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let Ok((size, client)) = socket.recv_from(&mut buffer).await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let datagram = buffer[..size].to_vec();
         let datagram = match clients.get(&client) {
             None => datagram,
-            Some(known) => match known.try_send(datagram) {
+            Some(client_queue) => match client_queue.try_send(datagram) {
                 Ok(()) | Err(TrySendError::Full(_)) => continue,
                 Err(TrySendError::Closed(datagram)) => datagram,
             },
         };
-        clients.retain(|_, known| !known.is_closed());
-        if clients.len() >= MAX_CLIENTS {
+        clients.retain(|_, client_queue| !client_queue.is_closed());
+        if clients.len() >= MAX_UDP_CLIENTS {
             continue;
         }
-        let (sender, waiting) = mpsc::channel(UDP_QUEUE_CAPACITY);
+        let (sender, queued_datagrams) = mpsc::channel(UDP_QUEUE_CAPACITY);
         // Cannot fail: the channel is empty.
         let _ = sender.try_send(datagram);
         clients.insert(client, sender);
-        add(running, exchange(socket.clone(), client, to, waiting));
+        spawn_connection(connections, run_udp_session(socket.clone(), client, upstream, queued_datagrams));
     }
 }
 
 /// Exchanges the datagrams of one client, until it is idle.
-async fn exchange(
+async fn run_udp_session(
     socket: Arc<UdpSocket>,
     client: SocketAddr,
-    to: SocketAddr,
-    mut waiting: mpsc::Receiver<Vec<u8>>,
+    upstream: SocketAddr,
+    mut queued_datagrams: mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<()> {
-    let any = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let server = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
-    server.connect(to).await?;
-    let mut buffer = vec![0; MAX_DATAGRAM];
+    let bind_address = if upstream.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let server = UdpSocket::bind(SocketAddr::new(bind_address, 0)).await?;
+    server.connect(upstream).await?;
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         tokio::select! {
-            datagram = waiting.recv() => match datagram {
+            datagram = queued_datagrams.recv() => match datagram {
                 Some(datagram) => server.send(&datagram).await?,
                 None => return Ok(()),
             },
@@ -199,7 +199,7 @@ mod tests {
         let here = listener.local_addr().unwrap();
         let there = server.local_addr().unwrap();
         let proxy = proxy(&format!("tcp:{here}"), &format!("tcp:{there}"));
-        let _serving = basalt_runtime::spawn("proxy", async move { all(vec![listener.into()], &proxy).await });
+        let _serving = basalt_runtime::spawn("proxy", async move { forward_all(vec![listener.into()], &proxy).await });
         let mut client = TcpStream::connect(here).await.unwrap();
         client.write_all(b"question").await.unwrap();
         client.shutdown().await.unwrap();
@@ -225,7 +225,7 @@ mod tests {
         let [c, d] = servers.each_ref().map(port);
         let proxy = proxy(&format!("tcp:127.0.0.1:{a},{b}"), &format!("tcp:127.0.0.1:{c},{d}"));
         let sockets = listeners.into_iter().map(OwnedFd::from).collect();
-        let _serving = basalt_runtime::spawn("proxy", async move { all(sockets, &proxy).await });
+        let _serving = basalt_runtime::spawn("proxy", async move { forward_all(sockets, &proxy).await });
         for (at, server) in [a, b].into_iter().zip(servers) {
             server.set_nonblocking(true).unwrap();
             let server = TcpListener::from_std(server).unwrap();
@@ -244,7 +244,7 @@ mod tests {
         let here = socket.local_addr().unwrap();
         let there = server.local_addr().unwrap();
         let proxy = proxy(&format!("udp:{here}"), &format!("udp:{there}"));
-        let _serving = basalt_runtime::spawn("proxy", async move { all(vec![socket.into()], &proxy).await });
+        let _serving = basalt_runtime::spawn("proxy", async move { forward_all(vec![socket.into()], &proxy).await });
         let mut buffer = [0; 16];
         for question in ["one", "two", "three"] {
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();

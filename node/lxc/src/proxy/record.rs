@@ -13,11 +13,11 @@ use basalt_runtime::{fs, ignore_missing};
 use serde::{Deserialize, Serialize};
 
 use super::listen::{remove_in_guest, remove_on_host};
-use super::{Proxy, TIMEOUT};
+use super::{PROCESS_TIMEOUT, Proxy};
 use crate::process::Process;
 
 /// Name of the directory with the records, in the guest's runtime directory.
-pub(super) const DIRECTORY: &str = "proxies";
+pub(super) const RECORDS_DIRECTORY: &str = "proxies";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -32,35 +32,35 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn new(process: Process, init: Process, proxy: Proxy) -> io::Result<Self> {
-        let file = proxy.file_in(init);
+        let file = proxy.socket_inode_in_guest(init);
         Ok(Record { boot: boot_id().map_err(io::Error::other)?, process, init, proxy, file })
     }
 
     /// `directory` is the guest's runtime directory.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
-        let directory = directory.join(DIRECTORY);
+        let directory = directory.join(RECORDS_DIRECTORY);
         fs::create_dir_all(&directory)?;
         fs::write(directory.join(self.process.pid.to_string()), serde_json::to_vec(self)?)
     }
 
-    pub(super) fn runs(&self) -> bool {
-        boot_id().is_ok_and(|boot| boot == self.boot) && self.process.alive()
+    pub(super) fn is_process_alive(&self) -> bool {
+        boot_id().is_ok_and(|boot| boot == self.boot) && self.process.is_alive()
     }
 
     /// Kills the process, and removes its socket file and this record, which is at `path`.
-    pub(super) async fn end(&self, path: &Path) -> io::Result<()> {
-        if self.runs() {
+    pub(super) async fn kill_and_remove(&self, path: &Path) -> io::Result<()> {
+        if self.is_process_alive() {
             self.process.kill()?;
-            if !self.process.ended_within(TIMEOUT).await? {
+            if !self.process.wait_for_exit_within(PROCESS_TIMEOUT).await? {
                 return Err(io::Error::new(ErrorKind::TimedOut, format!("process {} does not end", self.process.pid)));
             }
         }
-        match self.proxy.file() {
+        match self.proxy.socket_file() {
             Some((Side::Member, path)) => remove_on_host(&path)?,
             Some((Side::Instance, path)) => {
                 let removed = remove_in_guest(self.init, path).await;
                 // If the guest has stopped, the next proxy on that path removes the file.
-                if self.init.alive() {
+                if self.init.is_alive() {
                     removed?;
                 }
             }
@@ -71,17 +71,17 @@ impl Record {
 }
 
 /// Returns the records of a guest's proxies, each with its path. `directory` is the guest's runtime directory.
-pub(super) fn records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
-    let entries = match fs::read_dir(directory.join(DIRECTORY)) {
+pub(super) fn read_records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
+    let entries = match fs::read_dir(directory.join(RECORDS_DIRECTORY)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     for entry in entries {
         let path = entry?.path();
         // A process that ran out of space before completing its record does not serve.
         let record = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-        found.extend(record.map(|record| (path, record)));
+        parsed.extend(record.map(|record| (path, record)));
     }
-    Ok(found)
+    Ok(parsed)
 }

@@ -18,7 +18,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 
 use super::record::Record;
-use super::{READY, pass};
+use super::{READY_LINE, pass};
 use crate::process::{PidFd, Process};
 
 /// ID of the user `nobody` and its group.
@@ -34,7 +34,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     };
     // The agent starts it through a link whose name, `exe`, would be meaningless to administrators in `ss` and `ps`.
     rustix::thread::set_name(c"basalt-proxy")?;
-    let (guest, proxy) = match enter(Path::new(directory), device, init, settings) {
+    let (guest, proxy) = match enter_and_drop_privileges(Path::new(directory), device, init, settings) {
         Ok(entered) => entered,
         Err(error) => {
             writeln!(io::stdout(), "{error}")?;
@@ -44,48 +44,50 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
     let sockets = hand_over::receive(io::stdin())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // Fails if the agent no longer waits for this process; the next agent starts a new one.
-    writeln!(io::stdout(), "{READY}")?;
+    writeln!(io::stdout(), "{READY_LINE}")?;
     runtime.block_on(async {
         tokio::select! {
-            ended = guest.ended() => ended,
-            failed = pass::all(sockets, &proxy) => failed,
+            ended = guest.wait_for_exit() => ended,
+            failed = pass::forward_all(sockets, &proxy) => failed,
         }
     })
 }
 
 /// Enters the guest if the proxy connects there, and drops all rights that it does not need.
-fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
+fn enter_and_drop_privileges(directory: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
     let init: Process = serde_json::from_str(init)?;
     let proxy: Proxy = serde_json::from_str(settings)?;
     let namespace = |name: &str| File::open(format!("/proc/{}/ns/{name}", init.pid));
-    let network = namespace("net")?;
-    let mounts = namespace("mnt")?;
-    let users = namespace("user")?;
-    let own_users = File::open("/proc/self/ns/user")?;
+    let network_namespace = namespace("net")?;
+    let mount_namespace = namespace("mnt")?;
+    let user_namespace = namespace("user")?;
+    let own_user_namespace = File::open("/proc/self/ns/user")?;
     // Only now is it certain that the namespaces are the guest's.
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
-    let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
+    let own_process =
+        Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
     let served = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
-    Record::new(me, init, served)?.write(directory)?;
+    Record::new(own_process, init, served)?.write(directory)?;
 
-    let inside = proxy.bind == Side::Member;
-    if inside {
-        setns(&network, CloneFlags::CLONE_NEWNET)?;
+    let connects_in_guest = proxy.bind == Side::Member;
+    if connects_in_guest {
+        setns(&network_namespace, CloneFlags::CLONE_NEWNET)?;
     }
-    if inside && matches!(&proxy.connect, Endpoint::Unix(path) if path.starts_with('/')) {
-        setns(&mounts, CloneFlags::CLONE_NEWNS)?;
+    if connects_in_guest && matches!(&proxy.connect, Endpoint::Unix(path) if path.starts_with('/')) {
+        setns(&mount_namespace, CloneFlags::CLONE_NEWNS)?;
     }
     setgroups(&[])?;
-    let is_mapped = inside && users.metadata()?.ino() != own_users.metadata()?.ino();
+    let is_mapped = connects_in_guest && user_namespace.metadata()?.ino() != own_user_namespace.metadata()?.ino();
     if is_mapped {
-        setns(&users, CloneFlags::CLONE_NEWUSER)?;
+        setns(&user_namespace, CloneFlags::CLONE_NEWUSER)?;
     }
     // Unix socket servers may accept only root. A privileged guest's root is the host's, so otherwise use `nobody`.
-    let usual = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
-    let uid = proxy.connects_as.0.unwrap_or(usual);
-    let gid = proxy.connects_as.1.unwrap_or(usual);
-    let failed = |key: &str, id: u32, error: Errno| io::Error::other(format!("{key}: cannot become {id}: {error}"));
-    setgid(Gid::from_raw(gid)).map_err(|error| failed(SECURITY_GID.name(), gid, error))?;
-    setuid(Uid::from_raw(uid)).map_err(|error| failed(SECURITY_UID.name(), uid, error))?;
+    let default_id = if is_mapped || matches!(proxy.connect, Endpoint::Unix(_)) { 0 } else { NOBODY };
+    let uid = proxy.connects_as.0.unwrap_or(default_id);
+    let gid = proxy.connects_as.1.unwrap_or(default_id);
+    let set_id_error =
+        |key: &str, id: u32, error: Errno| io::Error::other(format!("{key}: cannot become {id}: {error}"));
+    setgid(Gid::from_raw(gid)).map_err(|error| set_id_error(SECURITY_GID.name(), gid, error))?;
+    setuid(Uid::from_raw(uid)).map_err(|error| set_id_error(SECURITY_UID.name(), uid, error))?;
     Ok((guest, proxy))
 }

@@ -129,7 +129,7 @@ pub(crate) fn guest(id: InstanceId, root: PathBuf, kind: RootKind) -> GuestSpec 
         nesting: false,
         environment: Default::default(),
         low_level: Default::default(),
-        raw: None,
+        raw_lxc: None,
     });
     let spec = testing::spec(id, "guest", guest);
     GuestSpec { architecture: std::env::consts::ARCH.into(), ..spec }

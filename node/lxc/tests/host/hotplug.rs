@@ -246,7 +246,7 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
     guest.disks = vec![disk(&data, "/data", false)];
     launch(&driver, &guest).await;
     let mut changed = GuestSpec { disks: Vec::new(), ..guest.clone() };
-    changed.missing.insert("data".into(), "device data: source: it is gone".into());
+    changed.missing_devices.insert("data".into(), "device data: source: it is gone".into());
     changed.limits.processes = Some(77);
     let error = driver.prepare(&changed).await.unwrap_err();
     assert!(matches!(&error, Error::Unsupported(why) if why == "device data: source: it is gone"), "{error}");
@@ -311,10 +311,10 @@ async fn lxc_checks_the_lines_of_a_user() {
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
     launch(&driver, &guest).await;
-    testing::container(&mut guest).raw = Some("lxc.tty.max = 3".into());
+    testing::container(&mut guest).raw_lxc = Some("lxc.tty.max = 3".into());
     driver.prepare(&guest).await.unwrap();
     for (line, processes) in [("lxc.foo = 1", 77), ("lxc.tty.max = many", 78)] {
-        testing::container(&mut guest).raw = Some(format!("# mine\n{line}\n"));
+        testing::container(&mut guest).raw_lxc = Some(format!("# mine\n{line}\n"));
         guest.limits.processes = Some(processes);
         let error = driver.prepare(&guest).await.unwrap_err();
         assert!(
@@ -325,7 +325,7 @@ async fn lxc_checks_the_lines_of_a_user() {
         assert!(config.ends_with("# raw.lxc\nlxc.tty.max = 3\n"), "the last ones that LXC accepted: {config}");
         assert_eq!(control(&bed, &guest, "pids.max", "pids.max"), processes.to_string());
     }
-    testing::container(&mut guest).raw = Some("lxc.tty.max = 2".into());
+    testing::container(&mut guest).raw_lxc = Some("lxc.tty.max = 2".into());
     driver.prepare(&guest).await.unwrap();
     let left = std::fs::read_dir(bed.directory.path().join("state/lxc")).unwrap().count();
     assert_eq!(left, 1, "only the guest's own directory");

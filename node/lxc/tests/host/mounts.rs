@@ -40,7 +40,7 @@ async fn a_disk_has_mount_options_of_its_own() {
         let driver = bed.driver();
         let mut guest = bed.guest(kind);
         let noexec = MountOptions { flags: vec![MountFlag::NoExec], ..MountOptions::default() };
-        let special = disk(&data, MountOptions { is_single: true, ..noexec.clone() });
+        let special = disk(&data, MountOptions { is_non_recursive: true, ..noexec.clone() });
         let seen = "cd /data; ls below; ./busybox true && echo runs || echo refused";
         guest.disks = vec![special.clone()];
         launch(&driver, &guest).await;
@@ -130,7 +130,7 @@ async fn a_start_that_fails_early_leaves_no_mounts() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let single = MountOptions { is_single: true, ..MountOptions::default() };
+    let single = MountOptions { is_non_recursive: true, ..MountOptions::default() };
     let missing = disk(Path::new("/no/such"), single.clone());
     let missing = Disk { device: "more".into(), path: Some("/more".into()), ..missing };
     guest.disks = vec![disk(bed.directory.path(), single), missing];

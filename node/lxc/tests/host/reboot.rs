@@ -102,7 +102,7 @@ async fn a_reboot_that_fails_says_why() {
     let path = Some("/data".into());
     guest.disks = vec![Disk { device: "data".into(), source: data.clone(), path, ..Disk::default() }];
     // As on a busy host, the monitor of the failed start outlives `lxc-start` by seconds.
-    testing::container(&mut guest).raw = Some("lxc.hook.post-stop = /bin/sleep 4 #".into());
+    testing::container(&mut guest).raw_lxc = Some("lxc.hook.post-stop = /bin/sleep 4 #".into());
     launch(&driver, &guest).await;
     std::fs::remove_dir(&data).unwrap();
     sh(&driver, guest.id, "reboot").await;

@@ -35,9 +35,9 @@ async fn an_interrupted_start_is_recovered() {
     assert_eq!((found.state, found.start), (State::Stopped, 0));
     // A power failure leaves the record empty or missing. The guest must not seem to have shut itself down.
     std::fs::write(run_file(&bed, &guest), "").unwrap();
-    assert!(!testing::status(&bed.driver(), guest.id).await.same_boot);
+    assert!(!testing::status(&bed.driver(), guest.id).await.started_in_this_boot);
     std::fs::remove_file(run_file(&bed, &guest)).unwrap();
-    assert!(!testing::status(&bed.driver(), guest.id).await.same_boot);
+    assert!(!testing::status(&bed.driver(), guest.id).await.started_in_this_boot);
     driver.destroy(guest.id).await.unwrap();
 }
 
@@ -71,7 +71,7 @@ async fn a_start_in_flight_when_the_agent_dies_is_waited_for() {
 async fn a_killed_monitor_ends_its_guest_and_sends_an_event() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
-    let mut events = driver.events().unwrap();
+    let mut events = driver.take_events().unwrap();
     let guest = bed.guest(RootKind::Mapped);
     launch(&driver, &guest).await;
     let run = std::fs::read_to_string(run_file(&bed, &guest)).unwrap();

@@ -4,7 +4,7 @@ use std::io;
 
 use async_trait::async_trait;
 use basalt_driver::host::record::Directory;
-use basalt_driver::host::{instances, step};
+use basalt_driver::host::{list_instance_ids, step_error};
 use basalt_driver::{
     ByteStream, Call, Error, ExecRequest, GuestAccess, GuestCalls, GuestFiles, GuestIo, GuestProcess, Links, Quiesced,
     State,
@@ -13,75 +13,75 @@ use basalt_model::InstanceId;
 use basalt_runtime::fs;
 use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
 use basalt_vm::console;
-use basalt_vm::process::user;
+use basalt_vm::process::engine_user;
 use basalt_vmm::protocol::{VSOCK_DIRECTORY, VSOCK_SOCKET};
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
 use super::MicroDriver;
-use crate::monitor::LOG;
+use crate::monitor::LOG_FILE;
 
 impl MicroDriver {
-    fn known(&self, id: InstanceId) -> Result<Directory, Error> {
-        self.host.stamp(id)?.map(|_| self.host.directory(id)).ok_or(Error::NotFound { id })
+    fn require_directory(&self, id: InstanceId) -> Result<Directory, Error> {
+        self.host.read_stamp(id)?.map(|_| self.host.directory(id)).ok_or(Error::NotFound { id })
     }
 
     /// Returns a client for a running guest's agent; `None` while the guest is paused.
-    async fn agent(&self, id: InstanceId) -> Result<Option<Agent>, Error> {
-        let (state, _) = self.state(id, self.running(id).await?).await;
-        (state != State::Frozen).then(|| self.host.agent(id)).transpose()
+    async fn guest_agent_unless_paused(&self, id: InstanceId) -> Result<Option<Agent>, Error> {
+        let (state, _) = self.query_state(id, self.require_running(id).await?).await;
+        (state != State::Frozen).then(|| self.host.guest_agent(id)).transpose()
     }
 
-    async fn enter(&self, id: InstanceId) -> Result<Agent, Error> {
-        self.agent(id).await?.ok_or(Error::Frozen { id })
+    async fn require_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
+        self.guest_agent_unless_paused(id).await?.ok_or(Error::Frozen { id })
     }
 
     /// Returns the guest agent's report or, without an answer, the interfaces as the host sees them.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
-        let agent = self.agent(id).await?;
-        let record = self.host.record(id)?;
+        let agent = self.guest_agent_unless_paused(id).await?;
+        let record = self.host.read_record(id)?;
         if let Some(agent) = agent
             && !record.ignores_agent
             && let Some(reported) = agent.report().await?
         {
             return Ok(reported);
         }
-        let links = record.hardware.cards.iter().map(|card| card.tap.link(&card.name, card.mac)).collect();
+        let links = record.hardware.cards.iter().map(|card| card.tap.guest_link(&card.name, card.mac)).collect();
         Ok(Links::Reported { links, processes: 0, measured: None })
     }
 
     /// Listens on the socket to which the monitor forwards the guest's calls.
-    pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
-        let path = self.host.vsock(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
-        self.sockets
-            .open(id, self.host.directory(id).path(), &path, [user(id); 2])
-            .map_err(step(id, "create the socket of the guest API"))
+    pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
+        let path = self.host.vsock_path(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
+        self.guest_api_sockets
+            .open(id, self.host.directory(id).path(), &path, [engine_user(id); 2])
+            .map_err(step_error(id, "create the socket of the guest API"))
     }
 }
 
 #[async_trait]
 impl GuestAccess for MicroDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.enter(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
+        self.require_guest_agent(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        console::attach(id, &self.host.directory(id), self.running(id).await?).await
+        console::attach(id, &self.host.directory(id), self.require_running(id).await?).await
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        console::log(&self.known(id)?).map_err(step(id, "read the console log"))
+        console::log(&self.require_directory(id)?).map_err(step_error(id, "read the console log"))
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        console::clear(&self.known(id)?).map_err(step(id, "clear the console log"))
+        console::clear(&self.require_directory(id)?).map_err(step_error(id, "clear the console log"))
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        match fs::read(self.known(id)?.file(LOG)) {
+        match fs::read(self.require_directory(id)?.file(LOG_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read.map_err(step(id, "read the monitor log")),
+            read => read.map_err(step_error(id, "read the monitor log")),
         }
     }
 }
@@ -89,38 +89,42 @@ impl GuestAccess for MicroDriver {
 #[async_trait]
 impl GuestFiles for MicroDriver {
     async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error> {
-        self.enter(id).await?.files().await.map_err(|error| error.into_driver_error(id))
+        self.require_guest_agent(id).await?.open_sftp().await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
-        self.enter(id).await.ok()?.quiesce().await
+        self.require_guest_agent(id).await.ok()?.quiesce().await
     }
 
     async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool {
-        let Ok(agent) = self.enter(id).await else { return false };
+        let Ok(agent) = self.require_guest_agent(id).await else { return false };
         agent.prepare_replacement(existing, replacement).await
     }
 }
 
 #[async_trait]
 impl GuestCalls for MicroDriver {
-    fn calls(&self) -> Option<mpsc::Receiver<Call>> {
-        let calls = self.sockets.calls()?;
-        let all = instances(&self.host.root).unwrap_or_default();
+    fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
+        let calls = self.guest_api_sockets.take_calls()?;
+        let all = list_instance_ids(&self.host.engine_directory).unwrap_or_default();
         for id in all.into_iter().filter(|id| fs::exists(self.host.directory(*id).file(VSOCK_DIRECTORY))) {
-            if let Err(error) = self.open_calls(id) {
+            if let Err(error) = self.open_guest_api_socket(id) {
                 tracing::error!(%error, "a guest cannot use its API until it starts again");
             }
         }
         Some(calls)
     }
 
-    async fn greet(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        let keys = self.host.record(id).and_then(|record| Keys::of(id, &record.state)).map_err(io::Error::other)?;
+    async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
+        let keys = self
+            .host
+            .read_record(id)
+            .and_then(|record| Keys::load_for_driver(id, &record.state))
+            .map_err(io::Error::other)?;
         Ok(Box::new(agent::accept(stream, &keys).await?))
     }
 
     async fn notify(&self, id: InstanceId, event: Value) -> Result<(), Error> {
-        self.enter(id).await?.notify(&event).await.map_err(|error| error.into_driver_error(id))
+        self.require_guest_agent(id).await?.notify(&event).await.map_err(|error| error.into_driver_error(id))
     }
 }

@@ -4,37 +4,37 @@ use std::time::Duration;
 
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Run, Stamp, Started};
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, GuestStatus, State};
 use basalt_model::InstanceId;
 use basalt_model::reason::{Cause, Problem};
 use basalt_vm::console::panic_reason;
-use basalt_vm::launch::failure;
-use basalt_vm::process::{process_of, started};
+use basalt_vm::launch::failure_reason;
+use basalt_vm::process::{process_of, start_record};
 use basalt_vmm::protocol::Stage;
 
-use super::{MicroDriver, PROGRAM, identity};
-use crate::monitor::{LOG, printable};
+use super::{MicroDriver, VMM_PROGRAM, identity};
+use crate::monitor::{LOG_FILE, sanitize_message};
 
 /// How long the shell above the monitor may take to write its exit status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MicroDriver {
     /// Returns the last start, and its monitor if that is alive; adopts a monitor that this driver did not know. An
-    /// interrupted start is resolved only with `resolve`, which requires that no other operation works on the instance.
+    /// interrupted start is resolved only with `may_resolve_start`, for which no other operation may work on the guest.
     pub(super) async fn discover(
         &self,
         id: InstanceId,
-        resolve: bool,
+        may_resolve_start: bool,
     ) -> Result<(Option<Started>, Option<Process>), Error> {
-        let last = match self.host.directory(id).run().map_err(step(id, "read the record"))? {
+        let last = match self.host.directory(id).read_run().map_err(step_error(id, "read the record"))? {
             Some(Run { last, starting: None }) => last,
-            run if resolve => self.resolve_start(id, run.unwrap_or_default()).await?,
+            run if may_resolve_start => self.resolve_start(id, run.unwrap_or_default()).await?,
             run => run.and_then(|run| run.last),
         };
         let process =
-            last.as_ref().and_then(|last| last.init.filter(|process| last.boot == self.boot && process.alive()));
+            last.as_ref().and_then(|last| last.init.filter(|process| last.boot == self.boot_id && process.is_alive()));
         if let Some((last, process)) = last.as_ref().zip(process) {
             self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
             self.running_guests.supervise(id, process, None);
@@ -47,38 +47,39 @@ impl MicroDriver {
     async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
         let directory = self.host.directory(id);
         let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let found = process_of(&directory).map(|process| started(&directory, start, &self.boot, process));
-        match (found, self.host.monitor(id).status().await.map(|status| status.stage)) {
-            (Some(found), Err(_)) => return Ok(Some(found)),
-            (Some(found), Ok(Stage::Running | Stage::Paused)) => last = Some(found),
+        let live_start = process_of(&directory).map(|process| start_record(&directory, start, &self.boot_id, process));
+        match (live_start, self.host.monitor(id).status().await.map(|status| status.stage)) {
+            (Some(live_start), Err(_)) => return Ok(Some(live_start)),
+            (Some(live_start), Ok(Stage::Running | Stage::Paused)) => last = Some(live_start),
             (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
         }
-        directory.write_run(last.clone()).map_err(step(id, "write the record"))?;
+        directory.write_run(last.clone()).map_err(step_error(id, "write the record"))?;
         Ok(last)
     }
 
     /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
     async fn discover_unlocked(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
-        let is_starting = self.host.directory(id).run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
+        let is_starting =
+            self.host.directory(id).read_run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
         let lock = is_starting.then(|| self.locks.try_lock(id)).flatten();
         self.discover(id, lock.is_some()).await
     }
 
     /// The monitor of a guest that runs, or is paused.
-    pub(super) async fn running(&self, id: InstanceId) -> Result<Process, Error> {
-        self.host.stamp(id)?.ok_or(Error::NotFound { id })?;
+    pub(super) async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
+        self.host.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         self.discover_unlocked(id).await?.1.ok_or(Error::NotRunning { id })
     }
 
     /// Returns the state, and the reason if the monitor has paused the guest by itself or the guest has crashed.
-    pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
+    pub(super) async fn query_state(&self, id: InstanceId, process: Process) -> (State, Option<Problem>) {
         match self.host.monitor(id).status().await {
             Ok(status) if status.stage == Stage::Running => {
                 let crash = || Problem::new(Cause::Crashed, panic_reason(&self.host.directory(id)));
                 (State::Running, status.has_panicked.then(crash))
             }
-            Ok(status) => (State::Frozen, status.problem.as_deref().map(printable).map(Problem::other)),
-            Err(_) if !process.alive() => (State::Stopped, None),
+            Ok(status) => (State::Frozen, status.problem.as_deref().map(sanitize_message).map(Problem::other)),
+            Err(_) if !process.is_alive() => (State::Stopped, None),
             Err(error) => {
                 tracing::debug!(instance = %id, %error, "assuming the guest is running until its monitor responds or exits");
                 (State::Running, None)
@@ -91,20 +92,26 @@ impl MicroDriver {
         let (last, process) = self.discover_unlocked(id).await?;
         let (state, mut problem) = match process {
             None => (State::Stopped, None),
-            Some(process) => self.state(id, process).await,
+            Some(process) => self.query_state(id, process).await,
         };
-        let same_boot = last.as_ref().is_some_and(|last| last.boot == self.boot);
+        let same_boot = last.as_ref().is_some_and(|last| last.boot == self.boot_id);
         if let Some(last) = last.as_ref()
             && same_boot
             && state == State::Stopped
         {
             if let Some(shell) = last.monitor {
-                shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
+                shell
+                    .wait_for_exit_within(EXIT_STATUS_TIMEOUT)
+                    .await
+                    .map_err(step_error(id, "wait for the exit status"))?;
             }
             let directory = self.host.directory(id);
-            let of_monitor =
-                || failure(PROGRAM, &directory.file("status"), &directory.file(LOG)).as_deref().map(printable);
-            problem = identity::failure(&directory).or_else(of_monitor).map(Problem::other);
+            let monitor_failure = || {
+                failure_reason(VMM_PROGRAM, &directory.file("status"), &directory.file(LOG_FILE))
+                    .as_deref()
+                    .map(sanitize_message)
+            };
+            problem = identity::read_failure(&directory).or_else(monitor_failure).map(Problem::other);
         }
         Ok(GuestStatus {
             id,
@@ -114,7 +121,7 @@ impl MicroDriver {
             generation: stamp.generation,
             pid: if state == State::Stopped { None } else { process.map(|process| process.pid) },
             started_at: last.map(|last| last.at),
-            same_boot,
+            started_in_this_boot: same_boot,
             failure: problem,
         })
     }

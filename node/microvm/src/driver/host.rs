@@ -7,7 +7,7 @@ use std::sync::Arc;
 use basalt_driver::Error;
 use basalt_driver::host::cgroup::{Group, Layout};
 use basalt_driver::host::record::{Directory, Stamp};
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_model::InstanceId;
 use basalt_runtime::{CommandRunner, fs, spawn_blocking};
 use basalt_vm::agent::{Agent, Keys, Transport};
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::hardware::Hardware;
 use crate::monitor::Monitor;
-use crate::saved::Shared;
+use crate::saved::SharedMemoryFiles;
 
-const RECORD: &str = "machine.json";
+const RECORD_FILE: &str = "machine.json";
 
 /// Facts about a started VM that a later driver needs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct VmRecord {
     pub(super) hardware: Hardware,
     /// The directory for its state, on its volume.
     pub(super) state: PathBuf,
@@ -35,15 +35,15 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) struct Host {
     /// `STATE/micro`.
-    pub(super) root: PathBuf,
-    pub(super) prefix: String,
+    pub(super) engine_directory: PathBuf,
+    pub(super) cgroup_prefix: String,
     pub(super) runner: Arc<dyn CommandRunner>,
-    pub(super) layout: Layout,
-    pub(super) shared: Arc<Shared>,
+    pub(super) cgroup_layout: Layout,
+    pub(super) shared_memory: Arc<SharedMemoryFiles>,
 }
 
 /// Runs disk I/O on a blocking thread.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking("files of a microVM", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
@@ -51,47 +51,47 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 impl Host {
     pub(super) fn directory(&self, id: InstanceId) -> Directory {
-        Directory::of(&self.root, id)
+        Directory::for_instance(&self.engine_directory, id)
     }
 
-    pub(super) fn group(&self, id: InstanceId) -> Group<'_> {
-        Group::new(&self.layout, &self.prefix, &id.to_string())
+    pub(super) fn cgroup(&self, id: InstanceId) -> Group<'_> {
+        Group::new(&self.cgroup_layout, &self.cgroup_prefix, &id.to_string())
     }
 
     pub(super) fn monitor(&self, id: InstanceId) -> Monitor {
         Monitor { id, directory: self.directory(id) }
     }
 
-    pub(super) fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.directory(id).stamp().map_err(step(id, "read the record"))
+    pub(super) fn read_stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
+        self.directory(id).read_stamp().map_err(step_error(id, "read the record"))
     }
 
-    pub(super) fn record(&self, id: InstanceId) -> Result<Record, Error> {
-        let read = fs::read(self.directory(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        read.map_err(step(id, "read the VM's record"))
+    pub(super) fn read_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
+        let read = fs::read(self.directory(id).file(RECORD_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        read.map_err(step_error(id, "read the VM's record"))
     }
 
-    pub(super) fn write_record(&self, id: InstanceId, record: &Record) -> Result<(), Error> {
+    pub(super) fn write_record(&self, id: InstanceId, record: &VmRecord) -> Result<(), Error> {
         let text = serde_json::to_string(record).map_err(io::Error::from);
-        text.and_then(|text| self.directory(id).write_if_changed(RECORD, &text))
-            .map_err(step(id, "write the VM's record"))
+        text.and_then(|text| self.directory(id).write_if_changed(RECORD_FILE, &text))
+            .map_err(step_error(id, "write the VM's record"))
     }
 
     /// A socket of the guest's vsock(7).
-    pub(super) fn vsock(&self, id: InstanceId, name: &str) -> PathBuf {
+    pub(super) fn vsock_path(&self, id: InstanceId, name: &str) -> PathBuf {
         self.directory(id).file(VSOCK_DIRECTORY).join(name)
     }
 
     /// Client of a guest's agent, which may not be running.
-    pub(super) fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        let keys = Keys::of(id, &self.record(id)?.state)?;
-        Agent::new(id, Transport::Socket(self.vsock(id, VSOCK_SOCKET)), &keys)
+    pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
+        let keys = Keys::load_for_driver(id, &self.read_record(id)?.state)?;
+        Agent::new(id, Transport::Socket(self.vsock_path(id, VSOCK_SOCKET)), &keys)
             .map_err(|error| error.into_driver_error(id))
     }
 
     /// Removes the control groups of a guest, with whatever is still in them. Its taps end with its monitor.
-    pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
-        let group = self.group(id);
-        if group.exists() { group.remove().await.map_err(step(id, "remove the cgroups")) } else { Ok(()) }
+    pub(super) async fn remove_cgroups(&self, id: InstanceId) -> Result<(), Error> {
+        let group = self.cgroup(id);
+        if group.exists() { group.remove().await.map_err(step_error(id, "remove the cgroups")) } else { Ok(()) }
     }
 }

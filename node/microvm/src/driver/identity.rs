@@ -20,11 +20,11 @@ use uuid::Uuid;
 
 use super::host::Host;
 
-const FILE: &str = "identity";
-const FAILURE: &str = "identity.failed";
+const PENDING_FILE: &str = "identity";
+const FAILURE_FILE: &str = "identity.failed";
 const SCRIPT: &str = include_str!("identity.sh");
 /// How long a copy may run without its identity. The script waits for the guest's own programs and DHCP clients.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a start waits for the identity. It expires only if the copy was paused meanwhile, as by a full pool.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
 /// Shortest and longest delay between attempts.
@@ -32,56 +32,56 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Records whether the guest that is about to start is a `copy`.
-pub(super) fn note(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
-    ignore_missing(fs::remove_file(directory.file(FAILURE)))?;
-    let Some(guest) = copy else { return ignore_missing(fs::remove_file(directory.file(FILE))) };
+pub(super) fn set_pending(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
+    ignore_missing(fs::remove_file(directory.file(FAILURE_FILE)))?;
+    let Some(guest) = copy else { return ignore_missing(fs::remove_file(directory.file(PENDING_FILE))) };
     let machine_id = guest.vm().map_err(io::Error::other)?.uuid.simple();
-    directory.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
+    directory.write_if_changed(PENDING_FILE, &format!("{}\n{machine_id}", guest.hostname))
 }
 
 /// Whether the guest still has its source's identity.
 pub(super) fn is_pending(directory: &Directory) -> bool {
-    fs::exists(directory.file(FILE))
+    fs::exists(directory.file(PENDING_FILE))
 }
 
 /// Why the last run was stopped, if the cause was a missing identity.
-pub(super) fn failure(directory: &Directory) -> Option<String> {
-    fs::read_to_string(directory.file(FAILURE)).ok()
+pub(super) fn read_failure(directory: &Directory) -> Option<String> {
+    fs::read_to_string(directory.file(FAILURE_FILE)).ok()
 }
 
 /// Gives a copy its identity as soon as its agent answers, or else stops it.
-pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
+pub(super) async fn renew_or_kill(host: &Host, id: InstanceId, process: Process) {
     let directory = host.directory(id);
-    let Ok(arguments) = fs::read_to_string(directory.file(FILE)) else { return };
-    let why = match run(host, id, &arguments).await {
-        Some(0) => match note(&directory, None) {
+    let Ok(arguments) = fs::read_to_string(directory.file(PENDING_FILE)) else { return };
+    let why = match run_script_with_retries(host, id, &arguments).await {
+        Some(0) => match set_pending(&directory, None) {
             Ok(()) => return,
             Err(error) => error.to_string(),
         },
         Some(_) => "its host name, machine ID or NIC address cannot be changed".to_owned(),
-        None => format!("its agent did not respond within {} seconds", TIMEOUT.as_secs()),
+        None => format!("its agent did not respond within {} seconds", RENEWAL_TIMEOUT.as_secs()),
     };
     let why =
         format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
     // Stop the VM even if the reason cannot be recorded.
-    let _ = directory.write_if_changed(FAILURE, &why);
+    let _ = directory.write_if_changed(FAILURE_FILE, &why);
     if let Err(error) = kill(id, process).await {
         tracing::error!(instance = %id, %error, "cannot stop a fork that still has its source's identity");
     }
 }
 
 /// Returns the exit code of the script, or `None` if the guest has run for too long without one.
-async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
-    let mut begun = Instant::now();
+async fn run_script_with_retries(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
+    let mut started_at = Instant::now();
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
-        let left = TIMEOUT.checked_sub(begun.elapsed())?;
+        let time_left = RENEWAL_TIMEOUT.checked_sub(started_at.elapsed())?;
         if host.monitor(id).status().await.is_ok_and(|status| status.stage != Stage::Running) {
-            begun = Instant::now();
-        } else if let Ok(agent) = host.agent(id) {
+            started_at = Instant::now();
+        } else if let Ok(agent) = host.guest_agent(id) {
             let random = Uuid::new_v4().to_string();
             let arguments: Vec<&str> = arguments.lines().chain([random.as_str()]).collect();
-            if let Ok(code) = run_script(&agent, SCRIPT, &arguments, left).await {
+            if let Ok(code) = run_script(&agent, SCRIPT, &arguments, time_left).await {
                 return Some(code);
             }
         }
@@ -90,14 +90,14 @@ async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
 }
 
 /// Waits until a running guest has its own identity, or has exited. This blocks other operations, hence the `limit`.
-pub(super) async fn wait(directory: &Directory, process: Process, limit: Duration) -> Result<(), Error> {
-    let begun = Instant::now();
+pub(super) async fn wait_until_renewed(directory: &Directory, process: Process, limit: Duration) -> Result<(), Error> {
+    let started_at = Instant::now();
     while is_pending(directory) {
-        if !process.alive() {
-            let ended = || "the fork exited before it had its own identity".to_owned();
-            return Err(Error::Host(failure(directory).unwrap_or_else(ended)));
+        if !process.is_alive() {
+            let exited_message = || "the fork exited before it had its own identity".to_owned();
+            return Err(Error::Host(read_failure(directory).unwrap_or_else(exited_message)));
         }
-        if begun.elapsed() > limit {
+        if started_at.elapsed() > limit {
             let why = "the fork was paused before it had its own identity, and will get one when it runs again";
             return Err(Error::Host(format!("{why}: check whether its storage pool is full")));
         }
@@ -113,13 +113,13 @@ mod tests {
     #[tokio::test]
     async fn a_start_does_not_wait_for_ever_for_a_fork_that_is_paused() {
         let root = tempfile::tempdir().unwrap();
-        let directory = Directory::of(root.path(), InstanceId(Uuid::nil()));
+        let directory = Directory::for_instance(root.path(), InstanceId(Uuid::nil()));
         std::fs::create_dir(directory.path()).unwrap();
-        std::fs::write(directory.file(FILE), "v1").unwrap();
+        std::fs::write(directory.file(PENDING_FILE), "v1").unwrap();
         let alive = Process::find(std::process::id()).unwrap();
-        let error = wait(&directory, alive, MIN_RETRY_DELAY).await.unwrap_err().user_message();
+        let error = wait_until_renewed(&directory, alive, MIN_RETRY_DELAY).await.unwrap_err().user_message();
         assert!(error.contains("was paused before it had its own identity"), "{error}");
-        note(&directory, None).unwrap();
-        wait(&directory, alive, MIN_RETRY_DELAY).await.unwrap();
+        set_pending(&directory, None).unwrap();
+        wait_until_renewed(&directory, alive, MIN_RETRY_DELAY).await.unwrap();
     }
 }

@@ -17,42 +17,51 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_driver::host::step;
-use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Lines, Migratable, Sending};
+use basalt_driver::host::step_error;
+use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Migratable, MigrationStreams, Sending};
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, block_in_place, spawn};
 use basalt_vm::launch::command_error;
 use basalt_vmm::protocol::{Request, Stage};
 
 use super::MicroDriver;
-use super::host::blocking;
-use super::start::{Plan, Source};
-use crate::hardware::ROOT;
+use super::host::run_blocking;
+use super::start::{MemorySource, StartPlan};
+use crate::hardware::ROOT_DISK_NAME;
 use crate::saved::Description;
 
-const RECEIVE: &str = "receive its memory";
+const RECEIVE_STEP: &str = "receive its memory";
 /// How long the memory connection may take to deliver its last message and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the copy buffers in bytes.
-const BUFFER: usize = 256 << 10;
+const COPY_BUFFER_BYTES: usize = 256 << 10;
 
 /// A disk's name, its open file, and the connection for its changes.
 type DiskConnection = (String, File, Box<dyn ByteStream>);
 
-fn parse(description: &str) -> Result<Description, Error> {
+fn parse_description(description: &str) -> Result<Description, Error> {
     serde_json::from_str(description)
         .map_err(|error| Error::Unsupported(format!("cannot parse the VM's description: {error}")))
 }
 
-/// Returns a socket for the monitor, and the task that copies between it and the connection `line`.
-fn pump(mut line: Box<dyn ByteStream>) -> io::Result<(UnixStream, Task<()>)> {
-    let (theirs, ours) = UnixStream::pair()?;
-    ours.set_nonblocking(true)?;
-    let mut ours = tokio::net::UnixStream::from_std(ours)?;
+/// Returns a socket for the monitor, and the task that copies between it and `connection`.
+fn spawn_socket_relay(mut connection: Box<dyn ByteStream>) -> io::Result<(UnixStream, Task<()>)> {
+    let (monitor_end, relay_end) = UnixStream::pair()?;
+    relay_end.set_nonblocking(true)?;
+    let mut relay_end = tokio::net::UnixStream::from_std(relay_end)?;
     // Errors are ignored here, because the monitor reports their effect.
-    let copy =
-        async move { drop(tokio::io::copy_bidirectional_with_sizes(&mut ours, &mut line, BUFFER, BUFFER).await) };
-    Ok((theirs, spawn("memory of a microVM", copy)))
+    let copy = async move {
+        drop(
+            tokio::io::copy_bidirectional_with_sizes(
+                &mut relay_end,
+                &mut connection,
+                COPY_BUFFER_BYTES,
+                COPY_BUFFER_BYTES,
+            )
+            .await,
+        )
+    };
+    Ok((monitor_end, spawn("memory of a microVM", copy)))
 }
 
 impl MicroDriver {
@@ -60,83 +69,92 @@ impl MicroDriver {
     fn open_disks(
         &self,
         id: InstanceId,
-        lines: Lines,
-        writes: bool,
+        connections: MigrationStreams,
+        is_writable: bool,
     ) -> Result<(Box<dyn ByteStream>, Vec<DiskConnection>), Error> {
         block_in_place(|| {
-            let disks = self.host.record(id)?.hardware.disks;
-            let open = |(name, line): (String, Box<dyn ByteStream>)| {
+            let disks = self.host.read_record(id)?.hardware.disks;
+            let open = |(name, connection): (String, Box<dyn ByteStream>)| {
                 let disk = disks.iter().find(|disk| disk.name == name);
                 let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
                 Ok((
                     name,
-                    File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?,
-                    line,
+                    File::options()
+                        .read(true)
+                        .write(is_writable)
+                        .open(path)
+                        .map_err(step_error(id, "open its disk"))?,
+                    connection,
                 ))
             };
-            let root = lines.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
-            let all = std::iter::once((ROOT.to_owned(), root)).chain(lines.volumes);
-            Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
+            let root =
+                connections.disk.ok_or_else(|| Error::Unsupported("a microVM cannot have a shared disk".into()))?;
+            let all = std::iter::once((ROOT_DISK_NAME.to_owned(), root)).chain(connections.volumes);
+            Ok((connections.memory, all.map(open).collect::<Result<_, Error>>()?))
         })
     }
 
     /// Flushes the VM's writable disks to the host's disk: the source soon deletes its copies.
     async fn sync_disks(&self, id: InstanceId) -> Result<(), Error> {
-        let disks = self.host.record(id)?.hardware.disks;
+        let disks = self.host.read_record(id)?.hardware.disks;
         let sync =
             move || disks.iter().filter(|disk| !disk.readonly).try_for_each(|disk| File::open(&disk.path)?.sync_all());
-        blocking(sync).await.map_err(step(id, "write its disk"))
+        run_blocking(sync).await.map_err(step_error(id, "write its disk"))
     }
 }
 
 #[async_trait]
 impl Migratable for MicroDriver {
     async fn describe(&self, id: InstanceId) -> Result<String, Error> {
-        serde_json::to_string(&self.description(id).await?).map_err(|error| Error::Host(error.to_string()))
+        serde_json::to_string(&self.describe_running_vm(id).await?).map_err(|error| Error::Host(error.to_string()))
     }
 
-    async fn check(&self, description: &str) -> Result<(), Error> {
-        let missing = parse(description)?.processor.missing(&self.offer().await?.1.processor);
+    async fn check_description(&self, description: &str) -> Result<(), Error> {
+        let missing = parse_description(description)?
+            .processor
+            .describe_missing_features(&self.probe_vmm_once().await?.1.processor);
         missing.map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running VM: {why}"))))
     }
 
-    async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
-        match self.running(id).await {
+    async fn track_writes(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
+        match self.require_running(id).await {
             // A stopped VM writes nothing that would need tracking.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
             running => running?,
         };
-        let name = volume.map_or(ROOT, |disk| &disk.device).to_owned();
-        let disks = self.host.record(id)?.hardware.disks;
-        let is_it = |own: &&basalt_vmm::protocol::Disk| {
-            own.name == name && volume.is_none_or(|disk| own.path == disk.source && (own.readonly || !disk.readonly))
+        let name = volume.map_or(ROOT_DISK_NAME, |disk| &disk.device).to_owned();
+        let disks = self.host.read_record(id)?.hardware.disks;
+        let is_same_disk = |attached: &&basalt_vmm::protocol::Disk| {
+            attached.name == name
+                && volume.is_none_or(|disk| attached.path == disk.source && (attached.readonly || !disk.readonly))
         };
         let why = || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
-        disks.iter().find(is_it).ok_or_else(|| Error::Unsupported(why()))?;
-        self.host.monitor(id).notify("follow its disk", Request::Track { name }).await
+        disks.iter().find(is_same_disk).ok_or_else(|| Error::Unsupported(why()))?;
+        self.host.monitor(id).execute("follow its disk", Request::Track { name }).await
     }
 
-    async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
+    async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
-        let source_vm = parse(description)?;
+        let source_vm = parse_description(description)?;
         let is_copy = source_vm.identity != Some(guest.id);
-        let hardware = self.hardware(guest).await?.like(&source_vm.hardware, is_copy);
+        let hardware = self.check_and_build_hardware(guest).await?.adapt_to_saved(&source_vm.hardware, is_copy);
         let hardware = hardware.map_err(|why| Error::Unsupported(format!("{why}: restart it first")))?;
-        self.make(guest, Plan { hardware, source: Source::Move, is_copy }, None).await?;
+        self.create_vm(guest, StartPlan { hardware, source: MemorySource::Migration, is_copy }, None).await?;
         // Flush now, as most of the disk was just copied. A later flush would add to the downtime.
         self.sync_disks(guest.id).await
     }
 
-    async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
-        let (line, disks) = self.open_disks(id, lines, true)?;
-        let (socket, pump) = pump(line).map_err(step(id, RECEIVE))?;
+    async fn receive(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
+        let (connection, disks) = self.open_disks(id, connections, true)?;
+        let (socket, pump) = spawn_socket_relay(connection).map_err(step_error(id, RECEIVE_STEP))?;
         let monitor = self.host.monitor(id);
-        let written =
-            futures_util::future::try_join_all(disks.into_iter().map(|(_, file, line)| disk::receive(file, line)));
+        let written = futures_util::future::try_join_all(
+            disks.into_iter().map(|(_, file, connection)| disk::receive(file, connection)),
+        );
         // The source sends the end of the memory only after the last change was acknowledged.
         tokio::select! {
-            received = monitor.request_with_file::<()>(RECEIVE, Request::Receive, Some(socket.as_fd())) => received?,
-            Err(error) = written => return Err(step(id, "receive the changes of its disk")(error)),
+            received = monitor.request_with_file::<()>(RECEIVE_STEP, Request::Receive, Some(socket.as_fd())) => received?,
+            Err(error) = written => return Err(step_error(id, "receive the changes of its disk")(error)),
         }
         drop(socket);
         // The monitor's last message may still be in transit: without it, the source would consider the migration
@@ -145,39 +163,44 @@ impl Migratable for MicroDriver {
         Ok(())
     }
 
-    async fn keep_packets(&self, id: InstanceId) -> Result<(), Error> {
+    async fn buffer_packets(&self, id: InstanceId) -> Result<(), Error> {
         // Skip interfaces on bridges: they have no filters here yet.
-        for card in self.host.record(id)?.hardware.cards.iter().filter(|card| card.tap.bridge.is_none()) {
+        for card in self.host.read_record(id)?.hardware.cards.iter().filter(|card| card.tap.bridge.is_none()) {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())
     }
 
-    async fn settle(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
+    async fn verify_and_flush(&self, id: InstanceId) -> Result<(), Error> {
+        self.require_running(id).await?;
         match self.host.monitor(id).status().await?.stage {
             Stage::Paused => self.sync_disks(id).await,
             Stage::Empty | Stage::Loaded | Stage::Running => {
-                Err(step(id, RECEIVE)(io::Error::other("the migration stream is incomplete")))
+                Err(step_error(id, RECEIVE_STEP)(io::Error::other("the migration stream is incomplete")))
             }
         }
     }
 
-    async fn send(&self, id: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
-        self.running(id).await?;
-        let (line, disks) = self.open_disks(id, lines, false)?;
-        let memory = pump(line).map_err(step(id, "connect its memory"))?;
-        Ok(Box::new(send::Outgoing::new(self.host.monitor(id), memory, disks, pause)))
+    async fn send(
+        &self,
+        id: InstanceId,
+        connections: MigrationStreams,
+        max_downtime: Option<Duration>,
+    ) -> Result<Box<dyn Sending>, Error> {
+        self.require_running(id).await?;
+        let (connection, disks) = self.open_disks(id, connections, false)?;
+        let memory = spawn_socket_relay(connection).map_err(step_error(id, "connect its memory"))?;
+        Ok(Box::new(send::OutgoingMigration::new(self.host.monitor(id), memory, disks, max_downtime)))
     }
 
-    async fn stay(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
+    async fn abort_migration(&self, id: InstanceId) -> Result<(), Error> {
+        self.require_running(id).await?;
         self.resume_guest(id).await?;
-        self.host.monitor(id).notify("resume", Request::Stay).await
+        self.host.monitor(id).execute("resume", Request::Stay).await
     }
 
     /// The monitor ends the migration when the guest resumes, and starts over at the next one.
-    async fn stay_paused(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await.map(drop)
+    async fn abort_migration_paused(&self, id: InstanceId) -> Result<(), Error> {
+        self.require_running(id).await.map(drop)
     }
 }

@@ -17,7 +17,7 @@ use basalt_vmm::protocol::{Notice, Request};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::host::{Host, blocking};
+use super::host::{Host, run_blocking};
 use super::identity;
 
 /// Marker file in the runtime directory: the guest's clock still shows the time at which its memory was saved.
@@ -25,88 +25,90 @@ pub(super) const CLOCK_BEHIND_MARKER: &str = "behind";
 /// Delay between attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delays in milliseconds before each network announcement of a resumed guest. The first ones may be lost.
-const ANNOUNCEMENTS: [u64; 5] = [0, 50, 100, 250, 600];
+const ANNOUNCEMENT_DELAYS_MS: [u64; 5] = [0, 50, 100, 250, 600];
 
 /// The tasks for one run of a guest.
 #[derive(Debug)]
 struct GuestTasks {
     process: Process,
     supervision: Task<()>,
-    announce_on_networks: Option<Task<()>>,
+    announcements: Option<Task<()>>,
 }
 
 #[derive(Debug)]
 pub(super) struct RunningGuests {
     host: Arc<Host>,
     wakeups: mpsc::Sender<Event>,
-    all: Mutex<BTreeMap<InstanceId, GuestTasks>>,
+    tasks: Mutex<BTreeMap<InstanceId, GuestTasks>>,
 }
 
 impl RunningGuests {
     pub(super) fn new(host: Arc<Host>, wakeups: mpsc::Sender<Event>) -> Self {
-        RunningGuests { host, wakeups, all: Mutex::default() }
+        RunningGuests { host, wakeups, tasks: Mutex::default() }
     }
 
     /// Supervises a guest until its monitor exits, unless it is already supervised. `memory` is the saved memory that
     /// it has just resumed from.
     pub(super) fn supervise(&self, id: InstanceId, process: Process, memory: Option<Arc<File>>) {
-        let mut all = self.all.lock();
-        if all.get(&id).is_some_and(|tasks| tasks.process == process) {
+        let mut by_instance = self.tasks.lock();
+        if by_instance.get(&id).is_some_and(|tasks| tasks.process == process) {
             return;
         }
-        all.retain(|_, tasks| !tasks.supervision.is_finished());
+        by_instance.retain(|_, tasks| !tasks.supervision.is_finished());
         let host = Arc::clone(&self.host);
         let wakeups = self.wakeups.clone();
         let supervision = spawn("care for a microVM", async move {
-            let work = async { tokio::join!(listen(&host, &wakeups, id), catch_up(&host, id, process)) };
+            let work = async {
+                tokio::join!(forward_monitor_notices(&host, &wakeups, id), update_resumed_guest(&host, id, process))
+            };
             // Cancelling either arm is safe: the guest is gone.
             tokio::select! {
-                _ = process.ended() => {}
+                _ = process.wait_for_exit() => {}
                 _ = Box::pin(work) => {}
             }
             // While the file is held, other copies share it.
             drop(memory);
         });
-        all.insert(id, GuestTasks { process, supervision, announce_on_networks: None });
+        by_instance.insert(id, GuestTasks { process, supervision, announcements: None });
     }
 
     /// Notifies a guest's networks that it now runs here.
     pub(super) fn announce_on_networks(&self, id: InstanceId) {
         let monitor = self.host.monitor(id);
         let announce = async move {
-            for delay in ANNOUNCEMENTS {
+            for delay in ANNOUNCEMENT_DELAYS_MS {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 // The guest may have stopped.
-                let _ = monitor.notify("announce it", Request::Announce).await;
+                let _ = monitor.execute("announce it", Request::Announce).await;
             }
         };
-        if let Some(tasks) = self.all.lock().get_mut(&id) {
-            tasks.announce_on_networks = Some(spawn("announce a microVM", announce));
+        if let Some(tasks) = self.tasks.lock().get_mut(&id) {
+            tasks.announcements = Some(spawn("announce a microVM", announce));
         }
     }
 }
 
 /// Updates a resumed guest's identity, clock and guest API settings.
-async fn catch_up(host: &Host, id: InstanceId, process: Process) {
-    identity::renew(host, id, process).await;
-    let behind = host.directory(id).file(CLOCK_BEHIND_MARKER);
-    if fs::exists(&behind) {
-        set_clock(id, || host.agent(id).ok()).await;
+async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
+    identity::renew_or_kill(host, id, process).await;
+    let clock_marker = host.directory(id).file(CLOCK_BEHIND_MARKER);
+    if fs::exists(&clock_marker) {
+        set_clock(id, || host.guest_agent(id).ok()).await;
         // The guest agent has not reread its share.
-        let access = host.record(id).ok().and_then(|record| read_access(&record.state.join("config")));
-        if let Some((agent, access)) = host.agent(id).ok().zip(access)
+        let access = host.read_record(id).ok().and_then(|record| read_access(&record.state.join("config")));
+        if let Some((agent, access)) = host.guest_agent(id).ok().zip(access)
             && let Err(error) = agent.set_access(&access).await
         {
             tracing::info!(instance = %id, error = chain(&error), "the guest API keeps its saved settings until the guest agent starts");
         }
-        let _ = fs::remove_file(behind);
+        let _ = fs::remove_file(clock_marker);
     }
 }
 
-async fn listen(host: &Host, wakeups: &mpsc::Sender<Event>, id: InstanceId) {
+async fn forward_monitor_notices(host: &Host, wakeups: &mpsc::Sender<Event>, id: InstanceId) {
     loop {
         if let Ok(mut notices) = host.monitor(id).send(&Request::Watch, None).await {
-            while let Ok(notice) = notices.notice().await {
+            while let Ok(notice) = notices.next_notice().await {
                 if let Notice::Rebooted { agent_began } = notice
                     && let Err(error) = update_share(host, id, agent_began).await
                 {
@@ -122,10 +124,10 @@ async fn listen(host: &Host, wakeups: &mpsc::Sender<Event>, id: InstanceId) {
 
 /// Updates the share after a reboot, so that the guest agent does not install this start's templates again.
 async fn update_share(host: &Host, id: InstanceId, agent_began: bool) -> Result<(), BoxError> {
-    let record = host.record(id)?;
+    let record = host.read_record(id)?;
     let share = record.state.join("config");
-    blocking(move || mark_templates_written(&share, agent_began).map_err(io::Error::other)).await?;
-    if record.hardware.disks.iter().any(|disk| disk.path == cd::image(&record.state)) {
+    run_blocking(move || mark_templates_written(&share, agent_began).map_err(io::Error::other)).await?;
+    if record.hardware.disks.iter().any(|disk| disk.path == cd::image_path(&record.state)) {
         cd::write(&*host.runner, &record.state).await
     } else {
         Ok(())

@@ -13,8 +13,8 @@ use domain::tsig::{Key, ServerSequence};
 use super::zone_set::{ServedZone, ZoneSet};
 
 /// Size limit of a UDP reply, in bytes: without EDNS, and with it whatever size the client offers.
-const MAX_PLAIN: usize = 512;
-const MAX_EDNS: u16 = 1232;
+const MAX_PLAIN_UDP_BYTES: usize = 512;
+const MAX_EDNS_UDP_BYTES: u16 = 1232;
 /// Bytes of each transfer message to fill. Compression pointers only reach the first 16 KiB (RFC 1035, 4.1.4), but the
 /// library writes pointers beyond that, which no client can read. Any single record fits.
 const MAX_TRANSFER_MESSAGE: usize = 16_000;
@@ -35,14 +35,14 @@ pub(super) enum Reply {
 }
 
 /// Replies to a request. If the DNS library panics on malformed input, the request is dropped.
-pub(super) fn reply(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
-    catch_unwind(AssertUnwindSafe(|| answer(zones, request, from, transport))).unwrap_or_else(|_| {
+pub(super) fn reply_or_drop(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
+    catch_unwind(AssertUnwindSafe(|| build_reply(zones, request, from, transport))).unwrap_or_else(|_| {
         tracing::error!(%from, length = request.len(), "dropped a DNS request that the parser panicked on");
         Reply::Drop
     })
 }
 
-pub(super) fn answer(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
+pub(super) fn build_reply(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: Transport) -> Reply {
     let Ok(mut message) = Message::from_octets(request.to_vec()) else { return Reply::Drop };
     if message.header().qr() {
         return Reply::Drop;
@@ -58,21 +58,27 @@ pub(super) fn answer(zones: &ZoneSet, request: &[u8], from: IpAddr, transport: T
             return built.map_or(Reply::Drop, |built| Reply::Message(built.finish().into_target()));
         }
     };
-    let request = Request { message, signed, transport };
+    let request = Request { message, signer: signed, transport };
     if request.message.opt().is_some_and(|opt| opt.version() > 0) {
-        let built = request.start(Rcode::NOERROR);
+        let built = request.start_reply(Rcode::NOERROR);
         return request.finish(built, OptRcode::BADVERS);
     }
     match request.authorize(zones, from) {
-        Ok((zone, Rtype::SOA)) => request.soa(&zone),
-        Ok((zone, Rtype::IXFR)) if transport == Transport::Udp => request.soa(&zone),
+        Ok((zone, Rtype::SOA)) => request.soa_reply(&zone),
+        Ok((zone, Rtype::IXFR)) if transport == Transport::Udp => request.soa_reply(&zone),
         // IXFR is answered with a full transfer (RFC 1995, 4): zones are small, and no history is kept.
         Ok((zone, Rtype::AXFR | Rtype::IXFR)) if transport == Transport::Tcp => {
             let edns = request.message.opt().is_some();
-            Reply::Transfer(Box::new(Transfer { zone, at: 0, edns, question: request.message, signed: request.signed }))
+            Reply::Transfer(Box::new(Transfer {
+                zone,
+                next_record: 0,
+                has_edns: edns,
+                question: request.message,
+                signer: request.signer,
+            }))
         }
-        Ok(_) => request.error(Rcode::REFUSED),
-        Err(rcode) => request.error(rcode),
+        Ok(_) => request.error_reply(Rcode::REFUSED),
+        Err(rcode) => request.error_reply(rcode),
     }
 }
 
@@ -96,7 +102,7 @@ fn builder() -> Option<MessageBuilder<Target>> {
 /// A request whose signature, if any, is valid.
 struct Request {
     message: Message<Vec<u8>>,
-    signed: Option<ServerSequence<Key>>,
+    signer: Option<ServerSequence<Key>>,
     transport: Transport,
 }
 
@@ -108,7 +114,7 @@ impl Request {
         }
         let question = self.message.sole_question().map_err(|_| Rcode::FORMERR)?;
         let name = question.qname().to_string().to_ascii_lowercase();
-        let key = self.signed.as_ref().map(|signed| signed.key().name());
+        let key = self.signer.as_ref().map(|signed| signed.key().name());
         let zone = zones.zone(name.trim_end_matches('.')).filter(|zone| zone.allows(from, key));
         match (zone, question.qclass()) {
             (Some(zone), Class::IN) => Ok((zone.clone(), question.qtype())),
@@ -116,8 +122,8 @@ impl Request {
         }
     }
 
-    fn soa(self, zone: &ServedZone) -> Reply {
-        let built = self.start(Rcode::NOERROR).and_then(|mut answer| {
+    fn soa_reply(self, zone: &ServedZone) -> Reply {
+        let built = self.start_reply(Rcode::NOERROR).and_then(|mut answer| {
             answer.header_mut().set_aa(true);
             answer.push(&zone.soa).ok()?;
             Some(answer)
@@ -125,12 +131,12 @@ impl Request {
         self.finish(built, OptRcode::NOERROR)
     }
 
-    fn error(self, rcode: Rcode) -> Reply {
-        let built = self.start(rcode);
+    fn error_reply(self, rcode: Rcode) -> Reply {
+        let built = self.start_reply(rcode);
         self.finish(built, rcode.into())
     }
 
-    fn start(&self, rcode: Rcode) -> Option<AnswerBuilder<Target>> {
+    fn start_reply(&self, rcode: Rcode) -> Option<AnswerBuilder<Target>> {
         Some(builder()?.start_error(&self.message, rcode))
     }
 
@@ -140,18 +146,18 @@ impl Request {
         let Some(answer) = answer else { return Reply::Drop };
         let offered = self.message.opt().map(|opt| opt.udp_payload_size());
         let edns = offered.map(|_| rcode);
-        let complete = finish(answer.additional(), edns, self.signed.clone());
+        let complete = sign_and_encode(answer.additional(), edns, self.signer.clone());
         let limit = match (self.transport, offered) {
             (Transport::Tcp, _) => usize::from(u16::MAX),
-            (Transport::Udp, Some(size)) => usize::from(size.min(MAX_EDNS)).max(MAX_PLAIN),
-            (Transport::Udp, None) => MAX_PLAIN,
+            (Transport::Udp, Some(size)) => usize::from(size.min(MAX_EDNS_UDP_BYTES)).max(MAX_PLAIN_UDP_BYTES),
+            (Transport::Udp, None) => MAX_PLAIN_UDP_BYTES,
         };
         match complete {
             Ok(bytes) if bytes.len() <= limit => Reply::Message(bytes),
             Ok(_) => {
-                let Some(mut truncated) = self.start(Rcode::NOERROR) else { return Reply::Drop };
+                let Some(mut truncated) = self.start_reply(Rcode::NOERROR) else { return Reply::Drop };
                 truncated.header_mut().set_tc(true);
-                finish(truncated.additional(), edns, self.signed).map_or(Reply::Drop, Reply::Message)
+                sign_and_encode(truncated.additional(), edns, self.signer).map_or(Reply::Drop, Reply::Message)
             }
             Err(_) => Reply::Drop,
         }
@@ -159,7 +165,7 @@ impl Request {
 }
 
 /// Adds the OPT record, with this result, and then the signature, which must be the last record.
-fn finish(
+fn sign_and_encode(
     mut message: AdditionalBuilder<Target>,
     edns: Option<OptRcode>,
     signed: Option<ServerSequence<Key>>,
@@ -175,7 +181,7 @@ fn finish(
 
 fn add_opt(message: &mut AdditionalBuilder<Target>, rcode: OptRcode) -> Result<(), PushError> {
     message.opt(|opt| {
-        opt.set_udp_payload_size(MAX_EDNS);
+        opt.set_udp_payload_size(MAX_EDNS_UDP_BYTES);
         opt.set_rcode(rcode);
         Ok(())
     })
@@ -185,11 +191,11 @@ fn add_opt(message: &mut AdditionalBuilder<Target>, rcode: OptRcode) -> Result<(
 pub(super) struct Transfer {
     zone: Arc<ServedZone>,
     /// Index of the next record, counting both SOAs.
-    at: usize,
+    next_record: usize,
     /// Whether the request has an OPT record.
-    edns: bool,
+    has_edns: bool,
     question: Message<Vec<u8>>,
-    signed: Option<ServerSequence<Key>>,
+    signer: Option<ServerSequence<Key>>,
 }
 
 impl Transfer {
@@ -198,31 +204,31 @@ impl Transfer {
     /// # Errors
     /// A record does not fit into any message; the transfer must be aborted.
     pub(super) fn next(&mut self) -> Option<Result<Vec<u8>, PushError>> {
-        (self.at < self.zone.records.len() + 2).then(|| self.message())
+        (self.next_record < self.zone.records.len() + 2).then(|| self.build_message())
     }
 
-    fn message(&mut self) -> Result<Vec<u8>, PushError> {
+    fn build_message(&mut self) -> Result<Vec<u8>, PushError> {
         let mut builder = builder().ok_or(PushError::ShortBuf)?;
         builder.set_push_limit(MAX_TRANSFER_MESSAGE);
         let mut answer = builder.start_answer(&self.question, Rcode::NOERROR)?;
         answer.header_mut().set_aa(true);
-        let before = self.at;
+        let before = self.next_record;
         let last = self.zone.records.len() + 1;
-        while self.at <= last {
-            let is_soa = self.at == 0 || self.at == last;
-            let record = if is_soa { &self.zone.soa } else { &self.zone.records[self.at - 1] };
+        while self.next_record <= last {
+            let is_soa = self.next_record == 0 || self.next_record == last;
+            let record = if is_soa { &self.zone.soa } else { &self.zone.records[self.next_record - 1] };
             match answer.push(record) {
-                Ok(()) => self.at += 1,
-                Err(_) if self.at > before => break,
+                Ok(()) => self.next_record += 1,
+                Err(_) if self.next_record > before => break,
                 Err(error) => return Err(error),
             }
         }
         answer.clear_push_limit();
         let mut message = answer.additional();
-        if self.edns && before == 0 {
+        if self.has_edns && before == 0 {
             add_opt(&mut message, OptRcode::NOERROR)?;
         }
-        if let Some(signed) = &mut self.signed {
+        if let Some(signed) = &mut self.signer {
             signed.answer(&mut message, Time48::now())?;
         }
         Ok(message.finish().into_target())

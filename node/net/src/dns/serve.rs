@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Reply, Transport, reply};
+use super::answer::{Reply, Transport, reply_or_drop};
 use super::zone_set::ZoneSet;
 
 /// Connections at a time: in total, and from one address.
@@ -23,7 +23,7 @@ const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
 /// Requests over one connection.
 const MAX_REQUESTS_PER_CONNECTION: usize = 128;
 /// Largest request, in bytes. A request is a name and a signature; nothing legitimate is longer.
-const MAX_REQUEST: usize = 4096;
+const MAX_REQUEST_BYTES: usize = 4096;
 /// Time limit for receiving a request, and for sending a message.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,16 +36,16 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
     tracing::info!(%address, "serving network zones to their peers");
     let connected: ConnectionCounts = Arc::default();
     let mut connections = JoinSet::new();
-    let mut datagram = vec![0; MAX_REQUEST + 1];
+    let mut datagram = vec![0; MAX_REQUEST_BYTES + 1];
     loop {
         // Cancel-safe: receiving and accepting are, and their results are handled before the next iteration.
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             Some(_) = connections.join_next() => {}
             received = udp.recv_from(&mut datagram) => match received {
-                Ok((length, from)) if length <= MAX_REQUEST => {
+                Ok((length, from)) if length <= MAX_REQUEST_BYTES => {
                     let current_zones = zones.borrow().clone();
-                    if let Reply::Message(answer) = reply(&current_zones, &datagram[..length], from.ip(), Transport::Udp) {
+                    if let Reply::Message(answer) = reply_or_drop(&current_zones, &datagram[..length], from.ip(), Transport::Udp) {
                         // The client retries if the reply is lost.
                         let _ = udp.try_send_to(&answer, from);
                     }
@@ -55,7 +55,7 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
             },
             received = tcp.accept() => match received {
                 Ok((stream, from)) => {
-                    if let Some(slot) = Slot::take(&connected, from.ip()) {
+                    if let Some(slot) = ConnectionSlot::try_acquire(&connected, from.ip()) {
                         let zones = zones.clone();
                         connections.spawn(async move {
                             let _slot = slot;
@@ -70,8 +70,8 @@ pub async fn serve(address: SocketAddr, zones: watch::Receiver<Arc<ZoneSet>>, sh
 }
 
 /// Delays after a socket error, which may persist, for example when no more files can be opened.
-async fn pause_after_error(what: &str, error: &io::Error) {
-    tracing::warn!(%error, "DNS: {what}");
+async fn pause_after_error(message: &str, error: &io::Error) {
+    tracing::warn!(%error, "DNS: {message}");
     tokio::time::sleep(Duration::from_millis(100)).await;
 }
 
@@ -79,25 +79,25 @@ async fn pause_after_error(what: &str, error: &io::Error) {
 type ConnectionCounts = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
 
 /// One of the limited connections; freed on drop.
-struct Slot {
+struct ConnectionSlot {
     connected: ConnectionCounts,
     from: IpAddr,
 }
 
-impl Slot {
-    fn take(connected: &ConnectionCounts, from: IpAddr) -> Option<Self> {
+impl ConnectionSlot {
+    fn try_acquire(connected: &ConnectionCounts, from: IpAddr) -> Option<Self> {
         let mut counts = connected.lock();
         let all: usize = counts.values().sum();
-        let own = counts.get(&from).copied().unwrap_or(0);
-        if all >= MAX_CONNECTIONS || own >= MAX_CONNECTIONS_PER_ADDRESS {
+        let from_this_address = counts.get(&from).copied().unwrap_or(0);
+        if all >= MAX_CONNECTIONS || from_this_address >= MAX_CONNECTIONS_PER_ADDRESS {
             return None;
         }
-        counts.insert(from, own + 1);
-        Some(Slot { connected: connected.clone(), from })
+        counts.insert(from, from_this_address + 1);
+        Some(ConnectionSlot { connected: connected.clone(), from })
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut counts = self.connected.lock();
         match counts.get_mut(&self.from) {
@@ -114,7 +114,7 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Re
     for _ in 0..MAX_REQUESTS_PER_CONNECTION {
         let Ok(Ok(request)) = timeout(TIMEOUT, read_request(&mut stream)).await else { return };
         let current_zones = zones.borrow().clone();
-        let outcome = match reply(&current_zones, &request, from, Transport::Tcp) {
+        let outcome = match reply_or_drop(&current_zones, &request, from, Transport::Tcp) {
             Reply::Drop => return,
             Reply::Message(message) => send(&mut stream, &message).await,
             Reply::Transfer(mut transfer) => {
@@ -140,7 +140,7 @@ async fn serve_connection(mut stream: TcpStream, from: IpAddr, zones: &watch::Re
 
 async fn read_request(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
-    if length > MAX_REQUEST {
+    if length > MAX_REQUEST_BYTES {
         return Err(io::ErrorKind::InvalidData.into());
     }
     let mut request = vec![0; length];

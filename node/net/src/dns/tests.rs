@@ -3,7 +3,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::network::zone::content::Seen;
+use basalt_model::network::zone::content::ObservedAddresses;
 use basalt_model::network::zone::entry::Entry;
 use basalt_model::network::zone::{Record, Zone};
 use basalt_model::{ClusterState, Generation, ProjectName, RecordName, StateView, Version, ZoneName};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 // Not `reply`, which would hide a panic.
-use super::answer::{Reply, Transport, answer as reply};
+use super::answer::{Reply, Transport, build_reply as reply};
 use super::{Serials, ZoneSet, serve};
 
 const PEER: &str = "192.0.2.1";
@@ -57,7 +57,7 @@ fn view(state: &ClusterState, version: u64) -> StateView {
 }
 
 fn zones(records: usize) -> ZoneSet {
-    ZoneSet::at(&view(&state(records), 1), &Seen::new(), &mut Serials::default(), 7)
+    ZoneSet::build_at(&view(&state(records), 1), &ObservedAddresses::new(), &mut Serials::default(), 7)
 }
 
 fn key(name: &str, secret: &[u8]) -> Key {
@@ -194,7 +194,7 @@ fn records_can_be_read_back() {
     let generation = Generation(1);
     zone.records.insert(name.clone(), Record { name, description, config, entries, generation });
     state.zones.insert(zone.name.clone(), zone);
-    let zones = ZoneSet::of(&view(&state, 7), &Seen::new(), &mut Serials::default());
+    let zones = ZoneSet::build(&view(&state, 7), &ObservedAddresses::new(), &mut Serials::default());
     let all = transfer(reply(&zones, &question("lab.example", Rtype::AXFR), ip(PEER), Transport::Tcp));
     let records = all[0].answer().unwrap().limit_to::<AllRecordData<_, _>>();
     let shown: Vec<String> = records.map(|record| record.unwrap().data().to_string()).collect();
@@ -217,7 +217,7 @@ fn records_can_be_read_back() {
 #[test]
 fn serials_grow_with_zone_changes() {
     let at = |serials: &mut Serials, records: usize, now: u64| {
-        let zones = ZoneSet::at(&view(&state(records), 1), &Seen::new(), serials, now);
+        let zones = ZoneSet::build_at(&view(&state(records), 1), &ObservedAddresses::new(), serials, now);
         serial(&message(reply(&zones, &question("lab.example", Rtype::SOA), ip(PEER), Transport::Udp)))
     };
     let mut serials = Serials::default();
@@ -328,7 +328,9 @@ async fn connections_are_limited_and_served_until_shutdown() {
     let mut zone = state.zones.values().next().unwrap().clone();
     zone.config.insert("peers.home.address".into(), "127.0.0.1".into());
     state.zones.insert(zone.name.clone(), zone);
-    let write = |state: &ClusterState| Arc::new(ZoneSet::of(&view(state, 7), &Seen::new(), &mut Serials::default()));
+    let write = |state: &ClusterState| {
+        Arc::new(ZoneSet::build(&view(state, 7), &ObservedAddresses::new(), &mut Serials::default()))
+    };
     let (sender, zones) = watch::channel(write(&state));
     let shutdown = Shutdown::new();
     let server = tokio::spawn(serve(address, zones, shutdown.clone()));

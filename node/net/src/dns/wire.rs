@@ -1,24 +1,24 @@
 //! Encodes resource records for the wire.
 
 use basalt_model::network::zone::Zone;
-use basalt_model::network::zone::content::Rr;
+use basalt_model::network::zone::content::ResourceRecord;
 use basalt_model::network::zone::entry::Data;
 use domain::base::iana::{Class, Rtype};
 use domain::base::rdata::UnknownRecordData;
 use domain::base::{Name, Record, Ttl};
 
 /// SOA timers for secondaries, in seconds: refresh, retry after a failure, expiry, and negative caching.
-const REFRESH: u32 = 120;
-const RETRY: u32 = 60;
-const EXPIRE: u32 = 86_400;
-const NEGATIVE: u32 = 30;
+const SOA_REFRESH_SECS: u32 = 120;
+const SOA_RETRY_SECS: u32 = 60;
+const SOA_EXPIRE_SECS: u32 = 86_400;
+const SOA_NEGATIVE_TTL_SECS: u32 = 30;
 const SOA_TTL: u32 = 3600;
 
-pub(super) type Owner = Name<Vec<u8>>;
-pub(super) type WireRecord = Record<Owner, UnknownRecordData<Vec<u8>>>;
+pub(super) type DomainName = Name<Vec<u8>>;
+pub(super) type WireRecord = Record<DomainName, UnknownRecordData<Vec<u8>>>;
 
 /// A name without its trailing dot. `None` if DNS cannot represent it.
-pub(super) fn name(text: &str) -> Option<Owner> {
+pub(super) fn name(text: &str) -> Option<DomainName> {
     match text {
         "" => Some(Name::root_vec()),
         text => Name::vec_from_str(text).ok(),
@@ -26,7 +26,7 @@ pub(super) fn name(text: &str) -> Option<Owner> {
 }
 
 /// One record. `None` if DNS cannot represent it.
-pub(super) fn encode(rr: &Rr) -> Option<WireRecord> {
+pub(super) fn encode(rr: &ResourceRecord) -> Option<WireRecord> {
     let mut out = Vec::new();
     match &rr.data {
         Data::A(ip) => out.extend(ip.octets()),
@@ -55,7 +55,7 @@ pub(super) fn encode(rr: &Rr) -> Option<WireRecord> {
             out.extend(data);
         }
     }
-    record(&rr.name, rr.ttl, Rtype::from_int(rr.data.number()), out)
+    record(&rr.name, rr.ttl, Rtype::from_int(rr.data.type_number()), out)
 }
 
 /// The zone's SOA record.
@@ -65,7 +65,11 @@ pub(super) fn soa(zone: &Zone, serial: u32) -> Option<WireRecord> {
     let mut out = Vec::new();
     put_name(&mut out, &primary.to_ascii_lowercase())?;
     put_name(&mut out, &format!("hostmaster.{apex}"))?;
-    out.extend([serial, REFRESH, RETRY, EXPIRE, NEGATIVE].into_iter().flat_map(u32::to_be_bytes));
+    out.extend(
+        [serial, SOA_REFRESH_SECS, SOA_RETRY_SECS, SOA_EXPIRE_SECS, SOA_NEGATIVE_TTL_SECS]
+            .into_iter()
+            .flat_map(u32::to_be_bytes),
+    );
     record(apex, SOA_TTL, Rtype::SOA, out)
 }
 

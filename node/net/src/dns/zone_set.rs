@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use basalt_model::network::zone::content::{Rr, Seen, content};
+use basalt_model::network::zone::content::{ObservedAddresses, ResourceRecord, content};
 use basalt_model::network::zone::{self, ZonePeer};
 use basalt_model::{StateView, ZoneName};
 use domain::base::ToName;
@@ -55,28 +55,29 @@ pub struct ZoneSet {
 
 impl ZoneSet {
     /// Encodes every zone, with serials that continue from earlier sets.
-    pub fn of(view: &StateView, seen: &Seen, serials: &mut Serials) -> Self {
+    pub fn build(view: &StateView, seen: &ObservedAddresses, serials: &mut Serials) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self::at(view, seen, serials, now.as_secs())
+        Self::build_at(view, seen, serials, now.as_secs())
     }
 
-    /// Like [`ZoneSet::of`], with the current time given in seconds since 1970.
-    pub(super) fn at(view: &StateView, seen: &Seen, serials: &mut Serials, now: u64) -> Self {
+    /// Like [`ZoneSet::build`], with the current time given in seconds since 1970.
+    pub(super) fn build_at(view: &StateView, seen: &ObservedAddresses, serials: &mut Serials, now: u64) -> Self {
         serials.0.retain(|name, _| view.zones.contains_key(name));
         let mut set = ZoneSet::default();
         for zone in view.zones.values() {
             let records = content(view, zone, seen);
             let encoded: Vec<WireRecord> = records.iter().filter_map(wire::encode).collect();
-            let serial = serials.of(zone, records, now);
+            let serial = serials.update_serial(zone, records, now);
             let Some(soa) = wire::soa(zone, serial) else { continue };
-            let peers = zone.peers().into_iter().filter_map(|(name, peer)| set.peer(zone, &name, peer)).collect();
+            let peers =
+                zone.peers().into_iter().filter_map(|(name, peer)| set.register_peer(zone, &name, peer)).collect();
             set.zones.insert(zone.name.to_string(), Arc::new(ServedZone { soa, records: encoded, peers }));
         }
         set
     }
 
     /// Registers a peer's key. `None` if the key is invalid: that peer gets nothing.
-    fn peer(&mut self, zone: &zone::Zone, name: &str, peer: ZonePeer) -> Option<Peer> {
+    fn register_peer(&mut self, zone: &zone::Zone, name: &str, peer: ZonePeer) -> Option<Peer> {
         let Some(secret) = peer.key else { return Some(Peer { address: peer.address, key: None }) };
         let key = key_name(&format!("{}_{name}", zone.name))?;
         for algorithm in ALGORITHMS {
@@ -102,16 +103,18 @@ fn key_name(text: &str) -> Option<KeyName> {
 /// A serial is the time of the last change in seconds, so that it also grows when the member restarts, and when name
 /// servers ask another member.
 #[derive(Debug, Default)]
-pub struct Serials(BTreeMap<ZoneName, (u32, Vec<String>, Vec<Rr>)>);
+pub struct Serials(BTreeMap<ZoneName, (u32, Vec<String>, Vec<ResourceRecord>)>);
 
 impl Serials {
-    fn of(&mut self, zone: &zone::Zone, records: Vec<Rr>, now: u64) -> u32 {
+    fn update_serial(&mut self, zone: &zone::Zone, records: Vec<ResourceRecord>, now: u64) -> u32 {
         // Serials wrap around (RFC 1982), and so do seconds truncated to 32 bits.
         #[allow(clippy::cast_possible_truncation, reason = "truncation is intended")]
         let now = now as u32;
         let servers = zone.nameservers();
         let serial = match self.0.get(&zone.name) {
-            Some((serial, first, held)) if (first, held) == (&servers, &records) => return *serial,
+            Some((serial, old_servers, old_records)) if (old_servers, old_records) == (&servers, &records) => {
+                return *serial;
+            }
             Some((serial, ..)) if !is_later_serial(now, *serial) => serial.wrapping_add(1),
             Some(_) | None => now,
         };

@@ -11,7 +11,7 @@ use crate::BridgeSpec;
 
 pub(super) const PROGRAM: &str = "dnsmasq";
 /// Environment variable with the interface and addresses that dnsmasq was started for; the arguments do not show them.
-pub(super) const TAG: &str = "BASALT_BRIDGE";
+pub(super) const TAG_VARIABLE: &str = "BASALT_BRIDGE";
 
 pub(super) struct Files {
     pub(super) pid: PathBuf,
@@ -22,15 +22,15 @@ pub(super) struct Files {
     pub(super) options: PathBuf,
     pub(super) tags: PathBuf,
     /// The file with the user's `raw.dnsmasq` lines.
-    pub(super) lines: Option<PathBuf>,
+    pub(super) user_lines: Option<PathBuf>,
 }
 
 /// The argument that identifies our dnsmasq processes.
-pub(super) fn pid_file(path: &std::path::Path) -> String {
+pub(super) fn pid_file_argument(path: &std::path::Path) -> String {
     format!("--pid-file={}", path.display())
 }
 
-/// Returns the value of [`TAG`]. It covers what dnsmasq reads only at startup: the interface index, the addresses and
+/// Returns the value of [`TAG_VARIABLE`]. It covers what dnsmasq reads only at startup: the interface index, the addresses and
 /// the user's `lines`.
 pub(super) fn tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
     let mut tag = format!("{} {index}", spec.name);
@@ -51,11 +51,11 @@ pub(super) fn tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String 
 
 pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> {
     let bridge = &spec.name;
-    let lines = files.lines.as_deref().map(|path| path.display().to_string()).unwrap_or_default();
+    let lines = files.user_lines.as_deref().map(|path| path.display().to_string()).unwrap_or_default();
     let mut args = vec![
         // With an empty file name, dnsmasq still ignores the host's own configuration file.
         format!("--conf-file={lines}"),
-        pid_file(&files.pid),
+        pid_file_argument(&files.pid),
         format!("--user={user}"),
         "--bind-interfaces".to_owned(),
         "--except-interface=lo".to_owned(),
@@ -74,8 +74,8 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
         args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.all_names.display())));
     }
     let before = args.len();
-    args.extend(dhcp4(spec));
-    args.extend(dhcp6(spec));
+    args.extend(dhcp4_arguments(spec));
+    args.extend(dhcp6_arguments(spec));
     if args.len() > before {
         args.extend([
             format!("--dhcp-leasefile={}", files.leases.display()),
@@ -101,7 +101,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
     args
 }
 
-fn dhcp4(spec: &BridgeSpec) -> Vec<String> {
+fn dhcp4_arguments(spec: &BridgeSpec) -> Vec<String> {
     if !spec.ipv4_dhcp {
         return Vec::new();
     }
@@ -149,12 +149,17 @@ fn option<T: ToString>(name: &str, values: impl IntoIterator<Item = T>) -> Optio
 /// Alternating subnets and gateways. Clients that are given routes ignore the announced router (RFC 3442), so the
 /// default route is added to them.
 fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
-    let own = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
-    let default = own.map(|gateway| (Ipv4Net::default(), gateway));
-    let given = &spec.ipv4_dhcp_routes;
-    let lacks_default = !given.is_empty() && given.iter().all(|(net, _)| net.prefix_len() > 0);
+    let default_gateway = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
+    let default = default_gateway.map(|gateway| (Ipv4Net::default(), gateway));
+    let configured = &spec.ipv4_dhcp_routes;
+    let lacks_default = !configured.is_empty() && configured.iter().all(|(net, _)| net.prefix_len() > 0);
     let missing = if lacks_default { default } else { None };
-    given.iter().copied().chain(missing).flat_map(|(net, gateway)| [net.to_string(), gateway.to_string()]).collect()
+    configured
+        .iter()
+        .copied()
+        .chain(missing)
+        .flat_map(|(net, gateway)| [net.to_string(), gateway.to_string()])
+        .collect()
 }
 
 /// The host addresses of the subnet; dnsmasq itself leaves out its own address.
@@ -164,7 +169,7 @@ fn host_range(net: Ipv4Net) -> (Ipv4Addr, Ipv4Addr) {
     (Ipv4Addr::from(network + 1), Ipv4Addr::from(broadcast - 1))
 }
 
-fn dhcp6(spec: &BridgeSpec) -> Vec<String> {
+fn dhcp6_arguments(spec: &BridgeSpec) -> Vec<String> {
     if !spec.ipv6_dhcp {
         return Vec::new();
     }
@@ -217,9 +222,9 @@ mod tests {
         let leases = file("leases");
         let hosts = file("hosts");
         let names = file("names");
-        let lines = (!spec.dnsmasq.is_empty()).then(|| file("lines"));
+        let lines = (!spec.raw_dnsmasq.is_empty()).then(|| file("lines"));
         let [all_names, options, tags] = ["all", "options", "tags"].map(file);
-        let files = Files { pid, leases, hosts, names, all_names, options, tags, lines };
+        let files = Files { pid, leases, hosts, names, all_names, options, tags, user_lines: lines };
         args(spec, &files, "dnsmasq").join("\n")
     }
 
@@ -279,7 +284,7 @@ mod tests {
 
     #[test]
     fn lines_of_the_user_are_a_file() {
-        let lines = text(&BridgeSpec { dnsmasq: "no-resolv".into(), ..spec() });
+        let lines = text(&BridgeSpec { raw_dnsmasq: "no-resolv".into(), ..spec() });
         assert!(lines.starts_with("--conf-file=/s/lines\n"), "{lines}");
     }
 

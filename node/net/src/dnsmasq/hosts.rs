@@ -18,15 +18,15 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// `held` are the current leases. A fixed address is left out if it is outside the subnet or an earlier line has
+    /// `current_leases` are the current leases. A fixed address is left out if it is outside the subnet or an earlier line has
     /// it; its client gets a dynamic address.
-    pub(super) fn new(spec: &BridgeSpec, held: &[Lease]) -> Self {
+    pub(super) fn new(spec: &BridgeSpec, current_leases: &[Lease]) -> Self {
         let mut all: Vec<&StaticLease> = spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
         all.sort();
         let mut assigned: BTreeSet<IpAddr> = BTreeSet::new();
         let mut assign = |ip: IpAddr| spec.can_assign(ip) && assigned.insert(ip);
-        let held: BTreeMap<HwAddr, IpAddr> =
-            held.iter().filter_map(|lease| Some((lease.mac?, lease.address))).collect();
+        let current_leases: BTreeMap<HwAddr, IpAddr> =
+            current_leases.iter().filter_map(|lease| Some((lease.mac?, lease.address))).collect();
         let mut leases = String::new();
         let mut names = String::new();
         for lease in all {
@@ -36,15 +36,15 @@ impl Hosts {
             // dnsmasq ignores a line with only an IPv4 address when it serves IPv6, and vice versa. So add a line
             // without addresses for the other family. The last matching line wins.
             if spec.ipv4.is_some() && spec.ipv6.is_some() && ipv4.is_some() != ipv6.is_some() {
-                leases += &line(lease.mac, [None, None], short);
+                leases += &hosts_file_line(lease.mac, [None, None], short);
             }
-            leases += &line(lease.mac, [ipv4, ipv6], short);
+            leases += &hosts_file_line(lease.mac, [ipv4, ipv6], short);
             if let (Some(name), None, Some(domain)) = (&lease.hostname, short, &spec.dns_domain) {
-                let addresses = ipv4.or_else(|| held.get(&lease.mac).copied()).into_iter().chain(ipv6);
+                let addresses = ipv4.or_else(|| current_leases.get(&lease.mac).copied()).into_iter().chain(ipv6);
                 names.extend(addresses.map(|ip| format!("{ip} {name}.{domain}\n")));
             }
         }
-        Self { leases, names, options: search::options(spec) }
+        Self { leases, names, options: search::options_file(spec) }
     }
 
     /// Everything that dnsmasq has to read again if it changes.
@@ -59,13 +59,13 @@ impl Hosts {
 
     /// Whether a remaining client had a name in `before`, an earlier [`Hosts::text`], and has none now.
     pub(super) fn removes_names(&self, before: &str) -> bool {
-        let named = |text: &str| macs(text.lines().filter(|line| given_name(line).is_some()));
+        let named = |text: &str| macs(text.lines().filter(|line| assigned_name(line).is_some()));
         !(&named(before) - &named(&self.leases)).is_disjoint(&macs(self.leases.lines()))
     }
 
     /// The names that belong to leases.
-    pub(super) fn given_names(&self) -> BTreeSet<&str> {
-        self.leases.lines().filter_map(given_name).collect()
+    pub(super) fn assigned_names(&self) -> BTreeSet<&str> {
+        self.leases.lines().filter_map(assigned_name).collect()
     }
 }
 
@@ -74,7 +74,7 @@ fn macs<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeSet<HwAddr> {
 }
 
 /// Returns the name at the end of a line for `--dhcp-hostsfile`, after the addresses.
-fn given_name(line: &str) -> Option<&str> {
+fn assigned_name(line: &str) -> Option<&str> {
     let (_, rest) = line.split_once(',')?;
     let last = rest.rsplit(',').next()?;
     Some(last).filter(|last| !last.contains(':') && last.parse::<IpAddr>().is_err())
@@ -87,7 +87,7 @@ fn is_option(name: &DnsName) -> bool {
     number.bytes().all(|b| b.is_ascii_digit()) || matches!(name, "ignore" | "infinite")
 }
 
-fn line(mac: HwAddr, addresses: [Option<IpAddr>; 2], name: Option<&DnsName>) -> String {
+fn hosts_file_line(mac: HwAddr, addresses: [Option<IpAddr>; 2], name: Option<&DnsName>) -> String {
     let addresses = addresses.into_iter().flatten().map(|ip| match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
@@ -189,7 +189,7 @@ mod tests {
         };
         let before = named(Some("web"));
         let now = named(None);
-        assert_eq!((before.given_names(), now.given_names()), (BTreeSet::from(["db", "web"]), BTreeSet::new()));
+        assert_eq!((before.assigned_names(), now.assigned_names()), (BTreeSet::from(["db", "web"]), BTreeSet::new()));
         assert!(now.removes_names(&before.text()));
         assert!(!before.removes_names(&now.text()));
         for later in [named(Some("www")), Hosts::new(&spec(Vec::new()), &[])] {

@@ -31,11 +31,11 @@ pub(crate) fn parse(text: &str) -> Vec<Lease> {
 
 /// Returns the file without the leases of these clients. IPv6 clients are recognised if their DUID ends in the hardware
 /// address (RFC 8415, sections 11.2 and 11.4).
-pub(super) fn without(text: &str, gone: &BTreeSet<HwAddr>) -> String {
+pub(super) fn without_clients(text: &str, removed_clients: &BTreeSet<HwAddr>) -> String {
     let is_removed = |line: &&str| {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
-            [_, client, address, _, id] => gone.iter().any(|mac| {
+            [_, client, address, _, id] => removed_clients.iter().any(|mac| {
                 let mac = mac.to_string();
                 client == mac || address.contains(':') && id.ends_with(&mac)
             }),
@@ -45,12 +45,12 @@ pub(super) fn without(text: &str, gone: &BTreeSet<HwAddr>) -> String {
     text.split_inclusive('\n').filter(|line| !is_removed(&line.trim_end())).collect()
 }
 
-/// Returns the lease file with every host name that is not in `given` removed.
-pub(super) fn without_names(text: &str, given: &BTreeSet<&str>) -> String {
+/// Returns the lease file with every host name that is not in `assigned_names` removed.
+pub(super) fn without_names(text: &str, assigned_names: &BTreeSet<&str>) -> String {
     let changed = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {
-            [expires, client, address, name, id] if !given.contains(name) => {
+            [expires, client, address, name, id] if !assigned_names.contains(name) => {
                 format!("{expires} {client} {address} * {id}")
             }
             _ => line.to_owned(),
@@ -126,9 +126,9 @@ duid 00:01:00:01:2c:00:00:00:00:16:3e:00:00:02
 1 1052688 fd00:1::9 web 00:03:00:01:00:16:3e:00:00:02
 1 1052689 fd00:1::10 db 00:03:00:01:00:16:3e:00:00:03
 ";
-        let left = without(text, &BTreeSet::from([HwAddr([0, 0x16, 0x3e, 0, 0, 2])]));
+        let left = without_clients(text, &BTreeSet::from([HwAddr([0, 0x16, 0x3e, 0, 0, 2])]));
         let lines: Vec<&str> = left.lines().map(|line| line.split(' ').nth(2).unwrap_or("duid")).collect();
         assert_eq!(lines, ["10.1.2.10", "duid", "fd00:1::10"]);
-        assert_eq!(without(text, &BTreeSet::new()), text);
+        assert_eq!(without_clients(text, &BTreeSet::new()), text);
     }
 }

@@ -11,60 +11,60 @@ use std::time::Duration;
 use basalt_model::keys::bridge::RAW_DNSMASQ;
 use basalt_runtime::{CommandRunner, Invocation};
 
-use super::{argv, files, write_tags};
-use crate::{BridgeSpec, Error, state::State};
+use super::{argv, file_paths, write_tags};
+use crate::{BridgeSpec, Error, state::StateDirectory};
 
 const CANDIDATE_LINES: &str = "lines.given";
 pub(super) const ACCEPTED_LINES: &str = "lines.taken";
 /// The file with lines that pass `dnsmasq --test`, but keep dnsmasq from starting.
 const FAILING_LINES: &str = "lines.blamed";
-/// Time after which blamed lines are tried again: an address of the host may only have been missing at its boot.
+/// Time after which failing lines are tried again: an address of the host may only have been missing at its boot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Stores the `raw.dnsmasq` lines of the specification for the next start, if `dnsmasq --test` accepts them.
 pub(crate) async fn store_user_lines(
     runner: &dyn CommandRunner,
-    state: &State,
+    state: &StateDirectory,
     spec: &BridgeSpec,
 ) -> Result<(), Error> {
-    let given = given_lines(spec);
+    let given = configured_lines(spec);
     if given.is_empty() {
-        state.forget(FAILING_LINES)?;
-        return state.forget(ACCEPTED_LINES);
+        state.remove_file(FAILING_LINES)?;
+        return state.remove_file(ACCEPTED_LINES);
     }
     if state.read(ACCEPTED_LINES)?.as_deref() == Some(given) {
         return Ok(());
     }
     if state.read(FAILING_LINES)?.as_deref() == Some(given) {
         if state.age(FAILING_LINES).is_some_and(|age| age < RETRY_INTERVAL) {
-            return Err(not_applied(spec, "dnsmasq does not start with it"));
+            return Err(not_applied_error(spec, "dnsmasq does not start with it"));
         }
-        state.forget(FAILING_LINES)?;
+        state.remove_file(FAILING_LINES)?;
     }
-    if let Some(why) = rejection(runner, state, spec).await? {
-        return Err(not_applied(spec, &why));
+    if let Some(why) = check_user_lines(runner, state, spec).await? {
+        return Err(not_applied_error(spec, &why));
     }
     state.write(ACCEPTED_LINES, given)
 }
 
-fn given_lines(spec: &BridgeSpec) -> &str {
-    spec.dnsmasq.trim_start_matches('\u{feff}')
+fn configured_lines(spec: &BridgeSpec) -> &str {
+    spec.raw_dnsmasq.trim_start_matches('\u{feff}')
 }
 
 /// Returns why dnsmasq rejects the lines in the specification; `None` if it accepts them.
-pub(crate) async fn rejection(
+pub(crate) async fn check_user_lines(
     runner: &dyn CommandRunner,
-    state: &State,
+    state: &StateDirectory,
     spec: &BridgeSpec,
 ) -> Result<Option<String>, Error> {
     let candidate = spec.clone();
-    let write_files = move |state: &State| {
+    let write_files = move |state: &StateDirectory| {
         state.create()?;
-        state.write(CANDIDATE_LINES, given_lines(&candidate))?;
+        state.write(CANDIDATE_LINES, configured_lines(&candidate))?;
         write_tags(state, &candidate)
     };
-    state.in_background(write_files).await?;
-    let args = argv::args(spec, &files(state, Some(CANDIDATE_LINES)), "root");
+    state.run_blocking(write_files).await?;
+    let args = argv::args(spec, &file_paths(state, Some(CANDIDATE_LINES)), "root");
     let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await else { return Ok(None) };
     // The message of dnsmasq ends with the path of our file, which means nothing to the user.
     let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
@@ -72,14 +72,14 @@ pub(crate) async fn rejection(
 }
 
 /// Records that dnsmasq started only without these lines.
-pub(super) fn record_failing_lines(state: &State, spec: &BridgeSpec, lines: &str) -> Error {
+pub(super) fn record_failing_lines(state: &StateDirectory, spec: &BridgeSpec, lines: &str) -> Error {
     match state.write(FAILING_LINES, lines) {
-        Ok(()) => not_applied(spec, "dnsmasq does not start with it"),
+        Ok(()) => not_applied_error(spec, "dnsmasq does not start with it"),
         Err(error) => error,
     }
 }
 
-fn not_applied(spec: &BridgeSpec, why: &str) -> Error {
+fn not_applied_error(spec: &BridgeSpec, why: &str) -> Error {
     Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {why}") }
 }
 
@@ -93,8 +93,9 @@ mod tests {
     #[tokio::test]
     async fn a_bad_line_leaves_the_earlier_ones_applied() {
         let root = tempfile::tempdir().unwrap();
-        let spec = |lines: &str| BridgeSpec { dnsmasq: lines.into(), ..BridgeSpec::new(IfName::new("br0").unwrap()) };
-        let state = State::new(root.path(), &spec("").name);
+        let spec =
+            |lines: &str| BridgeSpec { raw_dnsmasq: lines.into(), ..BridgeSpec::new(IfName::new("br0").unwrap()) };
+        let state = StateDirectory::new(root.path(), &spec("").name);
         state.create().unwrap();
         let bad = Answer::fail(1, "\ndnsmasq: bad option at line 1 of /var/lib/x/lines.given\n");
         let runner = ScriptedRunner::new();

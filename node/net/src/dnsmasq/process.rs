@@ -30,16 +30,16 @@ impl Daemon {
 /// The process that the pid file names, if it is one of ours. Avoids reading all of /proc.
 pub(super) fn from_pid_file(pid_file: &Path) -> Option<Daemon> {
     let pid = fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
-    inspect(pid).filter(|daemon| daemon.args.contains(&argv::pid_file(pid_file)))
+    inspect(pid).filter(|daemon| daemon.args.contains(&argv::pid_file_argument(pid_file)))
 }
 
 /// Every dnsmasq with this pid file, in any network namespace; and those that we started for this bridge while the state
 /// directory was elsewhere.
 pub(super) fn find(pid_file: &Path, bridge: &IfName) -> io::Result<Vec<Daemon>> {
-    let mark = argv::pid_file(pid_file);
+    let pid_file_argument = argv::pid_file_argument(pid_file);
     let is_ours = |daemon: &Daemon| {
         let served = daemon.tag.as_deref().and_then(|tag| tag.split(' ').next());
-        daemon.args.contains(&mark) || (daemon.in_our_namespace && served == Some(bridge.as_str()))
+        daemon.args.contains(&pid_file_argument) || (daemon.in_our_namespace && served == Some(bridge.as_str()))
     };
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -62,7 +62,7 @@ fn inspect(pid: i32) -> Option<Daemon> {
     }
     let environment = words(&fs::read(format!("/proc/{pid}/environ")).ok()?);
     let tag = environment.iter().find_map(|pair| {
-        let value = pair.strip_prefix(argv::TAG)?.strip_prefix('=')?;
+        let value = pair.strip_prefix(argv::TAG_VARIABLE)?.strip_prefix('=')?;
         Some(value.to_owned())
     });
     Some(Daemon { pid, args: args.to_vec(), tag, in_our_namespace: same_namespace(pid, "net") })
@@ -70,7 +70,7 @@ fn inspect(pid: i32) -> Option<Daemon> {
 
 /// Whether a process still runs. An exiting process has an empty argument list, but its sockets are still open; a
 /// zombie has none left.
-pub(super) fn alive(pid: i32) -> bool {
+pub(super) fn is_alive(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the name, which is in parentheses and may contain any character.
     let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
@@ -83,8 +83,8 @@ mod tests {
 
     #[test]
     fn detects_running_processes() {
-        assert!(alive(std::process::id() as i32));
-        assert!(!alive(i32::MAX));
+        assert!(is_alive(std::process::id() as i32));
+        assert!(!is_alive(i32::MAX));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
 use super::lease::{self, Lease};
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::{Error, HwAddr};
 
 const SERVER_PORT: u16 = 67;
@@ -19,22 +19,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends a DHCPRELEASE for each IPv4 lease of these clients, and waits until dnsmasq has removed them from its file.
 /// Returns whether none of their leases is left: those of IPv6 cannot be released this way.
-pub(super) async fn release(state: &State, server: Option<Ipv4Addr>, gone: &BTreeSet<HwAddr>) -> Result<bool, Error> {
+pub(super) async fn release(
+    state: &StateDirectory,
+    server: Option<Ipv4Addr>,
+    removed_clients: &BTreeSet<HwAddr>,
+) -> Result<bool, Error> {
     let deadline = Instant::now() + TIMEOUT;
     let mut sent = false;
     loop {
-        let text = state.read(super::LEASES)?.unwrap_or_default();
-        let held: Vec<(HwAddr, Ipv4Addr)> =
-            lease::parse(&text).iter().filter_map(|lease| releasable_lease(lease, gone)).collect();
-        if held.is_empty() {
-            return Ok(lease::without(&text, gone) == text);
+        let text = state.read(super::LEASES_FILE)?.unwrap_or_default();
+        let active_leases: Vec<(HwAddr, Ipv4Addr)> =
+            lease::parse(&text).iter().filter_map(|lease| releasable_lease(lease, removed_clients)).collect();
+        if active_leases.is_empty() {
+            return Ok(lease::without_clients(&text, removed_clients) == text);
         }
         let Some(server) = server else { return Ok(false) };
         if Instant::now() >= deadline {
             return Ok(false);
         }
         if !sent {
-            if let Err(error) = send(server, &held).await {
+            if let Err(error) = send(server, &active_leases).await {
                 tracing::warn!(%server, %error, "cannot release the leases of deleted interfaces");
                 return Ok(false);
             }
@@ -44,9 +48,9 @@ pub(super) async fn release(state: &State, server: Option<Ipv4Addr>, gone: &BTre
     }
 }
 
-fn releasable_lease(lease: &Lease, gone: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
+fn releasable_lease(lease: &Lease, removed_clients: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
     match (lease.mac?, lease.address) {
-        (mac, IpAddr::V4(address)) if gone.contains(&mac) => Some((mac, address)),
+        (mac, IpAddr::V4(address)) if removed_clients.contains(&mac) => Some((mac, address)),
         (_, IpAddr::V4(_) | IpAddr::V6(_)) => None,
     }
 }
@@ -54,13 +58,13 @@ fn releasable_lease(lease: &Lease, gone: &BTreeSet<HwAddr>) -> Option<(HwAddr, I
 async fn send(server: Ipv4Addr, leases: &[(HwAddr, Ipv4Addr)]) -> io::Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     for (mac, address) in leases {
-        socket.send_to(&message(server, *mac, *address), (server, SERVER_PORT)).await?;
+        socket.send_to(&release_message(server, *mac, *address), (server, SERVER_PORT)).await?;
     }
     Ok(())
 }
 
 /// A DHCPRELEASE (RFC 2131, section 4.4.6).
-fn message(server: Ipv4Addr, mac: HwAddr, address: Ipv4Addr) -> Vec<u8> {
+fn release_message(server: Ipv4Addr, mac: HwAddr, address: Ipv4Addr) -> Vec<u8> {
     const REQUEST: u8 = 1;
     const ETHERNET: [u8; 2] = [1, 6];
     const MAGIC: [u8; 4] = [99, 130, 83, 99];

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{LEASES, lease};
-use crate::state::State;
+use super::{LEASES_FILE, lease};
+use crate::state::StateDirectory;
 use crate::{BridgeSpec, Error, HwAddr, StaticLease};
 
-const RESERVED: &str = "reserved";
+const RESERVED_FILE: &str = "reserved";
 
 /// The addresses that can be reserved on a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Reservations {
 
 /// Reserves addresses for exactly these clients. A bridge that has not been created yet has no reservations.
 pub(crate) fn update(
-    state: &State,
+    state: &StateDirectory,
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
 ) -> Result<Reservations, Error> {
@@ -39,21 +39,21 @@ pub(crate) fn update(
         return Ok(Reservations::default());
     }
     let mut holders = BTreeMap::new();
-    for lease in lease::parse(&state.read(LEASES)?.unwrap_or_default()) {
+    for lease in lease::parse(&state.read(LEASES_FILE)?.unwrap_or_default()) {
         if let IpAddr::V4(address) = lease.address
             && let Some(mac) = lease.mac
         {
             holders.insert(address, mac);
         }
     }
-    let addresses = choose(pool, clients, &before, holders);
+    let addresses = choose_addresses(pool, clients, &before, holders);
     let text: String = addresses.iter().map(|(mac, address)| format!("{mac} {address}\n")).collect();
-    state.write(RESERVED, &text)?;
+    state.write(RESERVED_FILE, &text)?;
     Ok(Reservations { have_changed: addresses != before, addresses })
 }
 
 /// Chooses an address for each client. `holders` maps the currently leased addresses to their clients.
-fn choose(
+fn choose_addresses(
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
     before: &BTreeMap<HwAddr, Ipv4Addr>,
@@ -75,9 +75,9 @@ fn choose(
         let address = match request {
             Some(request) => Some(*request).filter(is_free),
             None => {
-                let held = before.get(mac).into_iter().chain(leased.get(mac)).copied();
+                let previous = before.get(mac).into_iter().chain(leased.get(mac)).copied();
                 let others = candidates(pool, *mac).filter(|address| !requested.contains(address));
-                held.chain(others).find(is_free)
+                previous.chain(others).find(is_free)
             }
         };
         if let Some(address) = address {
@@ -101,21 +101,21 @@ fn candidates(pool: &AddressPool, mac: HwAddr) -> impl Iterator<Item = Ipv4Addr>
     })
 }
 
-fn read(state: &State) -> Result<BTreeMap<HwAddr, Ipv4Addr>, Error> {
+fn read(state: &StateDirectory) -> Result<BTreeMap<HwAddr, Ipv4Addr>, Error> {
     let parse = |line: &str| {
         let (mac, address) = line.split_once(' ')?;
         Some((mac.parse().ok()?, address.parse().ok()?))
     };
-    Ok(state.read(RESERVED)?.unwrap_or_default().lines().filter_map(parse).collect())
+    Ok(state.read(RESERVED_FILE)?.unwrap_or_default().lines().filter_map(parse).collect())
 }
 
 /// Returns the specification with the reserved addresses in its static leases.
-pub(super) async fn apply(state: &State, spec: &BridgeSpec) -> Result<BridgeSpec, Error> {
+pub(super) async fn with_reservations(state: &StateDirectory, spec: &BridgeSpec) -> Result<BridgeSpec, Error> {
     let mut spec = spec.clone();
     if spec.span.is_some() {
         return Ok(spec);
     }
-    let mut reserved = state.in_background(read).await?;
+    let mut reserved = state.run_blocking(read).await?;
     let addresses: BTreeSet<Ipv4Addr> = reserved.values().copied().collect();
     for lease in &mut spec.static_leases {
         let fixed = lease.ipv4.filter(|address| !addresses.contains(address));
@@ -152,6 +152,6 @@ mod tests {
         let requests = [(1, Some(3)), (2, Some(5)), (3, Some(2)), (4, None), (5, None), (6, None), (7, None)];
         let clients = requests.map(|(client, request)| (mac(client), request.map(address)));
         let expected = [4, 5, 6].map(|number| (mac(number), address(number)));
-        assert_eq!(choose(&pool, &clients.into(), &before, leases), BTreeMap::from(expected));
+        assert_eq!(choose_addresses(&pool, &clients.into(), &before, leases), BTreeMap::from(expected));
     }
 }

@@ -15,18 +15,18 @@ use ipnet::IpNet;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{NAMES, PID, POLL_INTERVAL, STOP_TIMEOUT, argv, process, signal, subscriptions, user};
-use crate::confinement::{Check, GroupId, Policy, ResolverPorts};
-use crate::error::command;
-use crate::state::{self, State};
+use super::{NAMES_FILE, PID_FILE, POLL_INTERVAL, STOP_TIMEOUT, argv, choose_user, process, signal, subscriptions};
+use crate::confinement::{CheckScope, GroupId, Policy, ResolverPorts};
+use crate::error::command_error;
+use crate::state::{self, StateDirectory};
 use crate::{DnsName, Error, IfName, Link, Scope, netlink};
 
 /// Above the ports that Linux gives to outgoing connections.
 const PORTS: RangeInclusive<u16> = 61_000..=65_535;
 /// How many ports are tried for a new process: another program may be using one.
-const ATTEMPTS: usize = 3;
+const PORT_ATTEMPTS: usize = 3;
 /// The file with the bridge and the project of a process.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 /// Maximum number of processes for groups without running guests. Each takes about 0.5 MB and a port.
 const MAX_IDLE_RESOLVERS: usize = 1000;
 /// Maximum number of such processes that one call starts: running guests must not wait for hundreds after a boot.
@@ -53,7 +53,7 @@ struct Resolver {
 #[derive(Debug)]
 pub struct Resolvers {
     runner: Arc<dyn CommandRunner>,
-    state: State,
+    state: StateDirectory,
     is_adopted: bool,
     ports: ResolverPorts,
     serving: BTreeMap<GroupId, Resolver>,
@@ -63,7 +63,7 @@ pub struct Resolvers {
 }
 
 impl Resolvers {
-    pub(crate) fn new(runner: Arc<dyn CommandRunner>, state: State) -> Self {
+    pub(crate) fn new(runner: Arc<dyn CommandRunner>, state: StateDirectory) -> Self {
         Resolvers {
             runner,
             state,
@@ -77,7 +77,7 @@ impl Resolvers {
 
     /// Starts, updates and stops processes, and returns their ports. A group without a process resolves nothing, which is
     /// safe, so failures of a process are only logged.
-    pub async fn ensure(&mut self, policy: &Policy, check: Check) -> Result<ResolverPorts, Error> {
+    pub async fn ensure(&mut self, policy: &Policy, check: CheckScope) -> Result<ResolverPorts, Error> {
         if !self.is_adopted {
             self.ports = recorded_ports(&self.state).await;
             self.is_adopted = true;
@@ -102,7 +102,7 @@ impl Resolvers {
         for (id, (settings, group)) in wanted {
             let is_current =
                 self.serving.get(id).is_some_and(|known| known.settings == *settings && known.names == group.names);
-            if is_current && check == Check::Changes {
+            if is_current && check == CheckScope::Changes {
                 continue;
             }
             if !group.is_active && !self.ports.contains_key(id) {
@@ -125,9 +125,18 @@ impl Resolvers {
 
     async fn serve(&mut self, id: &GroupId, resolver: Resolver, has_changed: bool) {
         self.serving.remove(id);
-        for _ in 0..ATTEMPTS {
-            let Some(port) = self.port(id) else { break };
-            match run(&*self.runner, &self.state.part(&port.to_string()), id, &resolver, port, has_changed).await {
+        for _ in 0..PORT_ATTEMPTS {
+            let Some(port) = self.allocate_port(id) else { break };
+            match start_or_adopt(
+                &*self.runner,
+                &self.state.subdirectory(&port.to_string()),
+                id,
+                &resolver,
+                port,
+                has_changed,
+            )
+            .await
+            {
                 Ok(()) => {
                     self.serving.insert(id.clone(), resolver);
                     return;
@@ -141,7 +150,7 @@ impl Resolvers {
     }
 
     /// Returns the port of a group, or the next free one.
-    fn port(&mut self, id: &GroupId) -> Option<u16> {
+    fn allocate_port(&mut self, id: &GroupId) -> Option<u16> {
         if let Some(port) = self.ports.get(id) {
             return Some(*port);
         }
@@ -156,10 +165,10 @@ impl Resolvers {
     async fn remove(&mut self, id: &GroupId) {
         self.serving.remove(id);
         let Some(port) = self.ports.remove(id) else { return };
-        let state = self.state.part(&port.to_string());
+        let state = self.state.subdirectory(&port.to_string());
         let removed = async {
             stop(&state, &id.bridge).await?;
-            state.in_background(State::remove).await
+            state.run_blocking(StateDirectory::remove).await
         };
         if let Err(error) = removed.await {
             tracing::warn!(project = id.project, port, error = chain(&error), "cannot remove its name server");
@@ -168,17 +177,17 @@ impl Resolvers {
 }
 
 /// Returns the groups that have a directory, with their ports.
-pub(crate) async fn recorded_ports(state: &State) -> ResolverPorts {
-    state.in_background(owners).await.unwrap_or_else(|error| {
+pub(crate) async fn recorded_ports(state: &StateDirectory) -> ResolverPorts {
+    state.run_blocking(read_ports).await.unwrap_or_else(|error| {
         tracing::warn!(error = chain(&error), "cannot list the name servers of projects");
         ResolverPorts::new()
     })
 }
 
-fn owners(state: &State) -> Result<ResolverPorts, Error> {
+fn read_ports(state: &StateDirectory) -> Result<ResolverPorts, Error> {
     let mut ports = BTreeMap::new();
-    for directory in state::bridges(&state.path(""))? {
-        let owner = state.part(directory.as_str()).read(OWNER)?.unwrap_or_default();
+    for directory in state::list_bridges(&state.path(""))? {
+        let owner = state.subdirectory(directory.as_str()).read(OWNER_FILE)?.unwrap_or_default();
         if let Ok(port) = directory.as_str().parse()
             && let Some((bridge, project)) = owner.split_once(' ')
             && let Ok(bridge) = IfName::new(bridge)
@@ -227,12 +236,12 @@ fn hosts_file(project: &str, resolver: &Resolver) -> String {
     text
 }
 
-fn arguments(state: &State, bridge: &IfName, settings: &BridgeSettings, port: u16) -> Vec<String> {
-    let names = state.path(NAMES);
+fn arguments(state: &StateDirectory, bridge: &IfName, settings: &BridgeSettings, port: u16) -> Vec<String> {
+    let names = state.path(NAMES_FILE);
     let mut arguments = vec![
         "--conf-file=".to_owned(),
-        argv::pid_file(&state.path(PID)),
-        format!("--user={}", user(&names)),
+        argv::pid_file_argument(&state.path(PID_FILE)),
+        format!("--user={}", choose_user(&names)),
         format!("--port={port}"),
         "--bind-interfaces".to_owned(),
         "--except-interface=lo".to_owned(),
@@ -251,9 +260,9 @@ fn arguments(state: &State, bridge: &IfName, settings: &BridgeSettings, port: u1
 }
 
 /// Starts the resolver of one group, or adopts the running process and makes it reload changed names.
-async fn run(
+async fn start_or_adopt(
     runner: &dyn CommandRunner,
-    state: &State,
+    state: &StateDirectory,
     id: &GroupId,
     resolver: &Resolver,
     port: u16,
@@ -265,13 +274,13 @@ async fn run(
     let bridge = id.bridge.clone();
     let settings = resolver.settings.clone();
     let names = hosts_file(&id.project, resolver);
-    let prepare = move |state: &State| {
+    let prepare = move |state: &StateDirectory| {
         state.create()?;
-        state.write(OWNER, &owner)?;
-        state.write(NAMES, &names)?;
-        Ok((arguments(state, &bridge, &settings, port), process::from_pid_file(&state.path(PID))))
+        state.write(OWNER_FILE, &owner)?;
+        state.write(NAMES_FILE, &names)?;
+        Ok((arguments(state, &bridge, &settings, port), process::from_pid_file(&state.path(PID_FILE))))
     };
-    let (arguments, running) = state.in_background(prepare).await?;
+    let (arguments, running) = state.run_blocking(prepare).await?;
     match running {
         Some(daemon) if daemon.matches_invocation(&arguments, &tag) => {
             if has_changed {
@@ -282,28 +291,28 @@ async fn run(
         Some(_) => stop(state, &id.bridge).await?,
         None => {}
     }
-    let dnsmasq = Invocation::new(argv::PROGRAM).args(arguments).env(argv::TAG, tag);
-    runner.run(dnsmasq).await.map_err(|source| command(&id.bridge, "start dnsmasq", source))?;
-    let unsubscribe = |state: &State| {
-        if let Some(daemon) = process::from_pid_file(&state.path(PID))
+    let dnsmasq = Invocation::new(argv::PROGRAM).args(arguments).env(argv::TAG_VARIABLE, tag);
+    runner.run(dnsmasq).await.map_err(|source| command_error(&id.bridge, "start dnsmasq", source))?;
+    let unsubscribe = |state: &StateDirectory| {
+        if let Some(daemon) = process::from_pid_file(&state.path(PID_FILE))
             && let Err(error) = subscriptions::cancel(daemon.pid)
         {
             tracing::debug!(%error, "a name server is still woken by changes of routes");
         }
         Ok(())
     };
-    state.in_background(unsubscribe).await
+    state.run_blocking(unsubscribe).await
 }
 
 /// Ends a process, and waits until its sockets are closed. It has nothing to save.
-async fn stop(state: &State, bridge: &IfName) -> Result<(), Error> {
-    let Some(daemon) = state.in_background(|state| Ok(process::from_pid_file(&state.path(PID)))).await? else {
+async fn stop(state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
+    let Some(daemon) = state.run_blocking(|state| Ok(process::from_pid_file(&state.path(PID_FILE)))).await? else {
         return Ok(());
     };
     let pid = daemon.pid;
     signal(bridge, pid, Signal::SIGKILL, "stop dnsmasq")?;
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while state.in_background(move |_| Ok(process::alive(pid))).await? && Instant::now() < deadline {
+    while state.run_blocking(move |_| Ok(process::is_alive(pid))).await? && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -16,7 +16,7 @@ fn tag(index: usize, byte: u8) -> String {
 }
 
 /// Returns the configuration file that sets the tags.
-pub(super) fn tags() -> String {
+pub(super) fn tags_file() -> String {
     let line = |index: usize, byte: u8| {
         let before = "*:".repeat(index);
         let after = ":*".repeat(MAC_BYTES - 1 - index);
@@ -26,7 +26,7 @@ pub(super) fn tags() -> String {
 }
 
 /// Returns the content for `--dhcp-optsfile`, in a stable order.
-pub(super) fn options(spec: &BridgeSpec) -> String {
+pub(super) fn options_file(spec: &BridgeSpec) -> String {
     if spec.span.is_none() || !spec.dns_search.is_empty() {
         return String::new();
     }

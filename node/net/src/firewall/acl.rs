@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
+use basalt_model::acl::{Action, Direction, ParsedRule, Protocol, Subject};
 use ipnet::IpNet;
 
 use crate::table::{base_chain, chain, set};
@@ -37,7 +37,7 @@ const MAYBE_FLOODED: u32 = 0x0800_0000;
 /// Rate limit of each logging rule, so that a packet flood does not flood the log.
 const LOG_RATE_LIMIT: &str = "limit rate 10/second burst 50 packets";
 /// Neighbour discovery and multicast listener messages (RFC 4890, 4.4).
-const DISCOVERY: &str = "icmpv6 type { 130, 131, 132, 135, 136, 143 } accept";
+const DISCOVERY_RULE: &str = "icmpv6 type { 130, 131, 132, 135, 136, 143 } accept";
 /// DHCP and router discovery, by which guests get their addresses from servers on a LAN.
 const CONFIGURATION_REQUESTS: [&str; 2] =
     ["udp dport { 67, 547 } udp sport { 68, 546 } accept", "icmpv6 type 133 accept"];
@@ -69,7 +69,7 @@ impl<'a> Policies<'a> {
     }
 
     /// The verdict that continues in the chain of this kind for an interface.
-    fn goto(&self, kind: &str, nic: &NicAcl) -> String {
+    fn goto_verdict(&self, kind: &str, nic: &NicAcl) -> String {
         let position = self.0.iter().take_while(|policy| ***policy != nic.policy).count();
         format!("goto {kind}_{position}")
     }
@@ -87,7 +87,7 @@ fn lacks_mark(bit: u32) -> String {
     format!("meta mark and {bit:#010x} == 0")
 }
 
-fn mark(bit: u32) -> String {
+fn set_mark(bit: u32) -> String {
     format!("meta mark set meta mark or {bit:#010x}")
 }
 
@@ -108,16 +108,16 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
         [format!("{} drop", has_mark(MAYBE_FLOODED)), "meta l4proto tcp reject with tcp reset".into(), "reject".into()];
     let mut chains = vec![chain("refuse", &refuse)];
     for (position, policy) in policies.0.iter().enumerate() {
-        chains.push(chain(&format!("ingress_{position}"), &rules(policy, Direction::Ingress, &policy.ingress)));
-        chains.push(chain(&format!("egress_{position}"), &rules(policy, Direction::Egress, &policy.egress)));
+        chains.push(chain(&format!("ingress_{position}"), &rules(policy, Direction::Ingress, &policy.ingress_default)));
+        chains.push(chain(&format!("egress_{position}"), &rules(policy, Direction::Egress, &policy.egress_default)));
     }
-    chains.push(chain("by_sender", &by_sender(acls, policies)));
-    chains.push(chain("by_address", &by_address(acls, policies)));
+    chains.push(chain("by_sender", &egress_dispatch_rules(acls, policies)));
+    chains.push(chain("by_address", &ingress_dispatch_rules(acls, policies)));
     let input = [
         format!("iifname != \"{bridge}\" accept"),
         "udp dport { 53, 67, 547 } accept".into(),
         "tcp dport 53 accept".into(),
-        DISCOVERY.into(),
+        DISCOVERY_RULE.into(),
         "icmpv6 type 133 accept".into(),
         "goto by_sender".into(),
     ];
@@ -131,27 +131,31 @@ fn packet_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     chains.extend(base_chain("input", "filter hook input priority filter", &input));
     chains.extend(base_chain("output", "filter hook output priority filter", &output));
     // A packet must pass the lists of its sender and those of its receiver, and `accept` ends a base chain.
-    chains.extend(base_chain("sent", "filter hook forward priority filter", &sent(acls)));
-    chains.extend(base_chain("received", "filter hook forward priority filter + 1", &received(acls, policies)));
+    chains.extend(base_chain("sent", "filter hook forward priority filter", &sent_chain_rules(acls)));
+    chains.extend(base_chain(
+        "received",
+        "filter hook forward priority filter + 1",
+        &received_chain_rules(acls, policies),
+    ));
     chains
 }
 
 /// Chooses the egress rules.
-fn by_sender(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+fn egress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let own = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic));
-    let own = verdict_map("ether saddr", own.map(|nic| (nic.mac.to_string(), policies.goto("egress", nic))));
+    let own = verdict_map("ether saddr", own.map(|nic| (nic.mac.to_string(), policies.goto_verdict("egress", nic))));
     own.into_iter().chain(acls.network.as_ref().map(|_| "goto egress_0".to_owned())).collect()
 }
 
 /// Chooses the ingress rules for a packet that has no Ethernet header yet.
-fn by_address(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+fn ingress_dispatch_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let own: Vec<&NicAcl> = acls.interfaces.iter().filter(|nic| has_own_policy(acls, nic)).collect();
     let mut rules = Vec::new();
     for (field, is_ipv4) in [("ip daddr", true), ("ip6 daddr", false)] {
         let mut addresses = Vec::new();
         let mut routes = Vec::new();
         for nic in &own {
-            let verdict = policies.goto("ingress", nic);
+            let verdict = policies.goto_verdict("ingress", nic);
             for address in nic.addresses.iter().filter(|address| address.is_ipv4() == is_ipv4) {
                 addresses.push((address.to_string(), verdict.clone()));
             }
@@ -166,29 +170,29 @@ fn by_address(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     rules
 }
 
-fn sent(acls: &BridgeAcls) -> Vec<String> {
+fn sent_chain_rules(acls: &BridgeAcls) -> Vec<String> {
     let mut rules = vec![
         format!("iifname != \"{}\" accept", acls.bridge),
         format!("{} goto by_sender", lacks_mark(BRIDGED)),
         format!("{} accept", lacks_mark(FROM_GUEST)),
-        DISCOVERY.into(),
+        DISCOVERY_RULE.into(),
     ];
     rules.extend(CONFIGURATION_REQUESTS.map(String::from));
     rules.push("goto by_sender".into());
     rules
 }
 
-fn received(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
+fn received_chain_rules(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let mut rules = vec![
         format!("oifname != \"{}\" accept", acls.bridge),
         format!("{} goto by_address", lacks_mark(BRIDGED)),
         format!("{} accept", lacks_mark(TO_GUEST)),
-        DISCOVERY.into(),
+        DISCOVERY_RULE.into(),
     ];
     rules.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
-    let receivers = acls.interfaces.iter().map(|nic| (nic.mac.to_string(), policies.goto("ingress", nic)));
+    let receivers = acls.interfaces.iter().map(|nic| (nic.mac.to_string(), policies.goto_verdict("ingress", nic)));
     rules.extend(verdict_map("ether daddr", receivers));
-    rules.extend(acls.network.as_ref().map(|_| format!("{} goto ingress_0", mark(MAYBE_FLOODED))));
+    rules.extend(acls.network.as_ref().map(|_| format!("{} goto ingress_0", set_mark(MAYBE_FLOODED))));
     rules
 }
 
@@ -196,22 +200,22 @@ fn received(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
 fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
     let port = |nic: &NicAcl| format!("\"{}\"", nic.port);
     let mut chains = Vec::new();
-    let mut marks = vec![mark(BRIDGED)];
+    let mut marks = vec![set_mark(BRIDGED)];
     if !acls.interfaces.is_empty() {
         let ports = set(acls.interfaces.iter().map(port));
         for side in ["iifname", "oifname"] {
             // br_netfilter ignores frames with a VLAN tag, and guests accept the tag 0 without being set up for it.
             marks.push(format!("{side} {ports} ether type {{ 8021q, 8021ad }} drop"));
         }
-        marks.push(format!("iifname {ports} {}", mark(FROM_GUEST)));
+        marks.push(format!("iifname {ports} {}", set_mark(FROM_GUEST)));
         marks.push(format!("{MULTICAST} goto multicast"));
-        marks.push(format!("oifname {ports} {}", mark(TO_GUEST)));
+        marks.push(format!("oifname {ports} {}", set_mark(TO_GUEST)));
         for (position, policy) in policies.0.iter().enumerate() {
             chains.push(chain(&format!("multicast_{position}"), &multicast_rules(policy)));
         }
-        let mut multicast = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY.into()];
+        let mut multicast = vec!["ether type != { ip, ip6 } accept".to_owned(), DISCOVERY_RULE.into()];
         multicast.extend(CONFIGURATION_REPLIES.map(|rule| format!("{} {rule}", lacks_mark(FROM_GUEST))));
-        let receivers = acls.interfaces.iter().map(|nic| (port(nic), policies.goto("multicast", nic)));
+        let receivers = acls.interfaces.iter().map(|nic| (port(nic), policies.goto_verdict("multicast", nic)));
         multicast.extend(verdict_map("oifname", receivers));
         chains.push(chain("multicast", &multicast));
     }
@@ -230,7 +234,7 @@ fn frame_chains(acls: &BridgeAcls, policies: &Policies<'_>) -> Vec<String> {
 }
 
 /// The rules of one direction, in the order in which they apply.
-fn ordered(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
+fn rules_in_order(policy: &AclPolicy, direction: Direction) -> Vec<&AclRule> {
     let mut sorted: Vec<&AclRule> = policy.rules.iter().filter(|rule| rule.direction == direction).collect();
     sorted.sort_by_key(|rule| match rule.verdict.action {
         Action::Drop => 0,
@@ -245,12 +249,12 @@ fn rules(policy: &AclPolicy, direction: Direction, default: &Verdict) -> Vec<Str
         format!("ct state related ct mark and {ALLOWED_MARK} != 0 accept"),
         format!("ct state established ct direction reply ct mark and {ALLOWED_MARK} != 0 accept"),
     ];
-    for rule in ordered(policy, direction) {
-        for condition in matches(&rule.terms) {
-            lines.extend(verdict(&condition, &rule.verdict));
+    for rule in rules_in_order(policy, direction) {
+        for condition in match_expressions(&rule.terms) {
+            lines.extend(verdict_statements(&condition, &rule.verdict));
         }
     }
-    lines.extend(verdict("", default));
+    lines.extend(verdict_statements("", default));
     lines
 }
 
@@ -261,19 +265,21 @@ fn multicast_rules(policy: &AclPolicy) -> Vec<String> {
         Action::Drop | Action::Reject => "drop",
     };
     let mut lines = Vec::new();
-    for rule in ordered(policy, Direction::Ingress) {
+    for rule in rules_in_order(policy, Direction::Ingress) {
         if !matches!(rule.terms.protocol, Protocol::Tcp(..)) {
-            lines.extend(matches(&rule.terms).into_iter().map(|condition| condition + statement(&rule.verdict)));
+            lines.extend(
+                match_expressions(&rule.terms).into_iter().map(|condition| condition + statement(&rule.verdict)),
+            );
         }
     }
-    lines.push(statement(&policy.ingress).to_owned());
+    lines.push(statement(&policy.ingress_default).to_owned());
     lines
 }
 
 /// The statements for one match; `condition` is empty or ends in a space.
-fn verdict(condition: &str, verdict: &Verdict) -> Vec<String> {
+fn verdict_statements(condition: &str, verdict: &Verdict) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some(prefix) = &verdict.logged {
+    if let Some(prefix) = &verdict.log_prefix {
         let plain: String = prefix.chars().filter(|c| c.is_ascii_graphic() && *c != '"').take(100).collect();
         lines.push(format!("{condition}{LOG_RATE_LIMIT} log prefix \"{plain}: \" level info"));
     }
@@ -287,8 +293,8 @@ fn verdict(condition: &str, verdict: &Verdict) -> Vec<String> {
 }
 
 /// The match of a rule in nft syntax: one for each address family, or one for both.
-fn matches(terms: &Terms) -> Vec<String> {
-    let protocol = protocol(&terms.protocol);
+fn match_expressions(terms: &ParsedRule) -> Vec<String> {
+    let protocol = protocol_expression(&terms.protocol);
     let (v4, v6) = match terms.protocol {
         Protocol::Icmp4(..) => (true, false),
         Protocol::Icmp6(..) => (false, true),
@@ -304,8 +310,9 @@ fn matches(terms: &Terms) -> Vec<String> {
             if subjects.is_empty() {
                 continue;
             }
-            let ranges =
-                merge_address_ranges(subjects.iter().filter_map(range).filter(|(first, _)| first.is_ipv4() == v4));
+            let ranges = merge_address_ranges(
+                subjects.iter().filter_map(address_range).filter(|(first, _)| first.is_ipv4() == v4),
+            );
             if ranges.is_empty() {
                 return None;
             }
@@ -316,7 +323,7 @@ fn matches(terms: &Terms) -> Vec<String> {
     families.filter_map(family).collect()
 }
 
-fn protocol(protocol: &Protocol) -> String {
+fn protocol_expression(protocol: &Protocol) -> String {
     let icmp = |number: &str, word: &str, kind: Option<u8>, code: Option<u8>| match (kind, code) {
         (None, _) => format!("meta l4proto {number} "),
         (Some(kind), None) => format!("{word} type {kind} "),
@@ -349,7 +356,7 @@ fn any_of(values: &[String]) -> String {
     }
 }
 
-fn range(subject: &Subject) -> Option<(IpAddr, IpAddr)> {
+fn address_range(subject: &Subject) -> Option<(IpAddr, IpAddr)> {
     match subject {
         Subject::Net(IpNet::V4(net)) => Some((net.network().into(), net.broadcast().into())),
         Subject::Net(IpNet::V6(net)) => Some((net.network().into(), net.broadcast().into())),

@@ -3,9 +3,9 @@ use basalt_runtime::{Answer, ScriptedRunner};
 use super::*;
 
 fn ruleset(spec: &BridgeSpec) -> Option<String> {
-    let state = State::new(std::path::Path::new("/none"), &spec.name);
+    let state = StateDirectory::new(std::path::Path::new("/none"), &spec.name);
     let chains = chains(spec);
-    (!chains.is_empty()).then(|| table(&state, &spec.name).text(&chains))
+    (!chains.is_empty()).then(|| table(&state, &spec.name).replacement_script(&chains))
 }
 
 fn spec() -> BridgeSpec {
@@ -94,7 +94,7 @@ const LIST: [&str; 6] = ["nft", "-s", "list", "table", "inet", "basalt_br0"];
 #[tokio::test]
 async fn reloads_only_after_an_external_change() {
     let root = tempfile::tempdir().unwrap();
-    let state = State::new(root.path(), &spec().name);
+    let state = StateDirectory::new(root.path(), &spec().name);
     state.create().unwrap();
     let runner = ScriptedRunner::new();
     let none = Answer::fail(1, "Error: No such file or directory\nlist table");
@@ -112,7 +112,7 @@ async fn reloads_only_after_an_external_change() {
 #[tokio::test]
 async fn a_missing_program_names_its_package() {
     let root = tempfile::tempdir().unwrap();
-    let state = State::new(root.path(), &spec().name);
+    let state = StateDirectory::new(root.path(), &spec().name);
     state.create().unwrap();
     let runner = ScriptedRunner::new();
     runner.on_prefix(&["nft"], Answer::Missing);

@@ -6,17 +6,17 @@ use ipnet::IpNet;
 use serde_json::Value;
 
 /// Protocols that have headers of their own.
-const HEADERS: [&str; 13] =
+const HEADER_PROTOCOLS: [&str; 13] =
     ["ip", "ip6", "tcp", "udp", "udplite", "icmp", "icmpv6", "igmp", "sctp", "dccp", "ah", "esp", "comp"];
 
 /// A sample packet that is traced through the rules.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
-    pub(super) ipv4: bool,
+    pub(super) is_ipv4: bool,
     /// The interface that it arrives on.
-    pub(super) from: &'a str,
+    pub(super) input_interface: &'a str,
     /// The interface that it leaves by; `None` if it is for this host.
-    pub(super) to: Option<&'a str>,
+    pub(super) output_interface: Option<&'a str>,
     /// The possible source addresses; `None` for any.
     pub(super) source: Option<IpNet>,
     pub(super) destination: Option<IpNet>,
@@ -24,7 +24,7 @@ pub(super) struct Packet<'a> {
     /// The destination port.
     pub(super) port: u16,
     /// Whether it belongs to an established connection.
-    pub(super) reply: bool,
+    pub(super) is_reply: bool,
 }
 
 /// What a rule does with a packet.
@@ -99,7 +99,7 @@ impl Packet<'_> {
         if matches!(field, Field::Absent) {
             return Some(false);
         }
-        let fits = field.fits(&condition["right"])?;
+        let fits = field.matches_any(&condition["right"])?;
         match condition["op"].as_str()? {
             "==" | "in" => Some(fits),
             "!=" => Some(!fits),
@@ -114,7 +114,7 @@ impl Packet<'_> {
             return unknown;
         };
         for (value, verdict) in pairs.iter().filter_map(|pair| pair.as_array()?.split_first()) {
-            match field.fits(value) {
+            match field.matches_any(value) {
                 Some(true) => return self.verdict(verdict),
                 Some(false) => {}
                 None => return unknown,
@@ -127,26 +127,26 @@ impl Packet<'_> {
     fn field(&self, expression: &Value) -> Option<Field<'_>> {
         if let Some(key) = expression["meta"]["key"].as_str() {
             return match key {
-                "iif" | "iifname" => Some(Field::Text(self.from)),
-                "oif" | "oifname" => Some(Field::Text(self.to.unwrap_or_default())),
+                "iif" | "iifname" => Some(Field::Text(self.input_interface)),
+                "oif" | "oifname" => Some(Field::Text(self.output_interface.unwrap_or_default())),
                 "l4proto" => Some(Field::Text(self.protocol)),
-                "nfproto" => Some(Field::Text(if self.ipv4 { "ipv4" } else { "ipv6" })),
-                "protocol" => Some(Field::Text(if self.ipv4 { "ip" } else { "ip6" })),
+                "nfproto" => Some(Field::Text(if self.is_ipv4 { "ipv4" } else { "ipv6" })),
+                "protocol" => Some(Field::Text(if self.is_ipv4 { "ip" } else { "ip6" })),
                 _ => None,
             };
         }
         match expression["ct"]["key"].as_str() {
-            Some("state") => return Some(Field::Text(if self.reply { "established" } else { "new" })),
+            Some("state") => return Some(Field::Text(if self.is_reply { "established" } else { "new" })),
             // The first packet of a connection has no status bits, as its destination has not been translated.
-            Some("status") if !self.reply => return Some(Field::Text("")),
+            Some("status") if !self.is_reply => return Some(Field::Text("")),
             Some(_) => return None,
             None => {}
         }
         let payload = &expression["payload"];
         let protocol = payload["protocol"].as_str()?;
         let field = payload["field"].as_str()?;
-        let family = if self.ipv4 { "ip" } else { "ip6" };
-        if HEADERS.contains(&protocol) && protocol != self.protocol && protocol != family {
+        let family = if self.is_ipv4 { "ip" } else { "ip6" };
+        if HEADER_PROTOCOLS.contains(&protocol) && protocol != self.protocol && protocol != family {
             return Some(Field::Absent);
         }
         match field {
@@ -161,10 +161,10 @@ impl Packet<'_> {
 
 impl Field<'_> {
     /// Whether the field matches one of `values`; `None` if they are not understood, or match only part of a subnet.
-    fn fits(&self, values: &Value) -> Option<bool> {
+    fn matches_any(&self, values: &Value) -> Option<bool> {
         let values = values.get("set").unwrap_or(values);
         if let Some(all) = values.as_array() {
-            let fits: Vec<Option<bool>> = all.iter().map(|value| self.fits(value)).collect();
+            let fits: Vec<Option<bool>> = all.iter().map(|value| self.matches_any(value)).collect();
             return if fits.contains(&Some(true)) { Some(true) } else { (!fits.contains(&None)).then_some(false) };
         }
         match self {

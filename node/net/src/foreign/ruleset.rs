@@ -26,7 +26,7 @@ struct BaseChain {
     chain: String,
     hook: String,
     /// Whether the policy of the chain is `drop`.
-    drops: bool,
+    has_drop_policy: bool,
 }
 
 /// The outcome for a packet in a chain, ordered from worst to best.
@@ -49,7 +49,7 @@ impl Ruleset {
                     let hook = hook.to_owned();
                     let drops = chain["policy"] == "drop";
                     let chain = name.to_owned();
-                    self.base_chains.push(BaseChain { table: table.clone(), chain, hook, drops });
+                    self.base_chains.push(BaseChain { table: table.clone(), chain, hook, has_drop_policy: drops });
                 }
                 self.tables.entry(table).or_default().entry(name.to_owned()).or_default();
             }
@@ -63,26 +63,27 @@ impl Ruleset {
 
     /// Returns the tables that drop a packet for certain.
     pub(super) fn dropping_tables(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
-        let hook = if packet.to.is_some() { "forward" } else { "input" };
-        let ipv4 = packet.ipv4;
-        let sees = move |table: &str| {
+        let hook = if packet.output_interface.is_some() { "forward" } else { "input" };
+        let ipv4 = packet.is_ipv4;
+        let handles_family = move |table: &str| {
             if ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
         };
-        let attached = self.base_chains.iter().filter(move |base| base.hook == hook && sees(&base.table));
+        let attached = self.base_chains.iter().filter(move |base| base.hook == hook && handles_family(&base.table));
         attached.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())
     }
 
-    /// Whether the table has a chain whose name starts with `start`.
-    pub(super) fn has_chain(&self, table: &str, start: &str) -> bool {
-        self.tables.get(table).is_some_and(|chains| chains.keys().any(|name| name.starts_with(start)))
+    /// Whether the table has a chain whose name starts with `prefix`.
+    pub(super) fn has_chain_with_prefix(&self, table: &str, prefix: &str) -> bool {
+        self.tables.get(table).is_some_and(|chains| chains.keys().any(|name| name.starts_with(prefix)))
     }
 
     fn drops(&self, base: &BaseChain, packet: &Packet<'_>) -> bool {
-        let outcome = self.tables.get(&base.table).map(|chains| walk(chains, &base.chain, packet, MAX_CHAIN_DEPTH));
+        let outcome =
+            self.tables.get(&base.table).map(|chains| trace_packet(chains, &base.chain, packet, MAX_CHAIN_DEPTH));
         match outcome {
             Some(Outcome::Dropped) => true,
             Some(Outcome::Accepted) => false,
-            Some(Outcome::Undecided) | None => base.drops,
+            Some(Outcome::Undecided) | None => base.has_drop_policy,
         }
     }
 }
@@ -114,7 +115,7 @@ fn family_and_table(object: &Value) -> Option<(&str, &str)> {
 
 /// Returns the best possible outcome for a packet in a chain. If it is uncertain whether a rule matches, both cases are
 /// considered.
-fn walk(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome {
+fn trace_packet(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome {
     let Some(depth) = depth.checked_sub(1) else { return Outcome::Undecided };
     let mut best = Outcome::Dropped;
     for rule in chains.get(chain).into_iter().flatten() {
@@ -123,8 +124,8 @@ fn walk(chains: &Chains, chain: &str, packet: &Packet<'_>, depth: u8) -> Outcome
             Verdict::Accept => Outcome::Accepted,
             Verdict::Drop => Outcome::Dropped,
             Verdict::Return => Outcome::Undecided,
-            Verdict::Goto(other) => walk(chains, other, packet, depth),
-            Verdict::Jump(other) => match walk(chains, other, packet, depth) {
+            Verdict::Goto(other) => trace_packet(chains, other, packet, depth),
+            Verdict::Jump(other) => match trace_packet(chains, other, packet, depth) {
                 Outcome::Undecided => continue,
                 decided @ (Outcome::Dropped | Outcome::Accepted) => decided,
             },

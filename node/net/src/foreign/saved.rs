@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 /// Returns the rules in nft's JSON format. `family` is `ip` or `ip6`, or the program for rules that nft does not know.
-pub(super) fn listing(family: &str, saved: &str) -> Value {
+pub(super) fn to_nft_listing(family: &str, saved: &str) -> Value {
     let protocol = if family.starts_with("ip6") { "ip6" } else { "ip" };
     let mut table = "";
     let mut objects = Vec::new();
     for line in saved.lines() {
-        let plain = unquoted(line);
+        let plain = without_quoted_text(line);
         let words: Vec<&str> = plain.split_whitespace().collect();
         if let Some(name) = line.strip_prefix('*') {
             table = name;
@@ -28,7 +28,7 @@ pub(super) fn listing(family: &str, saved: &str) -> Value {
 }
 
 /// Replaces texts in quotes, such as comments, by one word each.
-fn unquoted(line: &str) -> String {
+fn without_quoted_text(line: &str) -> String {
     line.replace("\\\"", "").split('"').step_by(2).collect::<Vec<_>>().join("text")
 }
 
@@ -41,12 +41,12 @@ fn statements(protocol: &str, options: &[&str]) -> Vec<Value> {
     while let Some(option) = words.next() {
         let op = if std::mem::replace(&mut negated, option == "!") { "!=" } else { "==" };
         let (left, right) = match option {
-            "-i" => (meta("iifname"), name(words.next())),
-            "-o" => (meta("oifname"), name(words.next())),
+            "-i" => (meta("iifname"), interface_pattern(words.next())),
+            "-o" => (meta("oifname"), interface_pattern(words.next())),
             "-p" => (meta("l4proto"), words.next().into()),
-            "-s" => (payload(protocol, "saddr"), net(words.next())),
-            "-d" => (payload(protocol, "daddr"), net(words.next())),
-            "--dport" | "--dports" => (payload("th", "dport"), ports(words.next())),
+            "-s" => (payload(protocol, "saddr"), parse_prefix(words.next())),
+            "-d" => (payload(protocol, "daddr"), parse_prefix(words.next())),
+            "--dport" | "--dports" => (payload("th", "dport"), parse_ports(words.next())),
             "--ctstate" | "--state" => {
                 let states = words.next().unwrap_or_default().to_lowercase();
                 (json!({"ct": {"key": "state"}}), states.split(',').collect::<Vec<_>>().into())
@@ -86,17 +86,17 @@ fn verdict(option: &str, target: &str) -> Value {
 }
 
 /// Converts an interface name. The wildcard is `+` in iptables, and `*` in nft.
-fn name(word: Option<&str>) -> Value {
+fn interface_pattern(word: Option<&str>) -> Value {
     word.unwrap_or_default().replace('+', "*").into()
 }
 
-fn net(word: Option<&str>) -> Value {
+fn parse_prefix(word: Option<&str>) -> Value {
     let (address, length) = word.unwrap_or_default().split_once('/').unwrap_or_default();
     json!({"prefix": {"addr": address, "len": length.parse::<u8>().ok()}})
 }
 
 /// Reads a list such as `22,80:90`.
-fn ports(word: Option<&str>) -> Value {
+fn parse_ports(word: Option<&str>) -> Value {
     let range = |part: &str| {
         let (first, last) = part.split_once(':').unwrap_or((part, part));
         json!({"range": [first.parse::<u16>().ok(), last.parse::<u16>().ok()]})

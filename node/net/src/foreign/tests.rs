@@ -12,7 +12,7 @@ const FIREWALLD: &str = include_str!("tests/firewalld.json");
 const UPLINKS: Uplinks<'static> = [Some("eth0"), Some("eth0")];
 
 fn rules(saved: &str) -> Value {
-    saved::listing("ip", saved)
+    saved::to_nft_listing("ip", saved)
 }
 
 /// One rule of a table that exists already.
@@ -28,7 +28,7 @@ fn bridge(name: &str) -> BridgeSpec {
 fn reported(listings: &[Value]) -> Option<String> {
     let mut ruleset = Ruleset::default();
     listings.iter().for_each(|listing| ruleset.add(listing));
-    obstacles(&ruleset, &bridge("lab"), UPLINKS)
+    describe_blocking_tables(&ruleset, &bridge("lab"), UPLINKS)
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn remedies_for_a_bridge_that_spans_the_cluster_include_the_relay() {
     ] {
         let mut ruleset = Ruleset::default();
         ruleset.add(&listing);
-        let why = obstacles(&ruleset, &spanning, UPLINKS).unwrap();
+        let why = describe_blocking_tables(&ruleset, &spanning, UPLINKS).unwrap();
         assert!(why.ends_with(ending), "{why}");
     }
 }
@@ -80,21 +80,21 @@ fn ufw_must_accept_the_tunnel_packets_of_every_member() {
     let mut ruleset = Ruleset::default();
     ruleset.add(&rules(UFW));
     for peer in [second, third] {
-        let why = blocked_tunnel(&ruleset, &underlay).unwrap();
+        let why = describe_blocked_tunnel(&ruleset, &underlay).unwrap();
         assert!(why.contains(&format!("from {peer}: open UDP port 8444")), "{why}");
         ruleset.add(&rule(&format!("ufw-user-input -s {peer}/32 -p udp -m multiport --dports 6081,8444 -j ACCEPT")));
     }
-    assert_eq!(blocked_tunnel(&ruleset, &underlay), None);
+    assert_eq!(describe_blocked_tunnel(&ruleset, &underlay), None);
 }
 
 #[test]
 fn firewalld_lets_a_trusted_bridge_pass() {
     let mut ruleset = Ruleset::default();
     ruleset.add(&serde_json::from_str(FIREWALLD).unwrap());
-    let why = obstacles(&ruleset, &bridge("lab"), UPLINKS).unwrap();
+    let why = describe_blocking_tables(&ruleset, &bridge("lab"), UPLINKS).unwrap();
     assert!(why.starts_with("the firewall table \"inet firewalld\" drops DHCP requests, DNS requests: run "), "{why}");
     assert!(why.contains("--zone=trusted --add-interface=lab`"), "{why}");
-    assert_eq!(obstacles(&ruleset, &bridge("trusted0"), UPLINKS), None);
+    assert_eq!(describe_blocking_tables(&ruleset, &bridge("trusted0"), UPLINKS), None);
 }
 
 #[test]
@@ -157,11 +157,11 @@ fn the_old_interface_of_iptables() {
 -A office ! -i lab -j ACCEPT
 COMMIT
 ";
-    let why = reported(&[saved::listing("iptables-legacy", saved)]).unwrap();
+    let why = reported(&[saved::to_nft_listing("iptables-legacy", saved)]).unwrap();
     assert!(why.contains("\"iptables-legacy filter\" drops connections to other networks:"), "{why}");
     let open = saved.replace("! -i lab", "-i lab");
-    assert_eq!(reported(&[saved::listing("iptables-legacy", &open)]), None);
-    let other_family = saved::listing("ip6tables-legacy", saved);
+    assert_eq!(reported(&[saved::to_nft_listing("iptables-legacy", &open)]), None);
+    let other_family = saved::to_nft_listing("ip6tables-legacy", saved);
     assert_eq!(reported(&[other_family]), None, "the bridge has no IPv6");
 }
 
@@ -170,11 +170,13 @@ fn what_a_bridge_does_not_offer_is_not_missed() {
     let mut ruleset = Ruleset::default();
     ruleset.add(&rules(UFW));
     let unfiltered = BridgeSpec { ipv4_firewall: false, ..bridge("lab") };
-    assert_eq!(obstacles(&ruleset, &unfiltered, UPLINKS), None);
+    assert_eq!(describe_blocking_tables(&ruleset, &unfiltered, UPLINKS), None);
     let isolated = BridgeSpec { ipv4_routing: false, ipv4_dhcp: false, ..bridge("lab") };
-    let why = obstacles(&ruleset, &isolated, UPLINKS).unwrap();
+    let why = describe_blocking_tables(&ruleset, &isolated, UPLINKS).unwrap();
     assert!(why.contains("drops DNS requests:"), "{why}");
-    assert!(!obstacles(&ruleset, &bridge("lab"), [None, Some("eth0")]).unwrap().contains("other networks"));
+    assert!(
+        !describe_blocking_tables(&ruleset, &bridge("lab"), [None, Some("eth0")]).unwrap().contains("other networks")
+    );
 }
 
 #[test]

@@ -5,9 +5,9 @@
 
 use basalt_runtime::Invocation;
 
-use super::{Host, failed, find};
+use super::{Host, find_link, netlink_error};
 use crate::firewall::acl;
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::Table;
 use crate::{BridgeAcls, Error, IfName, netlink, sysctl};
 
@@ -19,23 +19,25 @@ impl Host {
         let _lock = self.acl_changes.lock().await;
         let bridge = &acls.bridge;
         for (family, chains) in FAMILIES.into_iter().zip(acl::chains(acls)) {
-            let state = State::of_acls(&self.state_dir, bridge).part(family);
+            let state = StateDirectory::for_acls(&self.state_dir, bridge).subdirectory(family);
             if !chains.is_empty() {
                 state.create()?;
             }
             table(family, &state, bridge).ensure(&*self.runner, &chains).await?;
         }
-        match find(bridge).await? {
-            Some(link) if self.owns(&State::new(&self.state_dir, bridge), &link) => self.filter_bridged(bridge).await,
+        match find_link(bridge).await? {
+            Some(link) if self.owns_bridge(&StateDirectory::new(&self.state_dir, bridge), &link) => {
+                self.filter_bridged(bridge).await
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     pub(super) async fn remove_acls(&self, bridge: &IfName) -> Result<(), Error> {
         let _lock = self.acl_changes.lock().await;
-        let state = State::of_acls(&self.state_dir, bridge);
+        let state = StateDirectory::for_acls(&self.state_dir, bridge);
         for family in FAMILIES {
-            table(family, &state.part(family), bridge).ensure(&*self.runner, &[]).await?;
+            table(family, &state.subdirectory(family), bridge).ensure(&*self.runner, &[]).await?;
         }
         state.remove()
     }
@@ -43,7 +45,10 @@ impl Host {
     /// Makes the access lists of an existing bridge, if it has any, see the traffic between its ports.
     pub(super) async fn filter_bridged(&self, bridge: &IfName) -> Result<(), Error> {
         let [family, _] = FAMILIES;
-        if table(family, &State::of_acls(&self.state_dir, bridge).part(family), bridge).loaded()?.is_none() {
+        if table(family, &StateDirectory::for_acls(&self.state_dir, bridge).subdirectory(family), bridge)
+            .last_loaded_script()?
+            .is_none()
+        {
             return Ok(());
         }
         self.enable_br_netfilter(bridge).await
@@ -58,10 +63,10 @@ impl Host {
             loaded.map_err(|_| Error::Partial { bridge: bridge.clone(), mistake })?;
             sysctl::exempt_other_bridges(bridge);
         }
-        netlink::filter_bridged(bridge).await.map_err(failed(bridge, "filter the traffic between its ports"))
+        netlink::filter_bridged(bridge).await.map_err(netlink_error(bridge, "filter the traffic between its ports"))
     }
 }
 
-fn table<'a>(family: &'static str, state: &'a State, bridge: &'a IfName) -> Table<'a> {
-    Table { family, name: format!("basalt__acl_{bridge}"), state, of: bridge }
+fn table<'a>(family: &'static str, state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
+    Table { family, name: format!("basalt__acl_{bridge}"), state, error_interface: bridge }
 }

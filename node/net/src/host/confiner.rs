@@ -24,25 +24,25 @@ use basalt_runtime::chain;
 use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
 
-use super::{Host, find};
-use crate::confinement::{Check, Policy, ResolverPorts};
+use super::{Host, find_link};
+use crate::confinement::{CheckScope, Policy, ResolverPorts};
 use crate::dnsmasq::reserved::{self, AddressPool, Reservations};
 use crate::dnsmasq::resolvers::{self, Resolvers};
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::{Error, ForeignChange, HwAddr, IfName, Scope, table};
 use groups::Groups;
 use guard::Guard;
-use tables::{Part, Tables};
+use tables::{ElementSet, Tables};
 
 /// The directory with the records of the interfaces.
-const INTERFACES: &str = "interfaces";
-const RESOLVERS: &str = "resolvers";
+const INTERFACES_DIRECTORY: &str = "interfaces";
+const RESOLVERS_DIRECTORY: &str = "resolvers";
 
 /// Brings the firewall of this host to a [`Policy`].
 #[derive(Debug)]
 pub struct Confiner {
     host: Arc<Host>,
-    state: State,
+    state: StateDirectory,
     tables: Tables,
     guard: Guard,
     /// Whether the files of the previous agent have been read.
@@ -50,7 +50,7 @@ pub struct Confiner {
     groups: Groups,
     resolver_ports: ResolverPorts,
     /// The endpoints of the cluster, and the subnets that were last found for them and for this host.
-    hosts: Option<(BTreeSet<String>, Vec<IpNet>)>,
+    host_subnet_cache: Option<(BTreeSet<String>, Vec<IpNet>)>,
     /// The interface indexes of the bridges that pass their packets to the inet table.
     filtering_bridges: BTreeSet<u32>,
 }
@@ -58,8 +58,8 @@ pub struct Confiner {
 /// The tables of a [`Confiner`] at one time.
 #[derive(Debug)]
 pub struct UnsavedTables {
-    state: State,
-    parts: Vec<Part>,
+    state: StateDirectory,
+    parts: Vec<ElementSet>,
 }
 
 impl UnsavedTables {
@@ -67,23 +67,30 @@ impl UnsavedTables {
     /// must not wait for it.
     pub async fn save(self) -> Result<(), Error> {
         let UnsavedTables { state, parts } = self;
-        let write = move |state: &State| {
+        let write = move |state: &StateDirectory| {
             state.create()?;
-            state.write(table::SCRIPT_FILE, &tables::replacement(&parts))
+            state.write(table::SCRIPT_FILE, &tables::replacement_script(&parts))
         };
-        state.in_background(write).await
+        state.run_blocking(write).await
     }
 }
 
 impl Host {
     /// Creates the manager of the name servers of confined guests; the host is not changed yet.
     pub fn resolvers(&self) -> Resolvers {
-        Resolvers::new(Arc::clone(&self.runner), State::of_tenants(&self.state_dir).part(RESOLVERS))
+        Resolvers::new(
+            Arc::clone(&self.runner),
+            StateDirectory::for_tenants(&self.state_dir).subdirectory(RESOLVERS_DIRECTORY),
+        )
     }
 
     /// Adds to the saved script of the [`Confiner`] the interfaces that were confined later. Other scripts stay as they are.
     pub(super) async fn with_late_interfaces(&self, script: String) -> Result<String, Error> {
-        late_interfaces::complete(&State::of_tenants(&self.state_dir).part(INTERFACES), script).await
+        late_interfaces::complete_script(
+            &StateDirectory::for_tenants(&self.state_dir).subdirectory(INTERFACES_DIRECTORY),
+            script,
+        )
+        .await
     }
 
     /// Returns the packets that each rule of the [`Confiner`] has denied since the last call.
@@ -96,14 +103,14 @@ impl Confiner {
     /// Creates a confiner; the host is not changed yet.
     pub fn new(host: Arc<Host>) -> Self {
         Confiner {
-            state: State::of_tenants(&host.state_dir),
+            state: StateDirectory::for_tenants(&host.state_dir),
             host,
             tables: Tables::default(),
             guard: Guard::default(),
             has_adopted: false,
             groups: Groups::default(),
             resolver_ports: ResolverPorts::new(),
-            hosts: None,
+            host_subnet_cache: None,
             filtering_bridges: BTreeSet::new(),
         }
     }
@@ -113,22 +120,22 @@ impl Confiner {
     ///
     /// # Errors
     /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
-    pub async fn enforce(&mut self, policy: &Policy, check: Check) -> Result<(), Error> {
-        let hosts = self.hosts(policy, check).await?;
+    pub async fn enforce(&mut self, policy: &Policy, check: CheckScope) -> Result<(), Error> {
+        let hosts = self.host_subnets(policy, check).await?;
         if !self.has_adopted {
-            self.resolver_ports = resolvers::recorded_ports(&self.state.part(RESOLVERS)).await;
-            self.groups = Groups::new(self.state.part(INTERFACES).in_background(records::read).await?);
+            self.resolver_ports = resolvers::recorded_ports(&self.state.subdirectory(RESOLVERS_DIRECTORY)).await;
+            self.groups = Groups::new(self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(records::read).await?);
             self.has_adopted = true;
         }
         let groups = &mut self.groups;
         groups.update(policy, &self.resolver_ports);
         // The device of an attached interface may not be unplugged yet, or its instance may be missing from a restored state.
         let mut former = groups.former_ports();
-        former.retain(|name| !policy.released.contains(name));
-        groups.retain_former_ports(&attached(&self.host, former).await?);
-        let mut parts = groups.parts();
+        former.retain(|name| !policy.unconfined_interfaces.contains(name));
+        groups.retain_former_ports(&filter_attached(&self.host, former).await?);
+        let mut parts = groups.element_sets();
         if !policy.bridges.is_empty() || !parts.is_empty() {
-            parts.push(Arc::new(elements::of_cluster(policy, &hosts)));
+            parts.push(Arc::new(elements::cluster_elements(policy, &hosts)));
         }
         let needs_guard = tables::has_interfaces(&parts);
         if !needs_guard {
@@ -137,9 +144,9 @@ impl Confiner {
         self.tables.update(&*self.host.runner, parts).await?;
         let unsaved = groups.take_unsaved();
         if !unsaved.is_empty() {
-            let write = move |state: &State| records::write(state, &unsaved);
+            let write = move |state: &StateDirectory| records::write(state, &unsaved);
             // A full disk must not keep rules from being loaded.
-            if let Err(error) = self.state.part(INTERFACES).in_background(write).await {
+            if let Err(error) = self.state.subdirectory(INTERFACES_DIRECTORY).run_blocking(write).await {
                 tracing::warn!(error = chain(&error), "cannot record the confined interfaces");
             }
         }
@@ -168,28 +175,28 @@ impl Confiner {
     }
 
     /// Makes [`Confiner::take_unsaved`] return the tables again.
-    pub fn note_failed_save(&mut self) {
-        self.tables.note_failed_save();
+    pub fn record_failed_save(&mut self) {
+        self.tables.record_failed_save();
     }
 
     /// Gives each client one IPv4 address of a bridge whose DHCP server would otherwise choose, so that the address can
     /// be filtered. A client may ask for an address. The DHCP server uses the reservations after the next
     /// [`Host::ensure_leases`].
-    pub async fn reserve(
+    pub async fn reserve_addresses(
         &self,
         bridge: &IfName,
         pool: AddressPool,
         clients: BTreeMap<HwAddr, Option<Ipv4Addr>>,
     ) -> Result<Reservations, Error> {
-        let state = State::new(&self.host.state_dir, bridge);
-        state.in_background(move |state| reserved::update(state, &pool, &clients)).await
+        let state = StateDirectory::new(&self.host.state_dir, bridge);
+        state.run_blocking(move |state| reserved::update(state, &pool, &clients)).await
     }
 
     /// Returns the addresses of the cluster's endpoints, and the subnets of this host's own interfaces: the members may
     /// have more addresses there than the cluster knows.
-    async fn hosts(&mut self, policy: &Policy, check: Check) -> Result<Vec<IpNet>, Error> {
-        if check == Check::Changes
-            && let Some((endpoints, subnets)) = &self.hosts
+    async fn host_subnets(&mut self, policy: &Policy, check: CheckScope) -> Result<Vec<IpNet>, Error> {
+        if check == CheckScope::Changes
+            && let Some((endpoints, subnets)) = &self.host_subnet_cache
             && *endpoints == policy.cluster_endpoints
         {
             return Ok(subnets.clone());
@@ -204,13 +211,13 @@ impl Confiner {
             let global = link.addresses.iter().filter(|address| address.scope == Scope::Global);
             subnets.extend(global.filter_map(|address| IpNet::new(address.ip, address.prefix).ok()));
         }
-        self.hosts = Some((policy.cluster_endpoints.clone(), subnets.clone()));
+        self.host_subnet_cache = Some((policy.cluster_endpoints.clone(), subnets.clone()));
         Ok(subnets)
     }
 
     /// Makes the bridges with confined guests pass the packets between their ports to the inet table.
-    async fn filter_bridges(&mut self, policy: &Policy, check: Check) -> Result<(), Error> {
-        if check == Check::Everything {
+    async fn filter_bridges(&mut self, policy: &Policy, check: CheckScope) -> Result<(), Error> {
+        if check == CheckScope::Everything {
             self.filtering_bridges.clear();
         }
         for bridge in policy.bridges.keys() {
@@ -227,10 +234,10 @@ impl Confiner {
 }
 
 /// Returns those of these interfaces that are on one of our bridges.
-async fn attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfName>, Error> {
+async fn filter_attached(host: &Host, names: Vec<IfName>) -> Result<BTreeSet<IfName>, Error> {
     let mut masters = Vec::new();
     for name in names {
-        if let Some(master) = find(&name).await?.and_then(|link| link.master) {
+        if let Some(master) = find_link(&name).await?.and_then(|link| link.master) {
             masters.push((name, master));
         }
     }

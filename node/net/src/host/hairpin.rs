@@ -3,14 +3,14 @@
 //! With br_netfilter, the bridge translates the destination itself, and has to send the frame back out of the port that
 //! it came from. That takes hairpin mode, which would also return a guest's own broadcasts to it. A table drops these.
 
-use super::{Host, failed, find};
-use crate::state::State;
+use super::{Host, find_link, netlink_error};
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain};
 use crate::{Error, HwAddr, IfName, netlink};
 
-const NAME: &str = "basalt__hairpins";
+const TABLE_NAME: &str = "basalt__hairpins";
 /// The file with the ports that may be in hairpin mode.
-const PORTS: &str = "ports";
+const PORTS_FILE: &str = "ports";
 
 /// A guest interface that is the target of a forward or a proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +23,8 @@ pub struct Hairpin {
 impl Host {
     /// Prepares exactly these ports for [`Host::enable_hairpins`]. The caller makes one such call at a time.
     pub async fn ensure_hairpins(&self, all: &[Hairpin]) -> Result<(), Error> {
-        let state = State::of_hairpins(&self.state_dir);
-        for former in state.read(PORTS)?.unwrap_or_default().lines() {
+        let state = StateDirectory::for_hairpins(&self.state_dir);
+        for former in state.read(PORTS_FILE)?.unwrap_or_default().lines() {
             if let Ok(former) = IfName::new(former)
                 && all.iter().all(|hairpin| hairpin.port != former)
             {
@@ -32,15 +32,17 @@ impl Host {
             }
         }
         state.create()?;
-        state.write(PORTS, &all.iter().map(|hairpin| hairpin.port.as_str()).collect::<Vec<_>>().join("\n"))?;
+        state.write(PORTS_FILE, &all.iter().map(|hairpin| hairpin.port.as_str()).collect::<Vec<_>>().join("\n"))?;
         let rule = |Hairpin { port, mac }: &Hairpin| {
             format!("iifname \"{port}\" oifname \"{port}\" ether daddr != {mac} drop")
         };
         let rules: Vec<String> = all.iter().map(rule).collect();
         let chains: Vec<String> =
             base_chain("forward", "filter hook forward priority -200", &rules).into_iter().collect();
-        let of = IfName::new("hairpins").expect("this is a valid interface name");
-        Table { family: "bridge", name: NAME.to_owned(), state: &state, of: &of }.ensure(&*self.runner, &chains).await
+        let error_context = IfName::new("hairpins").expect("this is a valid interface name");
+        Table { family: "bridge", name: TABLE_NAME.to_owned(), state: &state, error_interface: &error_context }
+            .ensure(&*self.runner, &chains)
+            .await
     }
 
     /// Puts those of the prepared ports that exist into hairpin mode. A guest gets a new port with each start.
@@ -53,9 +55,9 @@ impl Host {
 }
 
 async fn set_mode(port: &IfName, is_on: bool) -> Result<(), Error> {
-    match find(port).await? {
+    match find_link(port).await? {
         Some(link) if link.master.is_some() => {
-            netlink::set_hairpin(link.index, is_on).await.map_err(failed(port, "set its hairpin mode"))
+            netlink::set_hairpin(link.index, is_on).await.map_err(netlink_error(port, "set its hairpin mode"))
         }
         Some(_) | None => Ok(()),
     }

@@ -4,12 +4,12 @@
 
 use ipnet::IpNet;
 
-use super::failed;
-use crate::{BridgeSpec, Error, Link, netlink, state::State};
+use super::netlink_error;
+use crate::{BridgeSpec, Error, Link, netlink, state::StateDirectory};
 
 const ROUTES_FILE: &str = "routes";
 
-pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
+pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let added = state.read(ROUTES_FILE)?;
     // The routes of the host need not be listed for most bridges.
     if spec.routes.is_empty() && added.is_none() {
@@ -17,15 +17,15 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
     }
     let before: Vec<IpNet> = added.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect();
     for net in before.iter().filter(|net| !spec.routes.contains(net)) {
-        netlink::remove_route(bridge.index, *net).await.map_err(failed(&spec.name, "remove a route"))?;
+        netlink::remove_route(bridge.index, *net).await.map_err(netlink_error(&spec.name, "remove a route"))?;
     }
     if spec.routes.is_empty() {
-        return state.forget(ROUTES_FILE);
+        return state.remove_file(ROUTES_FILE);
     }
     state.write(ROUTES_FILE, &spec.routes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
-    let present = netlink::routes(bridge.index).await.map_err(failed(&spec.name, "list its routes"))?;
+    let existing_routes = netlink::routes(bridge.index).await.map_err(netlink_error(&spec.name, "list its routes"))?;
     let mut result = Ok(());
-    for net in spec.routes.iter().filter(|net| !present.contains(net)) {
+    for net in spec.routes.iter().filter(|net| !existing_routes.contains(net)) {
         result = result.and(netlink::add_route(bridge.index, *net).await.map_err(|error| {
             // Another route to the same subnet, for example.
             Error::Partial { bridge: spec.name.clone(), mistake: format!("cannot route {net} to it: {error}") }

@@ -5,7 +5,7 @@ use basalt_runtime::Invocation;
 use tracing::info;
 
 use super::Host;
-use crate::table::{self, MARKER};
+use crate::table::{self, MARKER_TABLE};
 use crate::{Error, state};
 
 impl Host {
@@ -14,7 +14,7 @@ impl Host {
     /// # Errors
     /// The saved files cannot be read, or nft rejects a script. The other scripts are still loaded.
     pub async fn restore_tables(&self) -> Result<(), Error> {
-        let _changes = self.changes.lock().await;
+        let _changes = self.bridge_changes.lock().await;
         let _acl_changes = self.acl_changes.lock().await;
         let _port_changes = self.port_changes.lock().await;
         // In the order of their paths, so the filters in `.acls`, `.ports` and `.tenants` are back before any bridge's NAT.
@@ -29,7 +29,7 @@ impl Host {
             let Some(missing) = missing_table(&script, &listing) else { continue };
             info!(table = missing, "the firewall table was missing; reloading it as it was");
             let script = self.with_late_interfaces(script).await?;
-            let marked = format!("{script}table inet {MARKER}\ndelete table inet {MARKER}\n");
+            let marked = format!("{script}table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n");
             let loaded = self.runner.run(Invocation::new("nft").args(["-f", "-"]).stdin(marked)).await;
             outcome = outcome.and(loaded.map(drop).map_err(|source| Error::Firewall { source }));
         }

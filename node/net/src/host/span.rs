@@ -21,11 +21,11 @@ use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-use super::{Host, failed, find};
+use super::{Host, find_link, netlink_error};
 use crate::foreign::Underlay;
-use crate::netlink::fdb::{self, Entry, FLOOD};
-use crate::netlink::{self, Change, tunnels};
-use crate::state::State;
+use crate::netlink::fdb::{self, Entry, FLOOD_MAC};
+use crate::netlink::{self, LinkChange, tunnels};
+use crate::state::StateDirectory;
 use crate::{BridgeSpec, Error, HwAddr, IfName, Link, Span, sysctl};
 
 pub use reassigned::Assignment;
@@ -34,7 +34,7 @@ pub use relay::Relay;
 /// The file with the name of the interface. It is written first and removed last.
 const INTERFACE_FILE: &str = "span";
 /// The name of the interface, before its identifier.
-const PREFIX: &str = "bsx";
+const INTERFACE_PREFIX: &str = "bsx";
 /// Time limit for resolving a member's name. It is short, because starting guests wait for the lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A bridge silently drops frames that are too large for a port, whereas the tunnel reports its path MTU. With this
@@ -48,7 +48,7 @@ pub(super) struct TunnelState {
     /// The last address of each member: an outage of DNS must not take the tunnel down.
     addresses: Mutex<BTreeMap<String, IpAddr>>,
     /// This host's own address, once a link has had it. It is gone for a moment when the host restarts its network.
-    own: Mutex<Option<IpAddr>>,
+    own_address: Mutex<Option<IpAddr>>,
     underlay: Mutex<Option<Underlay>>,
 }
 
@@ -62,7 +62,7 @@ impl TunnelState {
     }
 
     fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
-        let mut own = self.own.lock();
+        let mut own = self.own_address.lock();
         *own = link_with_address(links, ip).map(|_| ip).or(*own);
         *own == Some(ip)
     }
@@ -87,21 +87,21 @@ struct TunnelEnds {
 impl Host {
     /// Removes the forwarding entries of migrated guests, so that frames for them are flooded to all hosts until they
     /// answer.
-    pub async fn forget_places(&self, spec: &BridgeSpec, moved: &BTreeSet<HwAddr>) -> Result<(), Error> {
+    pub async fn remove_forwarding_entries(&self, spec: &BridgeSpec, moved: &BTreeSet<HwAddr>) -> Result<(), Error> {
         let Some(span) = &spec.span else { return Ok(()) };
-        let name = interface(span);
-        let Some(link) = find(&name).await? else { return Ok(()) };
-        let entries = fdb::entries(link.index).await.map_err(failed(&name, "list its forwarding entries"))?;
-        for entry in entries.into_iter().filter(|entry| entry.mac != FLOOD && moved.contains(&entry.mac)) {
-            fdb::remove(link.index, entry).await.map_err(failed(&name, "remove a forwarding entry"))?;
+        let name = tunnel_interface_name(span);
+        let Some(link) = find_link(&name).await? else { return Ok(()) };
+        let entries = fdb::entries(link.index).await.map_err(netlink_error(&name, "list its forwarding entries"))?;
+        for entry in entries.into_iter().filter(|entry| entry.mac != FLOOD_MAC && moved.contains(&entry.mac)) {
+            fdb::remove(link.index, entry).await.map_err(netlink_error(&name, "remove a forwarding entry"))?;
         }
         Ok(())
     }
 
     /// Keeps guests from using former addresses that other interfaces have now. `all` are the interfaces of all hosts.
     pub async fn ensure_assignments(&self, spec: &BridgeSpec, all: &[Assignment]) -> Result<(), Error> {
-        let _lock = self.changes.lock().await;
-        let state = State::new(&self.state_dir, &spec.name);
+        let _lock = self.bridge_changes.lock().await;
+        let state = StateDirectory::new(&self.state_dir, &spec.name);
         if reassigned::record(&state, all)? {
             reassigned::enforce(&*self.runner, &state, spec).await?;
         }
@@ -109,10 +109,10 @@ impl Host {
     }
 
     /// Brings the tunnel of a bridge to its specification, and records what is wrong with it.
-    pub(super) async fn ensure_span(&self, state: &State, bridge: &Link, spec: &BridgeSpec) {
+    pub(super) async fn ensure_span(&self, state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) {
         let Some(span) = &spec.span else { return };
         let mut problems = Vec::new();
-        if let Err(error) = self.join(state, bridge, spec, span, &mut problems).await {
+        if let Err(error) = self.ensure_member_tunnel(state, bridge, spec, span, &mut problems).await {
             problems.push(format!("instances here cannot reach those on other members: {}", chain(&error)));
         }
         if let Err(error) = reassigned::enforce(&*self.runner, state, spec).await {
@@ -128,72 +128,72 @@ impl Host {
     }
 
     /// Ends the connection of a bridge with other hosts, if it has one.
-    pub(super) async fn release_span(&self, state: &State, bridge: &IfName) -> Result<(), Error> {
+    pub(super) async fn release_span(&self, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
         self.spans.problems.lock().remove(bridge);
         self.remove_tunnel(state, bridge).await?;
         reassigned::remove(&*self.runner, state, bridge).await
     }
 
     /// Removes the interface, and then its rules.
-    async fn remove_tunnel(&self, state: &State, bridge: &IfName) -> Result<(), Error> {
+    async fn remove_tunnel(&self, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
         let Some(recorded_name) = state.read(INTERFACE_FILE)? else { return Ok(()) };
         if let Ok(name) = IfName::new(recorded_name) {
-            delete(&name).await?;
+            delete_vxlan(&name).await?;
         }
         rules::remove(&*self.runner, state, bridge).await?;
-        state.forget(INTERFACE_FILE)
+        state.remove_file(INTERFACE_FILE)
     }
 
-    async fn join(
+    async fn ensure_member_tunnel(
         &self,
-        state: &State,
+        state: &StateDirectory,
         bridge: &Link,
         spec: &BridgeSpec,
         span: &Span,
         problems: &mut Vec<String>,
     ) -> Result<(), Error> {
-        let name = interface(span);
+        let name = tunnel_interface_name(span);
         let links = self.list_links().await?;
         // Tunnels left from an earlier network of this name, which the new rules would not cover.
         let is_stale = |link: &&Link| {
-            let is_tunnel = link.is_kind("vxlan") && link.name.starts_with(PREFIX);
+            let is_tunnel = link.is_kind("vxlan") && link.name.starts_with(INTERFACE_PREFIX);
             is_tunnel && link.master == Some(bridge.index) && link.name != name.as_str()
         };
         for link in links.iter().filter(is_stale) {
-            netlink::delete(link.index).await.map_err(failed(&spec.name, "delete an earlier tunnel"))?;
+            netlink::delete(link.index).await.map_err(netlink_error(&spec.name, "delete an earlier tunnel"))?;
         }
-        let ends = self.ends(span, &links, problems).await;
+        let ends = self.resolve_tunnel_ends(span, &links, problems).await;
         *self.spans.underlay.lock() = ends.as_ref().and_then(|ends| underlay(ends, &links));
         let Some(ends) = ends else { return self.remove_tunnel(state, &spec.name).await };
         state.write(INTERFACE_FILE, name.as_str())?;
         if let Err(error) = rules::ensure(&*self.runner, state, spec, &name, &ends).await {
-            delete(&name).await?;
+            delete_vxlan(&name).await?;
             return Err(error);
         }
         problems.extend(mtu_problem(spec, ends.local, &links));
-        let link = ensure_vxlan(&name, span.id, ends.local, &spec.name).await?;
+        let link = ensure_vxlan(&name, span.vxlan_id, ends.local, &spec.name).await?;
         flood_to(&name, link.index, &ends.peers).await?;
         sysctl::disable_ipv6(&name);
-        let change = Change {
+        let change = LinkChange {
             mtu: Some(spec.mtu.unwrap_or(0).max(MIN_MTU)).filter(|mtu| *mtu != link.mtu),
             master: Some(bridge.index).filter(|index| link.master != Some(*index)),
             up: !link.up,
-            ..Change::default()
+            ..LinkChange::default()
         };
         if change.mtu.is_some() || change.master.is_some() || change.up {
-            netlink::change(link.index, change).await.map_err(failed(&name, "attach it to its bridge"))?;
+            netlink::change(link.index, change).await.map_err(netlink_error(&name, "attach it to its bridge"))?;
         }
         Ok(())
     }
 
     /// Returns the addresses of the tunnel's ends; `None` if there is no usable peer.
-    async fn ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<TunnelEnds> {
+    async fn resolve_tunnel_ends(&self, span: &Span, links: &[Link], problems: &mut Vec<String>) -> Option<TunnelEnds> {
         let lookups = span.peers.iter().map(|peer| self.spans.resolve(peer));
         let found = futures_util::future::join_all(lookups).await;
         let found: Vec<Option<IpAddr>> = found.into_iter().map(|ip| ip.filter(|ip| !ip.is_loopback())).collect();
         let mut local = None;
         if let Some(peer) = found.iter().flatten().next().copied() {
-            let own = self.spans.resolve(&span.own).await;
+            let own = self.spans.resolve(&span.own_endpoint).await;
             local = match own.filter(|ip| !ip.is_loopback() && self.spans.is_own(*ip, links)) {
                 Some(own) => Some(own),
                 // Debian resolves a host's own name to a loopback address.
@@ -215,13 +215,14 @@ impl Host {
     }
 }
 
-fn interface(span: &Span) -> IfName {
-    IfName::new(format!("{PREFIX}{}", span.id)).expect("the prefix and a number are a valid interface name")
+fn tunnel_interface_name(span: &Span) -> IfName {
+    IfName::new(format!("{INTERFACE_PREFIX}{}", span.vxlan_id))
+        .expect("the prefix and a number are a valid interface name")
 }
 
-async fn delete(name: &IfName) -> Result<(), Error> {
-    let Some(link) = find(name).await?.filter(|link| link.is_kind("vxlan")) else { return Ok(()) };
-    netlink::delete(link.index).await.map_err(failed(name, "delete it"))
+async fn delete_vxlan(name: &IfName) -> Result<(), Error> {
+    let Some(link) = find_link(name).await?.filter(|link| link.is_kind("vxlan")) else { return Ok(()) };
+    netlink::delete(link.index).await.map_err(netlink_error(name, "delete it"))
 }
 
 fn link_with_address(links: &[Link], ip: IpAddr) -> Option<&Link> {
@@ -248,34 +249,34 @@ async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
 
 /// Creates the VXLAN interface, or recreates it if its settings differ: the kernel can change few of them.
 async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
-    let request = tunnels::request_mesh(name, id, PORT, local);
-    if let Some(old) = find(name).await? {
+    let request = tunnels::mesh_request(name, id, PORT, local);
+    if let Some(old) = find_link(name).await? {
         if !old.is_kind("vxlan") {
             return Err(Error::Foreign { name: name.clone() });
         }
-        if tunnels::is_as_requested(old.index, &request).await.map_err(failed(name, "look it up"))? {
+        if tunnels::is_as_requested(old.index, &request).await.map_err(netlink_error(name, "look it up"))? {
             return Ok(old);
         }
-        netlink::delete(old.index).await.map_err(failed(name, "delete it"))?;
+        netlink::delete(old.index).await.map_err(netlink_error(name, "delete it"))?;
     }
     tunnels::create(request).await.map_err(|error| match error.raw_os_error() {
         Some(nix::libc::EOPNOTSUPP) => {
             Error::Partial { bridge: bridge.clone(), mistake: "install and load the kernel module vxlan".into() }
         }
-        Some(_) | None => failed(name, "create it")(error),
+        Some(_) | None => netlink_error(name, "create it")(error),
     })?;
-    find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })
+    find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })
 }
 
 /// Makes the interface send broadcasts to exactly these hosts, and nothing to any other.
 async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result<(), Error> {
-    let entries = fdb::entries(index).await.map_err(failed(name, "list its forwarding entries"))?;
+    let entries = fdb::entries(index).await.map_err(netlink_error(name, "list its forwarding entries"))?;
     for entry in entries.iter().filter(|entry| entry.host.is_some_and(|host| !peers.contains(&host))) {
-        fdb::remove(index, *entry).await.map_err(failed(name, "remove a forwarding entry"))?;
+        fdb::remove(index, *entry).await.map_err(netlink_error(name, "remove a forwarding entry"))?;
     }
-    let wanted = peers.iter().map(|peer| Entry { mac: FLOOD, host: Some(*peer) });
+    let wanted = peers.iter().map(|peer| Entry { mac: FLOOD_MAC, host: Some(*peer) });
     for entry in wanted.filter(|entry| !entries.contains(entry)) {
-        fdb::append(index, entry).await.map_err(failed(name, "add a forwarding entry"))?;
+        fdb::append(index, entry).await.map_err(netlink_error(name, "add a forwarding entry"))?;
     }
     Ok(())
 }
@@ -283,11 +284,13 @@ async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result
 /// Returns the problem if the link to the other members cannot carry the largest packets of guests.
 fn mtu_problem(spec: &BridgeSpec, local: IpAddr, links: &[Link]) -> Option<String> {
     let link = link_with_address(links, local)?;
-    let fits = link.mtu.saturating_sub(overhead(local));
+    let largest_mtu = link.mtu.saturating_sub(overhead(local));
     let bridge = &spec.name;
     let name = &link.name;
-    (spec.mtu? > fits).then(|| {
-        format!("the MTU of {name} is too low: raise it, or run `basalt network set {bridge} {BRIDGE_MTU}={fits}`")
+    (spec.mtu? > largest_mtu).then(|| {
+        format!(
+            "the MTU of {name} is too low: raise it, or run `basalt network set {bridge} {BRIDGE_MTU}={largest_mtu}`"
+        )
     })
 }
 

@@ -8,21 +8,21 @@ use std::net::IpAddr;
 
 use basalt_model::network::tunnel::{Protocol, Tunnel};
 
-use super::{failed, find};
-use crate::netlink::{self, Change, tunnels};
-use crate::state::State;
+use super::{find_link, netlink_error};
+use crate::netlink::{self, LinkChange, tunnels};
+use crate::state::StateDirectory;
 use crate::{BridgeSpec, Error, IfName, Link};
 
 const TUNNELS_FILE: &str = "tunnels";
 
 /// Creates as many tunnels as possible, and returns the first error.
-pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
+pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeSpec) -> Result<(), Error> {
     let before = state.read(TUNNELS_FILE)?.unwrap_or_default();
     if spec.tunnels.is_empty() && before.is_empty() {
         return Ok(());
     }
-    let links = netlink::links().await.map_err(failed(&spec.name, "list all interfaces"))?;
-    let has = |ip: IpAddr| links.iter().flat_map(|link| &link.addresses).any(|address| address.ip == ip);
+    let links = netlink::links().await.map_err(netlink_error(&spec.name, "list all interfaces"))?;
+    let is_local_address = |ip: IpAddr| links.iter().flat_map(|link| &link.addresses).any(|address| address.ip == ip);
     let is_free = |name: &IfName| {
         let ours = before.lines().any(|line| line == name.as_str());
         links.iter().find(|link| link.name == name.as_str()).is_none_or(|link| ours && is_tunnel(link))
@@ -30,17 +30,17 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
     let mut ports = Vec::new();
     let mut result = Ok(());
     // All hosts have the same specification. Skip tunnels whose local address is not on this host.
-    for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(has)) {
+    for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(is_local_address)) {
         if is_free(name) {
             ports.push((name, tunnel))
         } else {
-            result = result.and(Err(refuse(spec, name, "cannot be created: another interface has its name")))
+            result = result.and(Err(tunnel_error(spec, name, "cannot be created: another interface has its name")))
         }
     }
     let names: Vec<&str> = ports.iter().map(|(name, _)| name.as_str()).collect();
     release(state, &names).await?;
     if names.is_empty() {
-        state.forget(TUNNELS_FILE)?
+        state.remove_file(TUNNELS_FILE)?
     } else {
         state.write(TUNNELS_FILE, &names.join("\n"))?
     }
@@ -51,11 +51,11 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
 }
 
 /// Deletes the tunnels that are not in `kept`.
-pub(super) async fn release(state: &State, kept: &[&str]) -> Result<(), Error> {
+pub(super) async fn release(state: &StateDirectory, kept: &[&str]) -> Result<(), Error> {
     let recorded = state.read(TUNNELS_FILE)?.unwrap_or_default();
     for name in recorded.lines().filter(|name| !kept.contains(name)).filter_map(|name| IfName::new(name).ok()) {
-        if let Some(link) = find(&name).await?.filter(is_tunnel) {
-            netlink::delete(link.index).await.map_err(failed(&name, "delete it"))?;
+        if let Some(link) = find_link(&name).await?.filter(is_tunnel) {
+            netlink::delete(link.index).await.map_err(netlink_error(&name, "delete it"))?;
         }
     }
     Ok(())
@@ -65,7 +65,7 @@ fn is_tunnel(link: &Link) -> bool {
     ["gretap", "ip6gretap", "vxlan"].iter().any(|kind| link.is_kind(kind))
 }
 
-fn refuse(spec: &BridgeSpec, name: &IfName, why: &str) -> Error {
+fn tunnel_error(spec: &BridgeSpec, name: &IfName, why: &str) -> Error {
     Error::Partial { bridge: spec.name.clone(), mistake: format!("tunnel {name} {why}") }
 }
 
@@ -76,29 +76,31 @@ async fn ensure_tunnel(
     tunnel: &Tunnel,
     links: &[Link],
 ) -> Result<(), Error> {
-    let refuse = |why: String| refuse(spec, name, &why);
+    let refuse = |why: String| tunnel_error(spec, name, &why);
     let request = tunnels::request(name, tunnel, underlay_interface(tunnel, links).await.map_err(refuse)?);
-    let mut found = find(name).await?;
+    let mut found = find_link(name).await?;
     if let Some(old) = &found
-        && !tunnels::is_as_requested(old.index, &request).await.map_err(failed(name, "look it up"))?
+        && !tunnels::is_as_requested(old.index, &request).await.map_err(netlink_error(name, "look it up"))?
     {
-        netlink::delete(old.index).await.map_err(failed(name, "delete it"))?;
+        netlink::delete(old.index).await.map_err(netlink_error(name, "delete it"))?;
         found = None;
     }
     let link = match found {
         Some(link) => link,
         None => {
-            tunnels::create(request).await.map_err(|error| refuse(format!("cannot be made: {}", reason(&error))))?;
-            find(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
+            tunnels::create(request)
+                .await
+                .map_err(|error| refuse(format!("cannot be made: {}", describe_creation_error(&error))))?;
+            find_link(name).await?.ok_or_else(|| Error::NotFound { name: name.clone() })?
         }
     };
     let master = (link.master != Some(bridge.index)).then_some(bridge.index);
     if master.is_some() || !link.up {
-        let change = Change { master, up: !link.up, ..Change::default() };
-        netlink::change(link.index, change).await.map_err(failed(name, "attach it to its bridge"))?;
+        let change = LinkChange { master, up: !link.up, ..LinkChange::default() };
+        netlink::change(link.index, change).await.map_err(netlink_error(name, "attach it to its bridge"))?;
     }
     let Some(mtu) = spec.mtu.filter(|mtu| *mtu != link.mtu) else { return Ok(()) };
-    let changed = netlink::change(link.index, Change { mtu: Some(mtu), ..Change::default() }).await;
+    let changed = netlink::change(link.index, LinkChange { mtu: Some(mtu), ..LinkChange::default() }).await;
     changed.map_err(|error| refuse(format!("cannot have an MTU of {mtu}, so lower the bridge's: {error}")))
 }
 
@@ -113,14 +115,14 @@ async fn underlay_interface(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u3
     if !tunnel.remote.is_multicast() {
         return Ok(None);
     }
-    match netlink::default_link(tunnel.remote.is_ipv4()).await {
+    match netlink::default_route_link(tunnel.remote.is_ipv4()).await {
         Ok(Some(index)) => Ok(Some(index)),
         Ok(None) => Err("cannot be created: set its interface, as there is no default route".into()),
         Err(error) => Err(format!("cannot be created: cannot list the host's routes: {error}")),
     }
 }
 
-fn reason(error: &io::Error) -> String {
+fn describe_creation_error(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(nix::libc::EEXIST) => "another tunnel on this host has the same endpoints, or the same id and port".into(),
         Some(_) | None => error.to_string(),

@@ -14,7 +14,7 @@ use super::{dump, with_socket};
 use crate::HwAddr;
 
 /// Stands for all frames that have no entry: broadcasts, and those for unknown addresses.
-pub(crate) const FLOOD: HwAddr = HwAddr([0; 6]);
+pub(crate) const FLOOD_MAC: HwAddr = HwAddr([0; 6]);
 
 /// One entry of a VXLAN interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) struct Entry {
 
 pub(crate) async fn entries(index: u32) -> io::Result<Vec<Entry>> {
     let all = dump(|handle| handle.neighbour().dump().match_family(AddressFamily::Bridge).execute()).await?;
-    Ok(all.iter().filter(|message| message.header.ifindex == index).filter_map(entry).collect())
+    Ok(all.iter().filter(|message| message.header.ifindex == index).filter_map(parse_entry).collect())
 }
 
 /// Adds a permanent entry, beside others for the same hardware address.
@@ -64,7 +64,7 @@ fn message(index: u32, entry: Entry) -> NeighbourMessage {
     message
 }
 
-fn entry(message: &NeighbourMessage) -> Option<Entry> {
+fn parse_entry(message: &NeighbourMessage) -> Option<Entry> {
     let mut mac = None;
     let mut host = None;
     for attribute in &message.attributes {

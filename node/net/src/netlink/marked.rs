@@ -20,8 +20,8 @@ pub(crate) struct MarkedRoute {
 }
 
 impl MarkedRoute {
-    fn is_rule(&self, rule: &RuleMessage) -> bool {
-        mark(rule) == Some(self.mark) && (rule.header.family == AddressFamily::Inet) == self.gateway.is_ipv4()
+    fn matches_rule(&self, rule: &RuleMessage) -> bool {
+        rule_mark(rule) == Some(self.mark) && (rule.header.family == AddressFamily::Inet) == self.gateway.is_ipv4()
     }
 
     fn rule(&self) -> RuleMessage {
@@ -47,14 +47,14 @@ pub(crate) async fn add_routes(index: u32, routes: &[MarkedRoute]) -> io::Result
 /// Adds the rules of these routes, and removes the other rules whose mark `is_ours`.
 pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> bool) -> io::Result<()> {
     let mut present = dump(|handle| handle.rule().dump().match_family(AddressFamily::Unspec).execute()).await?;
-    present.retain(|rule| mark(rule).is_some_and(is_ours));
+    present.retain(|rule| rule_mark(rule).is_some_and(is_ours));
     for route in routes {
-        if !present.iter().any(|rule| route.is_rule(rule)) {
+        if !present.iter().any(|rule| route.matches_rule(rule)) {
             with_socket(async |handle| handle.rule().add(route.rule()).execute().await).await?;
         }
     }
     for rule in present {
-        if !routes.iter().any(|route| route.is_rule(&rule)) {
+        if !routes.iter().any(|route| route.matches_rule(&rule)) {
             with_socket(async |handle| handle.rule().del(rule).execute().await).await?;
         }
     }
@@ -62,7 +62,7 @@ pub(crate) async fn ensure_rules(routes: &[MarkedRoute], is_ours: fn(u32) -> boo
 }
 
 /// The mark of a rule that has our priority.
-fn mark(rule: &RuleMessage) -> Option<u32> {
+fn rule_mark(rule: &RuleMessage) -> Option<u32> {
     if !rule.attributes.contains(&RuleAttribute::Priority(PRIORITY)) {
         return None;
     }

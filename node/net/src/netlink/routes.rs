@@ -16,7 +16,7 @@ use super::{dump, with_socket};
 pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
     let mut found = Vec::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        found.extend(all_routes(family).await?.iter().filter_map(|message| subnet(message, index)));
+        found.extend(all_routes(family).await?.iter().filter_map(|message| direct_route_subnet(message, index)));
     }
     Ok(found)
 }
@@ -26,7 +26,7 @@ async fn all_routes(family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
 }
 
 /// Returns the index of the link of the preferred default route.
-pub(crate) async fn default_link(v4: bool) -> io::Result<Option<u32>> {
+pub(crate) async fn default_route_link(v4: bool) -> io::Result<Option<u32>> {
     let family = if v4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let messages = all_routes(family).await?;
     Ok(messages.iter().filter_map(default_route_metric_and_link).min().map(|(_, index)| index))
@@ -79,7 +79,7 @@ fn message(index: u32, net: IpNet) -> RouteMessage {
 }
 
 /// The subnet of a static route, if it leads directly to the link.
-fn subnet(message: &RouteMessage, index: u32) -> Option<IpNet> {
+fn direct_route_subnet(message: &RouteMessage, index: u32) -> Option<IpNet> {
     let attributes = &message.attributes;
     let indirect =
         |attribute: &RouteAttribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));

@@ -54,7 +54,7 @@ pub(crate) fn request(name: &IfName, tunnel: &Tunnel, link: Option<u32>) -> Link
 }
 
 /// The request for a VXLAN interface without a remote end: its forwarding database says where frames go.
-pub(crate) fn request_mesh(name: &IfName, id: u32, port: u16, local: IpAddr) -> LinkMessage {
+pub(crate) fn mesh_request(name: &IfName, id: u32, port: u16, local: IpAddr) -> LinkMessage {
     let request = LinkVxlan::new(name.as_str(), id).port(port);
     match local {
         IpAddr::V4(ip) => request.local(ip).build(),
@@ -79,18 +79,18 @@ pub(crate) async fn is_as_requested(index: u32, request: &LinkMessage) -> io::Re
 /// Ignores settings that are never requested.
 fn has_settings(found: &LinkMessage, request: &LinkMessage) -> bool {
     match (settings(found), settings(request)) {
-        (Some(InfoData::GreTap(found)), Some(InfoData::GreTap(wanted))) => covers(found, wanted),
-        (Some(InfoData::GreTap6(found)), Some(InfoData::GreTap6(wanted))) => covers(found, wanted),
+        (Some(InfoData::GreTap(found)), Some(InfoData::GreTap(wanted))) => contains_all(found, wanted),
+        (Some(InfoData::GreTap6(found)), Some(InfoData::GreTap6(wanted))) => contains_all(found, wanted),
         (Some(InfoData::Vxlan(found)), Some(InfoData::Vxlan(wanted))) => {
             let is_optional =
                 |one: &&InfoVxlan| matches!(one, InfoVxlan::Local(_) | InfoVxlan::Local6(_) | InfoVxlan::Link(_));
-            covers(found, wanted) && found.iter().filter(is_optional).all(|one| wanted.contains(one))
+            contains_all(found, wanted) && found.iter().filter(is_optional).all(|one| wanted.contains(one))
         }
         _ => false,
     }
 }
 
-fn covers<T: PartialEq>(found: &[T], wanted: &[T]) -> bool {
+fn contains_all<T: PartialEq>(found: &[T], wanted: &[T]) -> bool {
     wanted.iter().all(|one| found.contains(one))
 }
 

@@ -17,12 +17,12 @@ pub(crate) async fn filters_vlans(bridge: u32) -> io::Result<bool> {
     with_socket(async |handle| {
         let get = handle.link().dump().match_ifindex(bridge);
         let found = std::pin::pin!(get.execute()).try_next().await?;
-        Ok(found.is_some_and(|message| message.attributes.iter().any(filters)))
+        Ok(found.is_some_and(|message| message.attributes.iter().any(enables_vlan_filtering)))
     })
     .await
 }
 
-fn filters(attribute: &LinkAttribute) -> bool {
+fn enables_vlan_filtering(attribute: &LinkAttribute) -> bool {
     let filters = |info: &LinkInfo| match info {
         LinkInfo::Data(InfoData::Bridge(properties)) => properties.contains(&InfoBridge::VlanFiltering(true)),
         _ => false,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use basalt_model::acl::{Action, Direction, Terms};
+use basalt_model::acl::{Action, Direction, ParsedRule};
 use ipnet::IpNet;
 
 use crate::{HwAddr, IfName};
@@ -14,8 +14,8 @@ pub struct AclPolicy {
     /// In any order.
     pub rules: Vec<AclRule>,
     /// The default for traffic to guests, and for traffic from them.
-    pub ingress: Verdict,
-    pub egress: Verdict,
+    pub ingress_default: Verdict,
+    pub egress_default: Verdict,
 }
 
 /// The access lists of one bridge.
@@ -45,7 +45,7 @@ pub struct NicAcl {
 pub struct Verdict {
     pub action: Action,
     /// The log prefix, up to 100 printable ASCII characters; `None` to log nothing.
-    pub logged: Option<String>,
+    pub log_prefix: Option<String>,
 }
 
 /// One rule. Subjects that are not addresses match nothing.
@@ -53,5 +53,5 @@ pub struct Verdict {
 pub struct AclRule {
     pub direction: Direction,
     pub verdict: Verdict,
-    pub terms: Terms,
+    pub terms: ParsedRule,
 }

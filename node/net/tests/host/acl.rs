@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
+use basalt_model::acl::{Action, Direction, ParsedRule, Protocol, Subject};
 use basalt_model::network::balance::Transport;
 use basalt_net::{
     AclPolicy, AclRule, BridgeAcls, BridgeSpec, Forward, Hairpin, Host, HwAddr, NicAcl, Translation, Verdict,
@@ -150,13 +150,13 @@ fn tcp(port: u16) -> Protocol {
 
 fn rule(direction: Direction, action: Action, sources: &[&str], protocol: Protocol) -> AclRule {
     let subject = |text: &&str| Subject::Net(text.parse().unwrap());
-    let terms = Terms { sources: sources.iter().map(subject).collect(), destinations: Vec::new(), protocol };
-    AclRule { direction, verdict: Verdict { action, logged: None }, terms }
+    let terms = ParsedRule { sources: sources.iter().map(subject).collect(), destinations: Vec::new(), protocol };
+    AclRule { direction, verdict: Verdict { action, log_prefix: None }, terms }
 }
 
 fn acl(rules: Vec<AclRule>, ingress: Action, egress: Action) -> Option<AclPolicy> {
-    let verdict = |action| Verdict { action, logged: Some("bas0".into()) };
-    Some(AclPolicy { rules, ingress: verdict(ingress), egress: verdict(egress) })
+    let verdict = |action| Verdict { action, log_prefix: Some("bas0".into()) };
+    Some(AclPolicy { rules, ingress_default: verdict(ingress), egress_default: verdict(egress) })
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn stateless_rules_sources_and_icmp_types() {
         network.set_acl(acl(vec![stateless()], Drop, Drop)).await;
         assert_eq!(into(&network, 80), Attempt::TimedOut);
         let back = AclRule {
-            terms: Terms {
+            terms: ParsedRule {
                 sources: Vec::new(),
                 destinations: Vec::new(),
                 protocol: Protocol::Tcp(vec![(80, 80)], Vec::new()),
@@ -410,7 +410,7 @@ fn forwards_reach_guests() {
             listen: listen.parse().unwrap(),
             ports,
             target: target.parse().unwrap(),
-            port,
+            target_port: port,
         };
         let tcp = |first, last| Some((Transport::Tcp, first, last));
         out("ip addr add 198.51.100.9/32 dev lo");
@@ -485,7 +485,7 @@ fn translations_reach_guests() {
             listen: "192.0.2.1".parse().unwrap(),
             ports: Some((Transport::Tcp, 8000, 8001)),
             target: GUEST.parse().unwrap(),
-            port: Some(80),
+            target_port: Some(80),
         };
         let all = [Translation { forward, neighbours: "10.83.7.0/24".parse().unwrap() }];
         network.host.ensure_translations(&all).await.unwrap();

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use basalt_net::{Host, HwAddr};
-use basalt_runtime::{Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
+use basalt_runtime::{
+    AttachedCommand, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, StreamingCommand,
+};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
@@ -254,12 +256,16 @@ impl CommandRunner for FailingRunner {
         HostRunner.run(invocation).await
     }
 
-    async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError> {
+    async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         self.check(&invocation)?;
         HostRunner.stream(invocation).await
     }
 
-    async fn attach(&self, invocation: Invocation, stdio: [std::os::fd::OwnedFd; 3]) -> Result<Attached, ExecError> {
+    async fn attach(
+        &self,
+        invocation: Invocation,
+        stdio: [std::os::fd::OwnedFd; 3],
+    ) -> Result<AttachedCommand, ExecError> {
         self.check(&invocation)?;
         HostRunner.attach(invocation, stdio).await
     }

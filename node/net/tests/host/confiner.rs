@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_net::confinement::{Bridge, Check, Group, GroupId, Policy, Port, Sources};
+use basalt_net::confinement::{Bridge, CheckScope, Group, GroupId, Policy, Port, Sources};
 use basalt_net::{Confiner, ForeignChange, Host, HwAddr};
 
 use crate::bed::{FailingRunner, Guest, TestBed, guard_owners, in_namespace, kill, out};
@@ -29,7 +29,7 @@ fn policy(projects: u8) -> Policy {
             ports: vec![Port { name: name(&format!("bst{number}")), sources: Some(sources) }],
             peers: [mac].into(),
             addresses: addresses.into(),
-            clients: [mac].into(),
+            dns_clients: [mac].into(),
             is_active: true,
             ..Group::default()
         };
@@ -52,25 +52,25 @@ fn a_new_guest_gets_the_same_elements_without_running_nft() {
     in_namespace(|| async {
         let bed = TestBed::new();
         let resolvers = BTreeMap::from([(id(2), 61_001)]);
-        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), Check::Changes).await.unwrap();
+        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), CheckScope::Changes).await.unwrap();
         // One loads the tables, and one finds the guard.
         let two_commands = Host::new(Arc::new(FailingRunner::new(2)), bed.dir().to_owned());
         let mut confiner = Confiner::new(Arc::new(two_commands));
-        confiner.enforce(&policy(1), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(1), CheckScope::Changes).await.unwrap();
         confiner.set_resolver_ports(resolvers.clone());
-        confiner.enforce(&policy(2), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(2), CheckScope::Changes).await.unwrap();
         let added = ruleset();
         assert!(added.contains(&"\"bas0\" . 00:16:3e:01:02:02 : 61001".to_owned()), "{added:#?}");
 
         out("nft flush ruleset");
-        let error = confiner.enforce(&policy(3), Check::Changes).await.unwrap_err();
+        let error = confiner.enforce(&policy(3), CheckScope::Changes).await.unwrap_err();
         assert!(error.to_string().contains("firewall rules"), "{error}");
 
         let mut confiner = Confiner::new(Arc::new(bed.host()));
-        confiner.enforce(&policy(0), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(0), CheckScope::Changes).await.unwrap();
         assert_eq!(out("nft list tables"), "table inet basalt__tenants\n");
         confiner.set_resolver_ports(resolvers);
-        confiner.enforce(&policy(2), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(2), CheckScope::Changes).await.unwrap();
         assert_eq!(ruleset(), added);
 
         for change in [ForeignChange::Reported, ForeignChange::Possible] {
@@ -91,18 +91,18 @@ fn a_new_guest_gets_the_same_elements_without_running_nft() {
 fn the_guard_is_adopted_replaced_and_removed() {
     in_namespace(|| async {
         let bed = TestBed::new();
-        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), Check::Changes).await.unwrap();
+        Confiner::new(Arc::new(bed.host())).enforce(&policy(1), CheckScope::Changes).await.unwrap();
         let [first] = guard_owners()[..] else { panic!("{:?}", guard_owners()) };
         let mut next_agent = Confiner::new(Arc::new(bed.host()));
-        next_agent.enforce(&policy(1), Check::Everything).await.unwrap();
+        next_agent.enforce(&policy(1), CheckScope::Everything).await.unwrap();
         assert_eq!(guard_owners(), [first]);
 
         kill(first);
-        next_agent.enforce(&policy(1), Check::Everything).await.unwrap();
+        next_agent.enforce(&policy(1), CheckScope::Everything).await.unwrap();
         out("nft flush ruleset");
         assert_eq!(out("nft list tables"), "table bridge basalt__guard\ntable inet basalt__guard\n");
 
-        next_agent.enforce(&policy(0), Check::Changes).await.unwrap();
+        next_agent.enforce(&policy(0), CheckScope::Changes).await.unwrap();
         assert_eq!(out("nft list tables"), "table inet basalt__tenants\n");
         assert_eq!(guard_owners(), Vec::<u32>::new());
     });
@@ -151,7 +151,7 @@ fn no_datagram_reaches_the_host_past_the_tables() {
         };
 
         let mut confiner = Confiner::new(Arc::new(bed.host()));
-        confiner.enforce(&policy(1), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(1), CheckScope::Changes).await.unwrap();
         send_both_ways("confined");
         for command in ["nft flush ruleset inet", "nft flush ruleset"] {
             out(command);
@@ -161,7 +161,7 @@ fn no_datagram_reaches_the_host_past_the_tables() {
         kill(guard_owners()[0]);
         send_both_ways("without the guard");
 
-        confiner.enforce(&policy(0), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(0), CheckScope::Changes).await.unwrap();
         send(BRIDGE_MAC, "control");
         assert_next_are("control");
         out("nft flush ruleset");
@@ -176,11 +176,11 @@ fn an_unknown_interface_keeps_its_filters_while_it_is_attached() {
         let bed = TestBed::new();
         let host = Arc::new(bed.host());
         host.ensure_bridge(&spec()).await.unwrap();
-        Confiner::new(Arc::clone(&host)).enforce(&policy(3), Check::Changes).await.unwrap();
+        Confiner::new(Arc::clone(&host)).enforce(&policy(3), CheckScope::Changes).await.unwrap();
         out("ip link add bst2 master bas0 type veth peer name eth0");
 
         let mut next_agent = Confiner::new(host);
-        next_agent.enforce(&policy(1), Check::Changes).await.unwrap();
+        next_agent.enforce(&policy(1), CheckScope::Changes).await.unwrap();
         let kept = ruleset();
         for element in ["\"bst2\" : 0xd0000000", "\"bst2\" . 10.83.7.102", "\"bst1\" : 0xd0000001"] {
             assert!(kept.contains(&element.to_owned()), "{element} in {kept:#?}");
@@ -188,7 +188,7 @@ fn an_unknown_interface_keeps_its_filters_while_it_is_attached() {
         assert!(!kept.concat().contains("bst3"), "{kept:#?}");
 
         out("ip link delete bst2");
-        next_agent.enforce(&policy(1), Check::Changes).await.unwrap();
+        next_agent.enforce(&policy(1), CheckScope::Changes).await.unwrap();
         assert!(!ruleset().concat().contains("bst2"));
         assert_eq!(fs::read_dir(bed.dir().join(".tenants/interfaces")).unwrap().count(), 1);
     });
@@ -206,7 +206,7 @@ fn changes_of_routes_do_not_wake_the_name_servers() {
         host.ensure_bridge(&spec()).await.unwrap();
         let before = subscribed_sockets();
         assert!(before > 0, "the dnsmasq of the bridge subscribes");
-        assert_eq!(host.resolvers().ensure(&policy(2), Check::Changes).await.unwrap().len(), 2);
+        assert_eq!(host.resolvers().ensure(&policy(2), CheckScope::Changes).await.unwrap().len(), 2);
         assert_eq!(subscribed_sockets(), before);
     });
 }
@@ -222,11 +222,11 @@ fn running_guests_get_their_name_servers_before_most_stopped_ones() {
             Arc::make_mut(group).is_active = false;
         }
         let mut resolvers = host.resolvers();
-        let ports = resolvers.ensure(&wanted, Check::Changes).await.unwrap();
+        let ports = resolvers.ensure(&wanted, CheckScope::Changes).await.unwrap();
         assert!(ports.contains_key(&id(7)) && ports.len() < 7 && resolvers.has_deferred_work(), "{ports:?}");
-        assert_eq!(resolvers.ensure(&wanted, Check::Changes).await.unwrap().len(), 7);
+        assert_eq!(resolvers.ensure(&wanted, CheckScope::Changes).await.unwrap().len(), 7);
         assert!(!resolvers.has_deferred_work());
-        assert_eq!(resolvers.ensure(&policy(1), Check::Changes).await.unwrap().len(), 1);
+        assert_eq!(resolvers.ensure(&policy(1), CheckScope::Changes).await.unwrap().len(), 1);
     });
 }
 
@@ -235,11 +235,11 @@ fn groups_keep_their_marks_while_others_come_and_go() {
     in_namespace(|| async {
         let bed = TestBed::new();
         let mut confiner = Confiner::new(Arc::new(bed.host()));
-        confiner.enforce(&policy(3), Check::Changes).await.unwrap();
+        confiner.enforce(&policy(3), CheckScope::Changes).await.unwrap();
         let mut later = policy(5);
         later.groups.remove(&id(2));
         Arc::make_mut(later.groups.get_mut(&id(3)).unwrap()).addresses.clear();
-        confiner.enforce(&later, Check::Changes).await.unwrap();
+        confiner.enforce(&later, CheckScope::Changes).await.unwrap();
         let listed = ruleset();
         for (port, number) in [(1, 1), (3, 3), (4, 2), (5, 4)] {
             assert!(listed.contains(&format!("\"bst{port}\" : 0xd000000{number}")), "{port} in {listed:#?}");

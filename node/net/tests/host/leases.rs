@@ -251,7 +251,8 @@ fn dnsmasq_keeps_running_if_the_files_for_its_restart_cannot_be_written() {
         let host = bed.host();
         host.ensure_bridge(&spec()).await.unwrap();
         let old = bed.daemon("bas0").unwrap();
-        let span = Span { id: 1, own: "127.0.0.1:8443".into(), guest_prefix: "vhost", ..Span::default() };
+        let span =
+            Span { vxlan_id: 1, own_endpoint: "127.0.0.1:8443".into(), guest_prefix: "vhost", ..Span::default() };
         let spanning = BridgeSpec { mac: Some(OTHER), span: Some(span), ..spec() };
         // Fails the write of the largest file, as a disk does that is nearly full.
         let obstacle = bed.dir().join("bas0/tags.new");

@@ -292,7 +292,7 @@ fn a_bad_line_does_not_stop_dnsmasq() {
     in_namespace(async || {
         let bed = TestBed::new();
         let host = bed.host();
-        let with = |lines: &str| BridgeSpec { dnsmasq: lines.into(), ..spec() };
+        let with = |lines: &str| BridgeSpec { raw_dnsmasq: lines.into(), ..spec() };
         host.ensure_bridge(&with("dhcp-option=option:ntp-server,192.0.2.1\n")).await.unwrap();
         let daemon = bed.daemon("bas0");
         assert!(daemon.is_some());

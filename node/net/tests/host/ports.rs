@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use basalt_model::device::{Rates, Vlans};
-use basalt_net::{BridgeSpec, Error, Host, HwAddr, PortRules, Source, Unbridged};
+use basalt_net::{BridgeSpec, Error, Host, HwAddr, PortRules, SourceFilter, Unbridged};
 
 use crate::bed::{Guest, TestBed, in_namespace, out, try_out};
 use crate::{name, spec};
@@ -83,7 +83,7 @@ fn rate_limits_apply_in_both_directions_and_change_at_once() {
             ("sends", vec![PortRules { rates: Rates { egress: slow, ..Rates::default() }, ..port("v1") }]),
             ("receives", vec![PortRules { rates: Rates { ingress: slow, ..Rates::default() }, ..port("v2") }]),
         ] {
-            host.ensure_ports(&ports).await.unwrap();
+            host.ensure_port_rules(&ports).await.unwrap();
             let limited = speed(&one, &two);
             assert!((MBIT..20 * MBIT).contains(&limited), "{what}: {limited}");
             let other = speed_back(&one, &two);
@@ -92,15 +92,15 @@ fn rate_limits_apply_in_both_directions_and_change_at_once() {
         // Repeating it changes nothing, not even from another agent.
         let ports = [PortRules { rates: Rates { ingress: slow, ..Rates::default() }, ..port("v2") }];
         let before = out("nft -a list ruleset");
-        host.ensure_ports(&ports).await.unwrap();
-        bed.host().ensure_ports(&ports).await.unwrap();
+        host.ensure_port_rules(&ports).await.unwrap();
+        bed.host().ensure_port_rules(&ports).await.unwrap();
         assert_eq!(out("nft -a list ruleset"), before);
         out("nft flush table bridge basalt_ports");
-        bed.host().ensure_ports(&ports).await.unwrap();
+        bed.host().ensure_port_rules(&ports).await.unwrap();
         assert!(speed(&one, &two) < 20 * MBIT, "the limit is restored");
         assert_eq!(host.list_bridges().await.unwrap(), [name("bas0")], "the state of ports is not listed as a bridge");
 
-        host.ensure_ports(&[]).await.unwrap();
+        host.ensure_port_rules(&[]).await.unwrap();
         assert!(!out("nft list tables").contains("basalt_ports"));
         let free = speed(&one, &two);
         assert!(free > 50 * MBIT, "{free}");
@@ -137,7 +137,7 @@ fn guests_cannot_spoof_addresses() {
         let two6 = "fd83:7::12";
         assert!(pings("10.83.7.99", two4) && pings("fd83:7::99", two6), "no filter yet");
 
-        let source = |mac, v4: bool, v6: bool| Source {
+        let source = |mac, v4: bool, v6: bool| SourceFilter {
             mac,
             ipv4: v4.then(|| vec!["10.83.7.11".parse().unwrap()]),
             ipv6: v6.then(|| vec!["fd83:7::11".parse().unwrap()]),
@@ -145,7 +145,7 @@ fn guests_cannot_spoof_addresses() {
             serves_dhcp: true,
         };
         let filter = async |source| {
-            host.ensure_ports(&[PortRules { source: Some(source), ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { source: Some(source), ..port("v1") }]).await.unwrap();
         };
         filter(source(Some(ONE), false, false)).await;
         assert!(pings("10.83.7.99", two4), "only the hardware address is checked");
@@ -173,13 +173,13 @@ fn guests_cannot_spoof_addresses() {
         }
         for (routes, passes) in [(["10.83.7.0/26", "fd83:7::/121"], false), (["10.83.7.0/25", "fd83:7::/120"], true)] {
             let routes = routes.map(|route| route.parse().unwrap()).to_vec();
-            filter(Source { routes, ..source(Some(ONE), true, true) }).await;
+            filter(SourceFilter { routes, ..source(Some(ONE), true, true) }).await;
             assert_eq!([pings("10.83.7.99", two4), pings("fd83:7::99", two6)], [passes; 2], "routed addresses");
         }
 
         filter(source(None, false, false)).await;
         assert!(!pings("10.83.7.11", two4), "a guest without a known hardware address cannot send");
-        host.ensure_ports(&[]).await.unwrap();
+        host.ensure_port_rules(&[]).await.unwrap();
         assert!(pings("10.83.7.99", two4));
     });
 }
@@ -203,11 +203,11 @@ out.sendto(bytes([136, 0, 0, 0, 32, 0, 0, 0]) + s.inet_pton(s.AF_INET6, 'fd83:7:
         let server = one.inside(|| UdpSocket::bind("0.0.0.0:67").unwrap());
         let ipv4 = Some(vec!["10.83.7.11".parse().unwrap()]);
         let ipv6 = Some(vec!["fd83:7::11".parse().unwrap()]);
-        let filter = Source { mac: Some(ONE), ipv4, ipv6, routes: Vec::new(), serves_dhcp: false };
+        let filter = SourceFilter { mac: Some(ONE), ipv4, ipv6, routes: Vec::new(), serves_dhcp: false };
         out("busybox ping -c 1 -W 10 fd83:7::12");
         for source in [Some(filter), None] {
             let passes = source.is_none();
-            host.ensure_ports(&[PortRules { source, ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { source, ..port("v1") }]).await.unwrap();
             server.send_to(&[u8::from(passes)], "10.83.7.12:68").unwrap();
             one.run(&format!("python3 {}", script.path().display()));
             // These follow the packets above.
@@ -228,9 +228,9 @@ fn isolated_guests_reach_the_host_only() {
         let (host, one, _two) = pair(&bed).await;
         let pings = |to: &str| one.try_run(&format!("busybox ping -c 1 -W 1 {to}")).is_ok();
         let alone = |of: &str| PortRules { isolated: true, ..port(of) };
-        host.ensure_ports(&[alone("v1")]).await.unwrap();
+        host.ensure_port_rules(&[alone("v1")]).await.unwrap();
         assert!(pings("10.83.7.12"), "the other one is not isolated");
-        host.ensure_ports(&[alone("v1"), alone("v2")]).await.unwrap();
+        host.ensure_port_rules(&[alone("v1"), alone("v2")]).await.unwrap();
         assert!(!pings("10.83.7.12") && pings("10.83.7.1"));
     });
 }
@@ -263,7 +263,7 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         for (unbridged, forges, routes) in
             [(Some(Unbridged::Routed), false, false), (Some(Unbridged::PointToPoint), true, false), (None, true, true)]
         {
-            host.ensure_ports(&[PortRules { unbridged, ..port("v1") }]).await.unwrap();
+            host.ensure_port_rules(&[PortRules { unbridged, ..port("v1") }]).await.unwrap();
             // This resolves the neighbour, so that later packets arrive in order.
             assert_eq!(send(&own, 1), receive());
             guest.run(&format!("python3 {}", script.path().display()));
@@ -276,7 +276,7 @@ out.sendto(bytes([134, 0, 0, 0, 64, 0, 1] + [0] * 9), ('ff02::1', 0, 0, s.if_nam
         let closed = [Rates { egress: Some(0), ..Rates::default() }, Rates { ingress: Some(0), ..Rates::default() }];
         for unbridged in [Unbridged::Routed, Unbridged::PointToPoint].map(Some) {
             for rates in closed {
-                host.ensure_ports(&[PortRules { unbridged, rates, ..port("v1") }]).await.unwrap();
+                host.ensure_port_rules(&[PortRules { unbridged, rates, ..port("v1") }]).await.unwrap();
                 assert_eq!(receiver.send_to(&[0], own.local_addr().unwrap()).is_ok(), rates.ingress.is_none());
                 send(&own, if rates.egress.is_some() { 2 } else { 1 });
             }

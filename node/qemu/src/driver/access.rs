@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_driver::host::record::Directory;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{
     ByteStream, Error, ExecRequest, GuestAccess, GuestFiles, GuestIo, GuestProcess, Links, Quiesced, State,
 };
@@ -23,67 +23,72 @@ impl Host {
     /// Client of a guest's agent, which may not be running.
     ///
     /// Fails with [`Error::NoAgent`] while `contact` is still waiting for the guest agent.
-    pub(super) fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
+    pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         if self.pending_contacts.contains(id) {
             return Err(Error::NoAgent { id });
         }
-        let record = self.vm_record(id)?;
+        let record = self.read_vm_record(id)?;
         let directory = self.directory(id);
-        let transport = if vsock::has_program(directory.path()) {
-            Transport::Program(vsock::guest(directory.path()))
+        let transport = if vsock::uses_helper(directory.path()) {
+            Transport::Program(vsock::guest_socket(directory.path()))
         } else {
             Transport::Kernel(record.vsock_id)
         };
-        let keys = Keys::of(id, &record.state)?;
+        let keys = Keys::load_for_driver(id, &record.state)?;
         Agent::new(id, transport, &keys).map_err(|error| error.into_driver_error(id))
     }
 
     /// Runs a script in the guest. Returns its exit code, or `None` if no agent answers.
     pub(super) async fn run_in_guest(&self, id: InstanceId, script: &str, arguments: &[&str]) -> Option<i32> {
-        run_script(&self.agent(id).ok()?, script, arguments, SCRIPT_TIMEOUT).await.ok()
+        run_script(&self.guest_agent(id).ok()?, script, arguments, SCRIPT_TIMEOUT).await.ok()
     }
 }
 
 impl QemuDriver {
-    fn known(&self, id: InstanceId) -> Result<Directory, Error> {
-        self.stamp(id)?.ok_or(Error::NotFound { id })?;
+    fn require_directory(&self, id: InstanceId) -> Result<Directory, Error> {
+        self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         Ok(self.directory(id))
     }
 
     /// Client of the agent in a guest that runs and is not paused.
-    pub(super) async fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        let vm = self.running(id).await?;
-        if self.state(id, vm).await.0 == State::Frozen {
+    pub(super) async fn require_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
+        let vm = self.require_running(id).await?;
+        if self.query_state(id, vm).await.0 == State::Frozen {
             return Err(Error::Frozen { id });
         }
-        self.host.agent(id)
+        self.host.guest_agent(id)
     }
 
-    /// Like [`Self::agent`], but first waits for the agent of a guest that has just resumed. Used for requests of
+    /// Like [`Self::require_guest_agent`], but first waits for the agent of a guest that has just resumed. Used for requests of
     /// users.
-    pub(super) async fn agent_after_resume(&self, id: InstanceId) -> Result<Agent, Error> {
+    pub(super) async fn wait_for_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let call = || async move {
-            let _call = self.host.calls.begin(id).await;
-            self.agent(id).await?.server().await.map(drop).map_err(|error| error.into_driver_error(id))
+            let _call = self.host.agent_calls.block_pauses(id).await;
+            self.require_guest_agent(id)
+                .await?
+                .server_info()
+                .await
+                .map(drop)
+                .map_err(|error| error.into_driver_error(id))
         };
-        self.returning.wait(id, call).await;
-        self.agent(id).await
+        self.resumed_guests.wait_for_agent(id, call).await;
+        self.require_guest_agent(id).await
     }
 
     /// Returns the interfaces that the guest agent reports, or those that the host sees if the agent does not respond.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
-        self.running(id).await?;
-        let as_seen = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
-        if self.host.vm_record(id)?.ignores_agent {
-            return Ok(as_seen());
+        self.require_running(id).await?;
+        let host_view = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
+        if self.host.read_vm_record(id)?.ignores_agent {
+            return Ok(host_view());
         }
         let ready = async {
-            let call = self.host.calls.begin(id).await;
-            self.agent(id).await.map(|agent| (agent, call))
+            let call = self.host.agent_calls.block_pauses(id).await;
+            self.require_guest_agent(id).await.map(|agent| (agent, call))
         };
         match tokio::time::timeout(STATE_TIMEOUT, ready).await {
-            Ok(Ok((agent, _call))) => Ok(agent.report().await?.unwrap_or_else(as_seen)),
-            Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(as_seen()),
+            Ok(Ok((agent, _call))) => Ok(agent.report().await?.unwrap_or_else(host_view)),
+            Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(host_view()),
             Ok(Err(error)) => Err(error),
         }
     }
@@ -92,15 +97,15 @@ impl QemuDriver {
 #[async_trait]
 impl GuestFiles for QemuDriver {
     async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error> {
-        self.agent_after_resume(id).await?.files().await.map_err(|error| error.into_driver_error(id))
+        self.wait_for_guest_agent(id).await?.open_sftp().await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
-        self.agent(id).await.ok()?.quiesce().await
+        self.require_guest_agent(id).await.ok()?.quiesce().await
     }
 
     async fn prepare_replacement(&self, id: InstanceId, existing: &str, replacement: &str) -> bool {
-        let Ok(agent) = self.agent(id).await else { return false };
+        let Ok(agent) = self.require_guest_agent(id).await else { return false };
         agent.prepare_replacement(existing, replacement).await
     }
 }
@@ -108,25 +113,25 @@ impl GuestFiles for QemuDriver {
 #[async_trait]
 impl GuestAccess for QemuDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.agent_after_resume(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
+        self.wait_for_guest_agent(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        console::attach(id, &self.directory(id), self.running(id).await?).await
+        console::attach(id, &self.directory(id), self.require_running(id).await?).await
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        console::log(&self.known(id)?).map_err(step(id, "read the console log"))
+        console::log(&self.require_directory(id)?).map_err(step_error(id, "read the console log"))
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        console::clear(&self.known(id)?).map_err(step(id, "clear the console log"))
+        console::clear(&self.require_directory(id)?).map_err(step_error(id, "clear the console log"))
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        match fs::read(self.known(id)?.file("qemu.log")) {
+        match fs::read(self.require_directory(id)?.file("qemu.log")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            other => other.map_err(step(id, "read the QEMU log")),
+            other => other.map_err(step_error(id, "read the QEMU log")),
         }
     }
 }

@@ -10,16 +10,16 @@ use basalt_runtime::fs;
 use super::CONNECT_TIMEOUT;
 use crate::qmp::{Qmp, QmpError, RingbufRead};
 
-pub(super) const FILE: &str = "agent-began";
+pub(super) const AGENT_STARTED_FILE: &str = "agent-began";
 
 /// Whether the agent has written since the last call.
-pub(super) async fn has_written(directory: &Directory) -> Result<bool, QmpError> {
+pub(super) async fn consume_agent_output(directory: &Directory) -> Result<bool, QmpError> {
     let mut qmp = Qmp::connect(&directory.file("qmp.sock"), CONNECT_TIMEOUT).await?;
     let mut has_written = false;
     for device in ["incus", "lxd"] {
         if !qmp.run(&RingbufRead { device, size: 16 }).await?.is_empty() {
             // Write the file while holding the QMP connection, so the next reader finds either the text or the file.
-            if let Err(error) = directory.write_if_changed(FILE, "") {
+            if let Err(error) = directory.write_if_changed(AGENT_STARTED_FILE, "") {
                 tracing::warn!(%error, directory = %directory.path().display(), "cannot record that the guest's agent has started");
             }
             has_written = true;
@@ -29,8 +29,8 @@ pub(super) async fn has_written(directory: &Directory) -> Result<bool, QmpError>
 }
 
 /// Resets the status at a reboot of the guest. Returns whether the agent had started, or true if that is unknown.
-pub(super) async fn end(directory: &Directory) -> bool {
-    let has_written = has_written(directory).await.unwrap_or(true);
-    let was_recorded = fs::remove_file(directory.file(FILE)).is_ok();
+pub(super) async fn reset_at_reboot(directory: &Directory) -> bool {
+    let has_written = consume_agent_output(directory).await.unwrap_or(true);
+    let was_recorded = fs::remove_file(directory.file(AGENT_STARTED_FILE)).is_ok();
     has_written || was_recorded
 }

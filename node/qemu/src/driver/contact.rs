@@ -19,17 +19,17 @@ use std::time::{Duration, Instant};
 
 use basalt_model::InstanceId;
 use basalt_runtime::{Backoff, BoxError, chain};
-use basalt_vm::agent::{Port, probe_port};
+use basalt_vm::agent::{PortState, probe_port};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{CONNECT_TIMEOUT, Host, agent_status};
-use crate::hardware::{VSOCK_PORT, user};
+use crate::hardware::{VSOCK_PORT, engine_user};
 use crate::qmp::{ChardevAdd, ChardevRemove, DeviceAdd, DeviceDel, Qmp, QmpError, QueryStatus, RunState};
-use crate::vsock::{self, Backend, Vsock};
+use crate::vsock::{self, Vsock, VsockHelper};
 
 /// How long a guest may take to answer. It may be short of CPU time.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between probes of a booting guest, and the time for which a guest counts as booting.
 const BOOT_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const BOOT_DURATION: Duration = Duration::from_secs(300);
@@ -45,7 +45,7 @@ const MISSED_AFTER_WRITES: u32 = 3;
 
 /// What is known of a guest's vsock device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Device {
+pub(super) enum VsockState {
     /// The guest's driver may not have started yet.
     New,
     /// The driver has answered, so connecting does no harm.
@@ -77,85 +77,87 @@ impl PendingContacts {
 
 /// Waits until the guest's agent listens. With the kernel's vsock, only waits for a guest with an `Unknown` device to
 /// be unpaused.
-pub(super) async fn find(host: &Host, id: InstanceId, device: Device) {
-    if device == Device::Unknown {
+pub(super) async fn wait_for_agent(host: &Host, id: InstanceId, device: VsockState) {
+    if device == VsockState::Unknown {
         wait_until_running(host, id).await;
     }
-    if vsock::has_program(host.directory(id).path()) {
-        establish_contact(host, id, device, TIMEOUT).await;
+    if vsock::uses_helper(host.directory(id).path()) {
+        establish_contact(host, id, device, PROBE_TIMEOUT).await;
     }
 }
 
 /// Probes the agent periodically, and restores contact whenever it is lost.
-pub(super) async fn keep(host: &Host, id: InstanceId) {
+pub(super) async fn maintain_contact(host: &Host, id: InstanceId) {
     let directory = host.directory(id);
-    while vsock::has_program(directory.path()) {
+    while vsock::uses_helper(directory.path()) {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        if probe(host, id, TIMEOUT).await == Some(Port::Silent) {
-            establish_contact(host, id, Device::Dead, TIMEOUT).await;
+        if probe_agent_port(host, id, PROBE_TIMEOUT).await == Some(PortState::Silent) {
+            establish_contact(host, id, VsockState::Dead, PROBE_TIMEOUT).await;
         }
     }
 }
 
-async fn establish_contact(host: &Host, id: InstanceId, mut device: Device, time_limit: Duration) {
-    let begun = Instant::now();
-    let mut guard = None;
-    let mut writes = 0;
-    let mut missed_after = MISSED_AFTER_WRITES;
+async fn establish_contact(host: &Host, id: InstanceId, mut device: VsockState, time_limit: Duration) {
+    let started_at = Instant::now();
+    let mut pending_guard = None;
+    let mut agent_write_count = 0;
+    let mut writes_until_replacement = MISSED_AFTER_WRITES;
     loop {
-        if device != Device::Unknown {
-            guard.get_or_insert_with(|| host.pending_contacts.add(id));
+        if device != VsockState::Unknown {
+            pending_guard.get_or_insert_with(|| host.pending_contacts.add(id));
         }
-        if device == Device::Dead {
-            replace(host, id).await;
+        if device == VsockState::Dead {
+            replace_vsock_device(host, id).await;
             // Discard the agent's earlier output, which says nothing about the driver of the new device.
-            let _ = agent_status::has_written(&host.directory(id)).await;
-            writes = 0;
+            let _ = agent_status::consume_agent_output(&host.directory(id)).await;
+            agent_write_count = 0;
         }
         match device {
             // After the time limit, probe anyway, to find agents that never write. So few probes are unlikely to do
             // harm.
-            Device::New | Device::Dead => writes += u32::from(agent_writes(host, id, begun, 2 * time_limit).await),
-            Device::InUse => tokio::time::sleep(delay(begun)).await,
-            Device::Unknown => {}
+            VsockState::New | VsockState::Dead => {
+                agent_write_count += u32::from(wait_for_agent_output(host, id, started_at, 2 * time_limit).await)
+            }
+            VsockState::InUse => tokio::time::sleep(probe_interval(started_at)).await,
+            VsockState::Unknown => {}
         }
         let port = loop {
-            match probe(host, id, time_limit).await {
+            match probe_agent_port(host, id, time_limit).await {
                 Some(port) => break port,
                 None => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         };
         device = match port {
-            Port::Open => return,
-            Port::Closed => Device::InUse,
+            PortState::Open => return,
+            PortState::Closed => VsockState::InUse,
             // A guest has no vsock device after a migration, or after resuming from saved memory.
-            Port::NoDriver if device == Device::Unknown => Device::Dead,
-            Port::NoDriver if writes < missed_after => Device::New,
-            Port::NoDriver => {
+            PortState::NoDriver if device == VsockState::Unknown => VsockState::Dead,
+            PortState::NoDriver if agent_write_count < writes_until_replacement => VsockState::New,
+            PortState::NoDriver => {
                 tracing::info!(instance = %id, "the guest is not using its vsock device: replacing it with another one");
                 // The guest may only be slow, or have no driver at all.
-                missed_after = missed_after.saturating_mul(2);
-                Device::Dead
+                writes_until_replacement = writes_until_replacement.saturating_mul(2);
+                VsockState::Dead
             }
-            Port::Silent => {
+            PortState::Silent => {
                 tracing::info!(instance = %id, "the guest's vsock is not responding: replacing it with another one");
-                Device::Dead
+                VsockState::Dead
             }
         };
     }
 }
 
-/// Returns the interval between probes, for a search that started at `begun`.
-fn delay(begun: Instant) -> Duration {
-    if begun.elapsed() < BOOT_DURATION { BOOT_PROBE_INTERVAL } else { PROBE_INTERVAL }
+/// Returns the interval between probes, which grows once the guest no longer counts as booting.
+fn probe_interval(started_at: Instant) -> Duration {
+    if started_at.elapsed() < BOOT_DURATION { BOOT_PROBE_INTERVAL } else { PROBE_INTERVAL }
 }
 
 /// Waits until the agent writes to its serial port, for at most `limit`. Returns whether it has.
-async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Duration) -> bool {
-    let end = Instant::now() + limit;
-    while Instant::now() < end {
-        tokio::time::sleep(delay(begun)).await;
-        if matches!(agent_status::has_written(&host.directory(id)).await, Ok(true)) {
+async fn wait_for_agent_output(host: &Host, id: InstanceId, started_at: Instant, limit: Duration) -> bool {
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        tokio::time::sleep(probe_interval(started_at)).await;
+        if matches!(agent_status::consume_agent_output(&host.directory(id)).await, Ok(true)) {
             return true;
         }
     }
@@ -163,40 +165,40 @@ async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Durati
 }
 
 /// Connects to the agent's port, unless the guest is paused.
-async fn probe(host: &Host, id: InstanceId, time_limit: Duration) -> Option<Port> {
-    let _call = host.calls.begin(id).await;
-    if runs(host, id).await {
-        Some(probe_port(&vsock::guest(host.directory(id).path()), time_limit).await)
+async fn probe_agent_port(host: &Host, id: InstanceId, time_limit: Duration) -> Option<PortState> {
+    let _call = host.agent_calls.block_pauses(id).await;
+    if is_running(host, id).await {
+        Some(probe_port(&vsock::guest_socket(host.directory(id).path()), time_limit).await)
     } else {
         None
     }
 }
 
 async fn wait_until_running(host: &Host, id: InstanceId) {
-    while !runs(host, id).await {
+    while !is_running(host, id).await {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Whether the guest runs, and is not paused.
-async fn runs(host: &Host, id: InstanceId) -> bool {
-    let asked = async {
+async fn is_running(host: &Host, id: InstanceId) -> bool {
+    let query = async {
         let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
         qmp.run(&QueryStatus {}).await
     };
-    matches!(asked.await, Ok(found) if found.status == RunState::Running)
+    matches!(query.await, Ok(response) if response.status == RunState::Running)
 }
 
 /// Gives the guest another vsock device, as soon as it releases the old one.
-async fn replace(host: &Host, id: InstanceId) {
+async fn replace_vsock_device(host: &Host, id: InstanceId) {
     let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
-    let mut unserved = 0;
+    let mut attempts_without_socket = 0;
     while let Err(error) = try_to_replace(host, id).await {
         tracing::trace!(instance = %id, error = chain(&error), "the guest has not released its vsock device yet");
-        unserved = if error.is_unserved() { unserved + 1 } else { 0 };
-        if unserved == ATTEMPTS_BEFORE_RESTART {
-            unserved = 0;
-            if let Err(error) = start_program(host, id).await {
+        attempts_without_socket = if error.is_socket_unserved() { attempts_without_socket + 1 } else { 0 };
+        if attempts_without_socket == ATTEMPTS_BEFORE_RESTART {
+            attempts_without_socket = 0;
+            if let Err(error) = restart_vsock_helper(host, id).await {
                 tracing::warn!(instance = %id, error = chain(&*error), "cannot restart the guest's vsock helper");
             }
         }
@@ -208,15 +210,15 @@ async fn replace(host: &Host, id: InstanceId) {
 async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
     // QEMU refuses a step that is already done, and refuses the next step until the previous one is complete.
-    for refused in
+    for step_result in
         [qmp.run(&DeviceDel { id: "vsock".to_owned() }).await, qmp.run(&ChardevRemove { id: "vsock".to_owned() }).await]
     {
-        match refused {
+        match step_result {
             Ok(_) | Err(QmpError::Refused { .. }) => {}
             Err(error) => return Err(error),
         }
     }
-    let address = json!({ "type": "unix", "data": { "path": vsock::control(host.directory(id).path()) } });
+    let address = json!({ "type": "unix", "data": { "path": vsock::control_socket(host.directory(id).path()) } });
     let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
     qmp.run(&ChardevAdd { id: "vsock".to_owned(), backend }).await?;
     let device = json!({ "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock" });
@@ -224,15 +226,17 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
 }
 
 /// Restarts the vsock helper, which exits when its device is unplugged after a failure.
-async fn start_program(host: &Host, id: InstanceId) -> Result<(), BoxError> {
-    let Vsock::Program(program) = Vsock::of_host() else { return Ok(()) };
+async fn restart_vsock_helper(host: &Host, id: InstanceId) -> Result<(), BoxError> {
+    let Vsock::Helper(program) = Vsock::of_host() else { return Ok(()) };
     let directory = host.directory(id);
-    let groups = host.group(id).create()?;
-    let record = host.vm_record(id)?;
+    let groups = host.cgroup(id).create()?;
+    let record = host.read_vm_record(id)?;
     let directory = directory.path();
-    let user = user(id);
+    let user = engine_user(id);
     let id = record.vsock_id;
-    Ok(Backend { program: &program, directory, groups: &groups, user, id }.start(&*host.runner).await?)
+    Ok(VsockHelper { program: &program, directory, cgroup_procs_files: &groups, user, guest_cid: id }
+        .start(&*host.runner)
+        .await?)
 }
 
 #[cfg(test)]

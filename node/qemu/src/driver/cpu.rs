@@ -11,80 +11,91 @@ use tokio::sync::Mutex;
 
 use super::QemuDriver;
 use crate::accelerator::Accelerator;
-use crate::expansion::{Expander, Features};
+use crate::expansion::{CpuModelExpander, Features};
 use crate::hardware::{self, HostCpu, Processor};
 use crate::probe;
 
 /// QEMU's model for the host's processor.
-const HOST: &str = "host";
+const HOST_MODEL: &str = "host";
 
 /// The modification times of QEMU and of `/dev/kvm`. They change with an upgrade, and when the kernel module is loaded
 /// again, for example with `nested=1`.
-type Installed = [Option<SystemTime>; 2];
+type InstallTimes = [Option<SystemTime>; 2];
 
 /// QEMU's last answer about the host.
 #[derive(Debug, Default)]
-pub(super) struct KnownCpu(Mutex<Option<(Installed, Arc<HostCpu>)>>);
+pub(super) struct HostCpuCache(Mutex<Option<(InstallTimes, Arc<HostCpu>)>>);
 
-fn no_answer(why: String) -> Error {
+fn cpu_query_error(why: String) -> Error {
     Error::Host(format!("QEMU does not report the host's CPU: {why}"))
 }
 
 impl QemuDriver {
-    fn expander<'a>(&'a self, qemu: &'a Path) -> Expander<'a> {
-        Expander { runner: &*self.host.runner, qemu, accelerator: "kvm" }
+    fn expander<'a>(&'a self, qemu: &'a Path) -> CpuModelExpander<'a> {
+        CpuModelExpander { runner: &*self.host.runner, qemu, accelerator: "kvm" }
     }
 
     /// Returns the host's CPU as it is available to VMs; `None` if VMs are emulated.
-    pub(super) async fn cpu(&self) -> Result<Option<Arc<HostCpu>>, Error> {
-        let (Accelerator::Kvm, Some(qemu)) = (self.accelerator().await, probe::qemu()) else { return Ok(None) };
+    pub(super) async fn cached_host_cpu(&self) -> Result<Option<Arc<HostCpu>>, Error> {
+        let (Accelerator::Kvm, Some(qemu)) = (self.accelerator().await, probe::find_qemu()) else { return Ok(None) };
         let installed = [qemu.as_path(), Path::new("/dev/kvm")].map(|path| fs::metadata(path).ok()?.modified().ok());
-        let mut known = self.known_cpu.0.lock().await;
-        if known.as_ref().is_none_or(|(then, _)| *then != installed) {
-            let found = HostCpu::query(self.expander(&qemu), HOST).await.map_err(no_answer)?;
-            *known = Some((installed, Arc::new(found)));
+        let mut cached = self.host_cpu_cache.0.lock().await;
+        if cached.as_ref().is_none_or(|(cached_times, _)| *cached_times != installed) {
+            let queried = HostCpu::query(self.expander(&qemu), HOST_MODEL).await.map_err(cpu_query_error)?;
+            *cached = Some((installed, Arc::new(queried)));
         }
-        Ok(known.as_ref().map(|(_, cpu)| Arc::clone(cpu)))
+        Ok(cached.as_ref().map(|(_, cpu)| Arc::clone(cpu)))
     }
 
-    /// Returns the processor to record for a booting VM, whose last recorded one is `before`, and its CPU model. There
+    /// Returns the processor to record for a booting VM in place of `recorded_processor`, and its CPU model. There
     /// is no CPU model if the VM is emulated, or if `raw.qemu` chooses one.
     pub(super) async fn cpu_at_boot(
         &self,
         guest: &GuestSpec,
-        before: Option<Processor>,
+        recorded_processor: Option<Processor>,
     ) -> Result<(Option<Processor>, Option<CpuModel>), Error> {
         let vm = guest.vm()?;
-        let host = self.cpu().await?;
-        let own = Processor::at_next_start(before, host.as_ref().map(|host| host.processor.clone()));
-        let (Some(host), Some(qemu), Some(first)) = (host, probe::qemu(), own.clone()) else { return Ok((own, None)) };
-        let own = host.record(first, vm);
+        let host = self.cached_host_cpu().await?;
+        let vm_processor =
+            Processor::at_next_start(recorded_processor, host.as_ref().map(|host| host.processor.clone()));
+        let (Some(host), Some(qemu), Some(initial_processor)) = (host, probe::find_qemu(), vm_processor.clone()) else {
+            return Ok((vm_processor, None));
+        };
+        let vm_processor = host.processor_to_record(initial_processor, vm);
         if hardware::replaces_processor(vm)? {
-            return Ok((Some(own), None));
+            return Ok((Some(vm_processor), None));
         }
         let baseline = &vm.cpu_baseline;
-        let refuse = |why: String| {
+        let baseline_error = |why: String| {
             let group = baseline.group.as_ref().map(ToString::to_string).unwrap_or_default();
             Error::Host(format!("the CPU of cluster group {group}: {why} (`basalt cluster group edit {group}`)"))
         };
-        let mut defined = None;
+        let mut baseline_features = None;
         if baseline.model.is_some() || !baseline.flags.is_empty() {
             // QEMU's named models have no nested virtualization.
-            let nesting = if vm.nested { host.nesting().map(|name| (name.to_owned(), true)) } else { None };
+            let nesting = if vm.nested { host.nesting_feature().map(|name| (name.to_owned(), true)) } else { None };
             let flags: Features = nesting.into_iter().chain(baseline.flags.clone()).collect();
-            let model = baseline.model.as_deref().unwrap_or(HOST);
-            defined = Some(self.expander(&qemu).features(model, &flags).await.map_err(refuse)?);
+            let model = baseline.model.as_deref().unwrap_or(HOST_MODEL);
+            baseline_features = Some(self.expander(&qemu).query_features(model, &flags).await.map_err(baseline_error)?);
         }
-        let cpu = host.at_boot(&own, vm, hardware::memory(guest), defined.as_ref()).map_err(refuse)?;
-        let cpu = host.consistent(self.expander(&qemu), HOST, cpu).await.map_err(no_answer)?;
-        Ok((Some(own), Some(cpu)))
+        let cpu = host
+            .cpu_for_boot(&vm_processor, vm, hardware::boot_memory_bytes(guest), baseline_features.as_ref())
+            .map_err(baseline_error)?;
+        let cpu = host.drop_dependent_features(self.expander(&qemu), HOST_MODEL, cpu).await.map_err(cpu_query_error)?;
+        Ok((Some(vm_processor), Some(cpu)))
     }
 
-    /// Returns the `-cpu` options that turn the host's processor into the VM's `own`, using its `cpu` model if known.
-    pub(super) async fn cpu_options(&self, own: Option<&Processor>, cpu: Option<&CpuModel>) -> Result<String, Error> {
-        Ok(match (self.cpu().await?, own, cpu) {
-            (Some(host), Some(own), Some(cpu)) => host.options(own, cpu),
-            (Some(host), Some(own), None) => own.options(&host.processor, &host.names),
+    /// Returns the `-cpu` options that turn the host's processor into `vm_processor`, using the `cpu` model if known.
+    pub(super) async fn cpu_options(
+        &self,
+        vm_processor: Option<&Processor>,
+        cpu: Option<&CpuModel>,
+    ) -> Result<String, Error> {
+        Ok(match (self.cached_host_cpu().await?, vm_processor, cpu) {
+            (Some(host), Some(vm_processor), Some(cpu)) => host.cpu_options(vm_processor, cpu),
+            (Some(host), Some(vm_processor), None) => {
+                vm_processor.legacy_cpu_options(&host.processor, &host.known_feature_names)
+            }
             (None, _, _) | (_, None, _) => String::new(),
         })
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Run, Stamp, Started};
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_model::InstanceId;
 use basalt_runtime::chain;
-use basalt_vm::console::with_last_words;
-use basalt_vm::launch::failure;
-use basalt_vm::process::{process_of, started};
+use basalt_vm::console::with_console_tail;
+use basalt_vm::launch::failure_reason;
+use basalt_vm::process::{process_of, start_record};
 
 use super::QemuDriver;
 use super::events::EventsSince;
@@ -19,35 +19,35 @@ use super::start::START_TIMEOUT;
 use crate::qmp::{Qmp, QueryStatus, RunState};
 
 /// How long the shell above QEMU may take to write QEMU's exit status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last start of an instance, and its process if that is alive.
 #[derive(Debug, Default)]
 pub(super) struct Discovered {
-    pub(super) last: Option<Started>,
+    pub(super) last_start: Option<Started>,
     pub(super) process: Option<Process>,
 }
 
 impl QemuDriver {
-    /// Finds the process, and adopts one that this driver did not know. Without `wait`, a guest in transition is
+    /// Finds the process, and adopts one that this driver did not know. Without `may_resolve_start`, a starting VM is
     /// reported as it is.
-    pub(super) async fn discover(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
+    pub(super) async fn discover(&self, stamp: &Stamp, may_resolve_start: bool) -> Result<Discovered, Error> {
         let id = stamp.id;
-        let mut run = self.directory(id).run().map_err(step(id, "read the record"))?;
-        if wait && run.as_ref().is_none_or(|run| run.starting.is_some()) {
+        let mut run = self.directory(id).read_run().map_err(step_error(id, "read the record"))?;
+        if may_resolve_start && run.as_ref().is_none_or(|run| run.starting.is_some()) {
             run = Some(self.resolve_start(id, run).await?);
         }
         let Some(last) = run.and_then(|run| run.last) else { return Ok(Discovered::default()) };
-        let process = last.init.filter(|process| last.boot == self.boot && process.alive());
+        let process = last.init.filter(|process| last.boot == self.boot_id && process.is_alive());
         if let Some(process) = process {
             self.watch(id, &last, process, EventsSince::Now);
         }
-        Ok(Discovered { last: Some(last), process })
+        Ok(Discovered { last_start: Some(last), process })
     }
 
     /// Wakes the agent when the process ends, and at QEMU's events.
     pub(super) fn watch(&self, id: InstanceId, last: &Started, process: Process, since: EventsSince) {
-        self.listeners.listen(id, process, since);
+        self.event_listeners.listen(id, process, since);
         self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
     }
 
@@ -58,43 +58,46 @@ impl QemuDriver {
         let Run { last, starting } = run.unwrap_or_default();
         let start = starting.as_ref().map(|starting| starting.start);
         let start = start.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let mut settled = Run { last, starting: None };
+        let mut resolved_run = Run { last, starting: None };
         if let Some(process) = process_of(&directory) {
             // QEMU may still be creating the VM: then the guest has not run.
-            let asked =
+            let query =
                 async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
-            match asked.await {
+            match query.await {
                 // A VM that was receiving its memory has not run either, and this agent cannot receive the rest.
                 Ok(status) if matches!(status.status, RunState::Prelaunch | RunState::Inmigrate) => {
                     self.clean_up(id).await?;
                 }
                 Ok(_) => {
                     tracing::info!(instance = %id, start, pid = process.pid, "adopted a guest after an interrupted start");
-                    settled.last = Some(started(&directory, start, &self.boot, process));
+                    resolved_run.last = Some(start_record(&directory, start, &self.boot_id, process));
                 }
                 Err(error) => {
                     tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
-                    return Ok(Run { last: Some(started(&directory, start, &self.boot, process)), starting });
+                    return Ok(Run { last: Some(start_record(&directory, start, &self.boot_id, process)), starting });
                 }
             }
         } else {
             self.clean_up(id).await?;
         }
-        directory.write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
-        Ok(settled)
+        directory.write_run(resolved_run.last.clone()).map_err(step_error(id, "write the record"))?;
+        Ok(resolved_run)
     }
 
     /// Why QEMU failed in the last run, which has ended.
-    pub(super) async fn failure(&self, id: InstanceId, last: &Started) -> Result<Option<String>, Error> {
-        if last.boot != self.boot {
+    pub(super) async fn read_exit_failure(&self, id: InstanceId, last: &Started) -> Result<Option<String>, Error> {
+        if last.boot != self.boot_id {
             return Ok(None);
         }
         if let Some(shell) = last.monitor {
             // The shell may be about to write the status.
-            shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
+            shell
+                .wait_for_exit_within(EXIT_STATUS_TIMEOUT)
+                .await
+                .map_err(step_error(id, "wait for the exit status"))?;
         }
         let directory = self.directory(id);
-        let failure = failure("QEMU", &directory.file("status"), &directory.file("qemu.log"));
-        Ok(failure.map(|why| with_last_words(&directory, why)))
+        let failure = failure_reason("QEMU", &directory.file("status"), &directory.file("qemu.log"));
+        Ok(failure.map(|why| with_console_tail(&directory, why)))
     }
 }

@@ -24,10 +24,10 @@ use basalt_vm::agent::{cd, mark_templates_written, set_clock};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::contact::{self, Device};
-use super::limits::use_memory;
+use super::contact::{self, VsockState};
+use super::limits::online_hotplugged_memory;
 use super::{CONNECT_TIMEOUT, Host, agent_status, crash};
-use crate::hardware::Plugged;
+use crate::hardware::PluggedDevice;
 use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock};
 
 /// Delay between attempts to connect.
@@ -40,127 +40,127 @@ pub(super) enum EventsSince {
     /// The VM is already running, and may have rebooted unnoticed.
     Now,
     /// The guest resumes from memory that was saved long ago.
-    Save,
+    SavedMemory,
 }
 
 /// One task for each running VM.
 #[derive(Debug)]
-pub(super) struct Listeners {
+pub(super) struct EventListeners {
     host: Arc<Host>,
     wakeups: mpsc::Sender<Event>,
     tasks: Mutex<BTreeMap<InstanceId, (Process, Task<()>)>>,
 }
 
-impl Listeners {
+impl EventListeners {
     pub(super) fn new(host: Arc<Host>, wakeups: mpsc::Sender<Event>) -> Self {
-        Listeners { host, wakeups, tasks: Mutex::default() }
+        EventListeners { host, wakeups, tasks: Mutex::default() }
     }
 
     /// Restarts the listener, which checks the guest's vsock device and replaces it if necessary.
     pub(super) fn restart(&self, id: InstanceId, process: Process) {
-        self.leave(id);
+        self.stop(id);
         self.listen(id, process, EventsSince::Now);
     }
 
     /// Stops the listener, so that no vsock device is plugged in.
-    pub(super) fn leave(&self, id: InstanceId) {
+    pub(super) fn stop(&self, id: InstanceId) {
         self.tasks.lock().remove(&id);
     }
 
     /// Listens until the process ends. Listening again to the same process does nothing.
     pub(super) fn listen(&self, id: InstanceId, process: Process, since: EventsSince) {
         let mut tasks = self.tasks.lock();
-        if tasks.get(&id).is_some_and(|(known, _)| *known == process) {
+        if tasks.get(&id).is_some_and(|(watched, _)| *watched == process) {
             return;
         }
         tasks.retain(|_, (_, task)| !task.is_finished());
         let host = Arc::clone(&self.host);
         let wakeups = self.wakeups.clone();
-        let listening = async move { listen(&host, &wakeups, id, process, since).await };
+        let listening = async move { listen_until_exit(&host, &wakeups, id, process, since).await };
         tasks.insert(id, (process, spawn("qemu events", listening)));
     }
 }
 
-async fn listen(
+async fn listen_until_exit(
     host: &Arc<Host>,
     wakeups: &mpsc::Sender<Event>,
     id: InstanceId,
     process: Process,
     mut since: EventsSince,
 ) {
-    while process.alive() {
-        if let Err(error) = receive(host, wakeups, id, &mut since).await {
+    while process.is_alive() {
+        if let Err(error) = handle_events(host, wakeups, id, &mut since).await {
             tracing::debug!(instance = %id, error = chain(&error), "lost the QEMU event connection");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-async fn receive(
+async fn handle_events(
     host: &Arc<Host>,
     wakeups: &mpsc::Sender<Event>,
     id: InstanceId,
     since: &mut EventsSince,
 ) -> Result<(), QmpError> {
     let mut events = Qmp::connect(&host.directory(id).file("events.sock"), CONNECT_TIMEOUT).await?;
-    let begin = std::mem::replace(since, EventsSince::Now);
-    if begin != EventsSince::Start {
-        empty_drives(host, id).await;
+    let listening_since = std::mem::replace(since, EventsSince::Now);
+    if listening_since != EventsSince::Start {
+        remove_ejected_cds(host, id).await;
     }
-    let device = if begin == EventsSince::Start { Device::New } else { Device::Unknown };
+    let device = if listening_since == EventsSince::Start { VsockState::New } else { VsockState::Unknown };
     // The task ends when this is dropped, as when the guest reboots once more.
-    let mut _agent_task = spawn_agent_task(host, id, device, begin == EventsSince::Save);
+    let mut _agent_task = spawn_agent_task(host, id, device, listening_since == EventsSince::SavedMemory);
     loop {
-        match events.event().await?.as_str() {
+        match events.next_event().await?.as_str() {
             // Without a receiver, no one needs the event.
             "STOP" | "RESUME" => drop(wakeups.send(Event { id }).await),
             // A guest can report a panic repeatedly. Only the first report is recorded.
-            "GUEST_PANICKED" if crash::reported(&host.directory(id)).is_none() => {
-                if let Err(error) = crash::begin(&host.directory(id)) {
+            "GUEST_PANICKED" if crash::read_reason(&host.directory(id)).is_none() => {
+                if let Err(error) = crash::record(&host.directory(id)) {
                     tracing::warn!(instance = %id, %error, "cannot record the guest crash");
                 }
                 let _ = wakeups.send(Event { id }).await;
             }
             "RESET" => {
-                if crash::end(&host.directory(id)).unwrap_or(false) {
+                if crash::clear(&host.directory(id)).unwrap_or(false) {
                     let _ = wakeups.send(Event { id }).await;
                 }
                 update_share(host, id).await;
-                _agent_task = spawn_agent_task(host, id, Device::Dead, false);
+                _agent_task = spawn_agent_task(host, id, VsockState::Dead, false);
             }
             "MIGRATION" | "MIGRATION_PASS" => host.migration_events.notify_waiters(),
-            "DEVICE_TRAY_MOVED" => empty_drives(host, id).await,
+            "DEVICE_TRAY_MOVED" => remove_ejected_cds(host, id).await,
             _ => {}
         }
     }
 }
 
 /// Starts a task that reaches the guest agent, sets the clock and onlines memory through it, and keeps contact.
-fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Task<()> {
+fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, device: VsockState, is_from_saved_memory: bool) -> Task<()> {
     let host = Arc::clone(host);
     spawn("care for a guest", async move {
-        contact::find(&host, id, device).await;
-        if is_saved {
-            set_clock(id, || host.agent(id).ok()).await;
-            host.renew_access(id).await;
+        contact::wait_for_agent(&host, id, device).await;
+        if is_from_saved_memory {
+            set_clock(id, || host.guest_agent(id).ok()).await;
+            host.resend_guest_api_access(id).await;
         }
-        tokio::join!(use_memory(&host, id), contact::keep(&host, id));
+        tokio::join!(online_hotplugged_memory(&host, id), contact::maintain_contact(&host, id));
     })
 }
 
 /// Removes the CDs from the drives whose trays the guest has opened. QEMU closes the trays at a reboot.
-async fn empty_drives(host: &Host, id: InstanceId) {
+async fn remove_ejected_cds(host: &Host, id: InstanceId) {
     // Keep the agent's CD: guests eject it at each boot, and need it again at the next one.
-    let stays = host.vm_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
-    if let Err(error) = take_ejected(&host.directory(id).file("qmp.sock"), stays).await {
+    let agent_cd_id = host.read_vm_record(id).ok().and_then(|record| record.agent_cd().map(PluggedDevice::id));
+    if let Err(error) = remove_ejected_media(&host.directory(id).file("qmp.sock"), agent_cd_id).await {
         tracing::warn!(instance = %id, error = chain(&error), "an ejected CD may reappear when the guest reboots");
     }
 }
 
-async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpError> {
+async fn remove_ejected_media(socket: &Path, agent_cd_id: Option<String>) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(socket, CONNECT_TIMEOUT).await?;
-    let ejected = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::ejected);
-    for drive in ejected.filter(|drive| Some(drive) != stays.as_ref()) {
+    let ejected = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::drive_if_ejected);
+    for drive in ejected.filter(|drive| Some(drive) != agent_cd_id.as_ref()) {
         match qmp.run(&BlockdevRemoveMedium { id: drive }).await {
             // The guest has closed the tray again.
             Ok(_) | Err(QmpError::Refused { .. }) => {}
@@ -171,10 +171,10 @@ async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpErr
 }
 
 async fn update_share(host: &Host, id: InstanceId) {
-    let Ok(record) = host.vm_record(id) else { return };
+    let Ok(record) = host.read_vm_record(id) else { return };
     let share = record.state.join("config");
-    let began = agent_status::end(&host.directory(id)).await;
-    let written = spawn_blocking("qemu share", move || mark_templates_written(&share, began)).await;
+    let has_agent_started = agent_status::reset_at_reboot(&host.directory(id)).await;
+    let written = spawn_blocking("qemu share", move || mark_templates_written(&share, has_agent_started)).await;
     if let Ok(Err(error)) = written {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files again");
     }
@@ -226,7 +226,7 @@ mod tests {
             }
             removed
         };
-        let (removed, taken) = tokio::join!(serve, take_ejected(&path, Some("dev-incus_agent".into())));
+        let (removed, taken) = tokio::join!(serve, remove_ejected_media(&path, Some("dev-incus_agent".into())));
         taken.unwrap();
         assert_eq!(removed, ["dev-incus_c"]);
     }

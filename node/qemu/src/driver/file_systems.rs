@@ -4,41 +4,41 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basalt_driver::error::CHANGE;
+use basalt_driver::error::LIVE_UPDATE_STEP;
 use basalt_driver::{Disk, Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_vm::agent::{Mount, run_script, write_mounts};
 
 use super::QemuDriver;
 use super::vm_record::VmRecord;
-use crate::hardware::{Device, FileSystem, guest_name};
+use crate::hardware::{Device, FileSystem, name_in_guest};
 
 /// A script that takes longer is killed, in time for the waiting client to see the error. On a busy host, loading the
 /// guest's driver takes many seconds.
-const TIMEOUT: Duration = Duration::from_secs(40);
+const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(40);
 /// The arguments are the source, the path and the options. The mount fails until the guest has bound a hot-plugged device.
-const MOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
+const MOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
     mkdir -p "$2" || exit
     for try in $(seq 20); do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
     mount -t virtiofs -o "$3" "$1" "$2""#;
 /// Something else may be mounted there, if the guest could not mount the directory.
-const UNMOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
+const UNMOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
 
 /// Returns the directories that a guest's agent mounts when it starts. Those below others come after them.
-pub(super) fn mounts(guest: &GuestSpec) -> Vec<Mount> {
+pub(super) fn guest_mounts(guest: &GuestSpec) -> Vec<Mount> {
     let mut mounted: Vec<&Disk> = guest.disks.iter().filter(|disk| disk.path.is_some()).collect();
     mounted.sort_by(|one, other| one.path.cmp(&other.path));
     let mount = |disk: &Disk| Mount {
-        source: guest_name(&disk.device),
+        source: name_in_guest(&disk.device),
         target: disk.path.clone().unwrap_or_default(),
         fstype: "virtiofs".to_owned(),
-        options: vec![options(disk.readonly).to_owned()],
+        options: vec![access_option(disk.readonly).to_owned()],
     };
     mounted.into_iter().map(mount).collect()
 }
 
 /// Returns the directories among some devices.
-fn directories<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
+fn shared_directories<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
     let directories = devices.filter_map(|device| match device {
         Device::FileSystem(directory) => Some(directory.clone()),
         Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
@@ -46,7 +46,7 @@ fn directories<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem>
     directories.collect()
 }
 
-fn options(readonly: bool) -> &'static str {
+fn access_option(readonly: bool) -> &'static str {
     if readonly { "ro" } else { "rw" }
 }
 
@@ -59,46 +59,47 @@ impl QemuDriver {
         device: &Device,
     ) -> Result<(), Error> {
         let mut plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let is_new = matches!(device, Device::FileSystem(_)) && !plugged.any(|held| held.device.is_same(device));
-        if is_new && matches!(self.agent(id).await, Err(Error::Frozen { .. })) {
+        let is_new =
+            matches!(device, Device::FileSystem(_)) && !plugged.any(|attached| attached.device.is_same(device));
+        if is_new && matches!(self.require_guest_agent(id).await, Err(Error::Frozen { .. })) {
             let detail = format!("device {}: a paused VM cannot mount it: resume the VM first", device.name());
-            return Err(Error::Step { id, doing: CHANGE, detail, source: None });
+            return Err(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
         }
         Ok(())
     }
 
-    /// Unmounts the directories that are about to be unplugged: those that are neither `wanted` nor `unknown`. Updates
+    /// Unmounts the directories that are about to be unplugged, being neither `desired` nor `unavailable`. Updates
     /// the mount list for the guest agent, and returns the wanted directories.
     pub(super) async fn unmount_removed_directories(
         &self,
         guest: &GuestSpec,
         record: &VmRecord,
-        wanted: &[Device],
-        unknown: &BTreeSet<&str>,
+        desired: &[Device],
+        unavailable: &BTreeSet<&str>,
     ) -> Vec<FileSystem> {
         let plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let held = directories(plugged.map(|held| &held.device));
-        let wanted = directories(wanted.iter());
-        if held.is_empty() && wanted.is_empty() {
-            return wanted;
+        let current = shared_directories(plugged.map(|current| &current.device));
+        let desired = shared_directories(desired.iter());
+        if current.is_empty() && desired.is_empty() {
+            return desired;
         }
-        if let Err(error) = write_mounts(&record.state.join("config"), &mounts(guest)) {
+        if let Err(error) = write_mounts(&record.state.join("config"), &guest_mounts(guest)) {
             tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }
         let is_gone =
-            |directory: &&FileSystem| !wanted.contains(directory) && !unknown.contains(directory.name.as_str());
-        for directory in held.iter().filter(is_gone) {
-            let code = self.in_guest(guest.id, UNMOUNT, directory).await;
+            |directory: &&FileSystem| !desired.contains(directory) && !unavailable.contains(directory.name.as_str());
+        for directory in current.iter().filter(is_gone) {
+            let code = self.run_mount_script(guest.id, UNMOUNT_SCRIPT, directory).await;
             tracing::debug!(instance = %guest.id, device = directory.name, ?code, "unmounted a directory in the guest");
         }
-        wanted
+        desired
     }
 
     /// Mounts the directories of a running guest that are not mounted yet. Returns an error for each failure.
     pub(super) async fn mount_directories(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
         let mut errors = Vec::new();
         for directory in all {
-            let why = match self.in_guest(id, MOUNT, directory).await {
+            let why = match self.run_mount_script(id, MOUNT_SCRIPT, directory).await {
                 // An agent mounts all directories when it starts, and a paused guest has no new ones.
                 Ok(0) | Err(Error::NoAgent { .. } | Error::Frozen { .. }) => continue,
                 Ok(code) => format!("exit code {code}"),
@@ -106,15 +107,15 @@ impl QemuDriver {
             };
             let FileSystem { name, path, .. } = directory;
             let detail = format!("device {name}: path: the guest could not mount it at {path} ({why})");
-            errors.push(Error::Step { id, doing: CHANGE, detail, source: None });
+            errors.push(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
         }
         errors
     }
 
     /// Runs one of the scripts above in the guest. Returns its exit code.
-    async fn in_guest(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Result<i32, Error> {
-        let agent = self.agent_after_resume(id).await?;
-        let arguments = [&directory.tag(), &directory.path, options(directory.readonly)];
-        run_script(&agent, script, &arguments, TIMEOUT).await.map_err(|error| error.into_driver_error(id))
+    async fn run_mount_script(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Result<i32, Error> {
+        let agent = self.wait_for_guest_agent(id).await?;
+        let arguments = [&directory.mount_tag(), &directory.path, access_option(directory.readonly)];
+        run_script(&agent, script, &arguments, SCRIPT_TIME_LIMIT).await.map_err(|error| error.into_driver_error(id))
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_driver::host::sockets::PLACES;
-use basalt_driver::host::{instances, step};
+use basalt_driver::host::sockets::MAX_CONNECTIONS_PER_GUEST;
+use basalt_driver::host::{list_instance_ids, step_error};
 use basalt_driver::{ByteStream, Call, Error, GuestCalls, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_runtime::spawn;
@@ -28,27 +28,33 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl QemuDriver {
     /// Listens on the socket to which the vsock helper forwards the guest's connections.
-    pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
+    pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
         let directory = self.directory(id);
-        let user = hardware::user(id);
-        let opened = self.sockets.open(id, directory.path(), &vsock::host(directory.path(), HOST_PORT), [user; 2]);
-        opened.map_err(step(id, "create the socket of the guest API"))
+        let user = hardware::engine_user(id);
+        let opened = self.guest_api_sockets.open(
+            id,
+            directory.path(),
+            &vsock::host_port_socket(directory.path(), HOST_PORT),
+            [user; 2],
+        );
+        opened.map_err(step_error(id, "create the socket of the guest API"))
     }
 
     /// Enables or disables the guest API in a running guest. An agent that does not respond reads the setting at its
     /// start.
-    pub(super) async fn change_access(&self, guest: &GuestSpec) {
+    pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let changed = async {
-            let state = self.host.vm_record(guest.id)?.state;
+            let state = self.host.read_vm_record(guest.id)?.state;
             let share = state.join("config");
-            let access = Access::new(&Keys::of(guest.id, &state)?, guest.has_api);
-            if read_access(&share).is_none_or(|found| found == access) {
+            let access = Access::new(&Keys::load_for_driver(guest.id, &state)?, guest.has_api);
+            if read_access(&share).is_none_or(|current| current == access) {
                 return Ok(());
             }
-            if let Err(error) = self.host.set_access(guest.id, &access).await {
+            if let Err(error) = self.host.send_guest_api_access(guest.id, &access).await {
                 tracing::info!(instance = %guest.id, %error, "the guest API change takes effect when the guest agent starts");
             }
-            write_access(&share, &access).map_err(|error| step(guest.id, "write the share")(io::Error::other(error)))
+            write_access(&share, &access)
+                .map_err(|error| step_error(guest.id, "write the share")(io::Error::other(error)))
         };
         if let Err(error) = changed.await {
             tracing::warn!(instance = %guest.id, %error, "cannot change the guest API of a running VM");
@@ -59,39 +65,39 @@ impl QemuDriver {
 impl Host {
     /// Sends the current guest API setting to the agent of a guest that resumes from saved memory, because that agent
     /// does not reread its share.
-    pub(super) async fn renew_access(&self, id: InstanceId) {
-        let share = self.vm_record(id).map(|record| record.state.join("config"));
+    pub(super) async fn resend_guest_api_access(&self, id: InstanceId) {
+        let share = self.read_vm_record(id).map(|record| record.state.join("config"));
         let Some(access) = share.ok().and_then(|share| read_access(&share)) else { return };
-        if let Err(error) = self.set_access(id, &access).await {
+        if let Err(error) = self.send_guest_api_access(id, &access).await {
             tracing::info!(instance = %id, %error, "the guest API keeps its saved settings until the guest agent starts");
         }
     }
 
-    async fn set_access(&self, id: InstanceId, access: &Access) -> Result<(), Error> {
-        self.agent(id)?.set_access(access).await.map_err(|error| error.into_driver_error(id))
+    async fn send_guest_api_access(&self, id: InstanceId, access: &Access) -> Result<(), Error> {
+        self.guest_agent(id)?.set_access(access).await.map_err(|error| error.into_driver_error(id))
     }
 }
 
 #[async_trait]
 impl GuestCalls for QemuDriver {
-    fn calls(&self) -> Option<mpsc::Receiver<Call>> {
-        let calls = self.sockets.calls()?;
-        for id in instances(&self.host.root).unwrap_or_default() {
-            if vsock::has_program(self.directory(id).path())
-                && let Err(error) = self.open_calls(id)
+    fn take_calls(&self) -> Option<mpsc::Receiver<Call>> {
+        let calls = self.guest_api_sockets.take_calls()?;
+        for id in list_instance_ids(&self.host.engine_directory).unwrap_or_default() {
+            if vsock::uses_helper(self.directory(id).path())
+                && let Err(error) = self.open_guest_api_socket(id)
             {
                 tracing::error!(instance = %id, %error, "the guest cannot use its API until it starts again");
             }
         }
         if Vsock::of_host() == Vsock::Kernel {
-            let accepting = accept(Arc::clone(&self.host), self.sockets.sender());
-            self.kernel_calls.get_or_init(|| spawn("kernel vsock connections", accepting));
+            let accepting = accept_kernel_vsock(Arc::clone(&self.host), self.guest_api_sockets.sender());
+            self.kernel_vsock_task.get_or_init(|| spawn("kernel vsock connections", accepting));
         }
         Some(calls)
     }
 
-    async fn greet(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        let keys = self.host.vm_record(id).and_then(|record| Keys::of(id, &record.state));
+    async fn handshake(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
+        let keys = self.host.read_vm_record(id).and_then(|record| Keys::load_for_driver(id, &record.state));
         Ok(Box::new(agent::accept(stream, &keys.map_err(io::Error::other)?).await?))
     }
 
@@ -100,12 +106,12 @@ impl GuestCalls for QemuDriver {
         if event["metadata"]["config"]["path"].is_string() {
             return Ok(());
         }
-        self.host.agent(id)?.notify(&event).await.map_err(|error| error.into_driver_error(id))
+        self.host.guest_agent(id)?.notify(&event).await.map_err(|error| error.into_driver_error(id))
     }
 }
 
 /// Accepts connections over the kernel's vsock. Drops those of a guest at its connection limit, so others do not wait.
-async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
+async fn accept_kernel_vsock(host: Arc<Host>, calls: mpsc::Sender<Call>) {
     let listener = match Listener::bind(HOST_PORT) {
         Ok(listener) => listener,
         Err(error) => {
@@ -113,8 +119,8 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
             return;
         }
     };
-    let mut known = BTreeMap::new();
-    let mut places = BTreeMap::<InstanceId, Arc<Semaphore>>::new();
+    let mut guests_by_address = BTreeMap::new();
+    let mut connection_limits = BTreeMap::<InstanceId, Arc<Semaphore>>::new();
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -124,25 +130,32 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
                 continue;
             }
         };
-        let Some(id) = guest_at_address(&host, address, &mut known) else { continue };
-        places.retain(|_, places| places.available_permits() < PLACES);
-        let own = Arc::clone(places.entry(id).or_insert_with(|| Arc::new(Semaphore::new(PLACES))));
-        let Ok(place) = own.try_acquire_owned() else { continue };
-        if calls.send(Call { id, stream, place }).await.is_err() {
+        let Some(id) = guest_at_address(&host, address, &mut guests_by_address) else { continue };
+        connection_limits
+            .retain(|_, connection_limits| connection_limits.available_permits() < MAX_CONNECTIONS_PER_GUEST);
+        let guest_limit = Arc::clone(
+            connection_limits.entry(id).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_GUEST))),
+        );
+        let Ok(permit) = guest_limit.try_acquire_owned() else { continue };
+        if calls.send(Call { id, stream, connection_permit: permit }).await.is_err() {
             return;
         }
     }
 }
 
-/// Returns the guest with this vsock address; `None` if the VM is not Basalt's. `known` caches the results, so that
+/// Returns the guest with this vsock address; `None` if the VM is not Basalt's. The results are cached, so that
 /// repeated connections do not read the records of all VMs.
-fn guest_at_address(host: &Host, address: u32, known: &mut BTreeMap<u32, InstanceId>) -> Option<InstanceId> {
-    let has_it = |id: &InstanceId| host.vm_record(*id).is_ok_and(|record| record.vsock_id == address);
-    if let Some(id) = known.remove(&address).filter(has_it) {
-        known.insert(address, id);
+fn guest_at_address(
+    host: &Host,
+    address: u32,
+    guests_by_address: &mut BTreeMap<u32, InstanceId>,
+) -> Option<InstanceId> {
+    let has_address = |id: &InstanceId| host.read_vm_record(*id).is_ok_and(|record| record.vsock_id == address);
+    if let Some(id) = guests_by_address.remove(&address).filter(has_address) {
+        guests_by_address.insert(address, id);
         return Some(id);
     }
-    let id = instances(&host.root).ok()?.into_iter().find(has_it)?;
-    known.insert(address, id);
+    let id = list_instance_ids(&host.engine_directory).ok()?.into_iter().find(has_address)?;
+    guests_by_address.insert(address, id);
     Some(id)
 }

@@ -12,7 +12,7 @@ use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 
 use async_trait::async_trait;
-use basalt_layers::{Cache, Chain, Engine, Followed, Layer, is_layer_node};
+use basalt_layers::{Cache, Chain, Engine, Layer, LayerSwitch, is_layer_node};
 use basalt_model::{InstanceId, VolumeId};
 use basalt_runtime::{BoxError, block_in_place};
 use basalt_vm::process::process_of;
@@ -28,19 +28,19 @@ use crate::qmp::{
 
 #[async_trait]
 impl Engine for QemuDriver {
-    async fn follow(&self, volume: VolumeId) -> Result<Followed, BoxError> {
+    async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError> {
         let id = InstanceId(volume.0);
         let _lock = self.layer_locks.lock(id).await;
-        let Some(process) = process_of(&self.directory(id)) else { return Ok(Followed::Current) };
-        let followed = async {
-            let devices = self.host.vm_record(id)?.devices;
-            let Some(root) = devices.as_ref().and_then(Devices::root) else { return Ok(Followed::Current) };
-            let Some(chain) = root.layers()? else { return Ok(Followed::Current) };
-            follow(&mut self.qmp(id).await?, root, &chain).await
+        let Some(process) = process_of(&self.directory(id)) else { return Ok(LayerSwitch::Current) };
+        let switch_result = async {
+            let devices = self.host.read_vm_record(id)?.devices;
+            let Some(root) = devices.as_ref().and_then(Devices::root_drive) else { return Ok(LayerSwitch::Current) };
+            let Some(chain) = root.read_layers()? else { return Ok(LayerSwitch::Current) };
+            switch_to_chain(&mut self.connect_qmp(id).await?, root, &chain).await
         };
-        match followed.await {
-            Err(_) if !process.alive() => Ok(Followed::Current),
-            followed => followed,
+        match switch_result.await {
+            Err(_) if !process.is_alive() => Ok(LayerSwitch::Current),
+            switch_result => switch_result,
         }
     }
 }
@@ -48,29 +48,28 @@ impl Engine for QemuDriver {
 impl QemuDriver {
     /// Gives a VM the larger top layer of a root disk that has grown, in case that switch was interrupted. Announcing the
     /// size would otherwise grow a layer that is listed as frozen.
-    pub(super) async fn follow_growth(
+    pub(super) async fn switch_layers_if_grown(
         &self,
         id: InstanceId,
         record: &VmRecord,
-        wanted: &[Device],
+        desired: &[Device],
     ) -> Result<(), BoxError> {
-        let Some(root) = record.devices.as_ref().and_then(Devices::root) else { return Ok(()) };
-        let has_grown =
-            |now: &Device| matches!(now, Device::Drive(now) if now.name == root.name && now.size > root.size);
-        if wanted.iter().any(has_grown) { self.follow(id.into()).await.map(drop) } else { Ok(()) }
+        let Some(root) = record.devices.as_ref().and_then(Devices::root_drive) else { return Ok(()) };
+        let has_grown = |device: &Device| matches!(device, Device::Drive(device) if device.name == root.name && device.size > root.size);
+        if desired.iter().any(has_grown) { self.switch_to_listed_layers(id.into()).await.map(drop) } else { Ok(()) }
     }
 }
 
 /// Switches a VM to `chain`. The caller holds the lock of its layers.
-pub(super) async fn follow(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Result<Followed, BoxError> {
+pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Result<LayerSwitch, BoxError> {
     let layers = chain.layers();
     let cache = drive.cache();
-    let open = remove_unused(qmp).await?;
-    let written = layers.iter().rposition(|layer| open.contains(&layer.top_name()));
-    let written = written.ok_or("the VM writes to none of the layers of its root disk: restart it")?;
-    let has_top = written == chain.lower.len();
+    let open_nodes = remove_unused_layer_nodes(qmp).await?;
+    let writable_index = layers.iter().rposition(|layer| open_nodes.contains(&layer.top_name()));
+    let writable_index = writable_index.ok_or("the VM writes to none of the layers of its root disk: restart it")?;
+    let writes_to_top = writable_index == chain.lower.len();
     match qmp.run(&QueryStatus {}).await?.status {
-        RunState::Postmigrate if has_top => return Ok(Followed::Suspended),
+        RunState::Postmigrate if writes_to_top => return Ok(LayerSwitch::Suspended),
         RunState::Postmigrate | RunState::FinishMigrate | RunState::Inmigrate => {
             return Err("the VM is being migrated: try again afterwards".into());
         }
@@ -82,25 +81,25 @@ pub(super) async fn follow(qmp: &mut Qmp, drive: &Drive, chain: &Chain) -> Resul
         | RunState::Halted => {}
     }
     let frozen = (1..layers.len()).filter_map(|count| chain.frozen_name(count));
-    if open == frozen.chain([chain.top.top_name(), chain.top.file_node_name()]).collect() {
-        return Ok(Followed::Current);
+    if open_nodes == frozen.chain([chain.top.top_name(), chain.top.file_node_name()]).collect() {
+        return Ok(LayerSwitch::Current);
     }
-    chain.check()?;
-    for (below, layer) in layers[written..].iter().zip(&layers[written + 1..]) {
+    chain.refuse_external_data()?;
+    for (below, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
         qmp.add_disk(&open_layer(chain, layer, true, cache)?, |filename| layer.file_node(filename, cache)).await?;
         qmp.run(&BlockdevAdd { node: layer.top_node(None, cache) }).await?;
         qmp.run(&BlockdevSnapshot { node: below.top_name(), overlay: layer.top_name() }).await?;
     }
     // Also the layer that was just frozen: copies may share it, so QEMU must not keep a writable descriptor.
     for (index, layer) in chain.lower.iter().enumerate() {
-        if chain.frozen_name(index + 1).is_some_and(|name| !open.contains(&name)) {
+        if chain.frozen_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
             let file = open_layer(chain, layer, false, cache)?;
             qmp.add_disk(&file, |filename| chain.frozen_node(index, filename, cache)).await?;
         }
     }
     qmp.run(&BlockdevReopen { options: [chain.top.top_node(chain.frozen_name(chain.lower.len()), cache)] }).await?;
-    remove_unused(qmp).await?;
-    Ok(Followed::Current)
+    remove_unused_layer_nodes(qmp).await?;
+    Ok(LayerSwitch::Current)
 }
 
 /// Opens a layer as QEMU would, which accepts no other descriptor.
@@ -112,7 +111,7 @@ fn open_layer(chain: &Chain, layer: &Layer, writable: bool, cache: Cache) -> std
 }
 
 /// Removes the nodes of layers that the guest does not use, and returns the names of the others.
-async fn remove_unused(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
+async fn remove_unused_layer_nodes(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
     loop {
         let nodes = qmp.run(&QueryNamedBlockNodes { flat: true }).await?;
         let names: Vec<String> =

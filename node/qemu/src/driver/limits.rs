@@ -3,42 +3,42 @@
 mod memory;
 mod processors;
 
-use basalt_driver::error::CHANGE;
+use basalt_driver::error::LIVE_UPDATE_STEP;
 use basalt_driver::host::cgroup::live_settings;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec, Limits};
 
 use super::QemuDriver;
 use crate::numa::Topology;
 
-pub(super) use memory::{has_grown, memory_size, use_memory};
+pub(super) use memory::{has_grown, online_hotplugged_memory, query_memory_size};
 pub(super) use processors::count_processors;
 
 impl QemuDriver {
     /// Applies the limits of CPU time to a running guest. Returns why some do not apply.
-    pub(super) fn limit_processors(&self, guest: &GuestSpec) -> Vec<Error> {
-        let group = self.group(guest.id);
-        let nodes = self.host.vm_record(guest.id).map(|record| record.nodes).unwrap_or_default();
-        let limits = match processor_limits(guest, &nodes) {
+    pub(super) fn apply_cpu_time_limits(&self, guest: &GuestSpec) -> Vec<Error> {
+        let group = self.cgroup(guest.id);
+        let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.nodes).unwrap_or_default();
+        let limits = match qemu_process_limits(guest, &numa_nodes) {
             Ok(limits) => limits,
             Err(error) => return vec![error],
         };
-        match live_settings(&limits, &self.host.layout, &group.all_cpus()) {
+        match live_settings(&limits, &self.host.cgroup_layout, &group.all_cpus()) {
             Ok(settings) => {
                 let refused = group.apply_each(&settings).into_iter();
-                refused.map(|(_, why)| step(guest.id, CHANGE)(why)).collect()
+                refused.map(|(_, why)| step_error(guest.id, LIVE_UPDATE_STEP)(why)).collect()
             }
             Err(error) => vec![Error::Host(error.to_string())],
         }
     }
 }
 
-/// Limits of the QEMU process, as opposed to those of the VM, which may be confined to NUMA `nodes`.
-pub(super) fn processor_limits(guest: &GuestSpec, nodes: &[u32]) -> Result<Limits, Error> {
+/// Limits of the QEMU process, as opposed to those of the VM, which may be confined to `numa_nodes`.
+pub(super) fn qemu_process_limits(guest: &GuestSpec, numa_nodes: &[u32]) -> Result<Limits, Error> {
     let Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, .. } = guest.limits.clone();
     let cpu_set = match cpu_set {
-        None if !nodes.is_empty() => Topology::of_host().map_err(Error::Host)?.cpus(nodes),
-        own => own,
+        None if !numa_nodes.is_empty() => Topology::of_host().map_err(Error::Host)?.cpus(numa_nodes),
+        configured_set => configured_set,
     };
     Ok(Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, ..Limits::default() })
 }

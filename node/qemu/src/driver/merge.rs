@@ -13,26 +13,27 @@ use crate::hardware::Devices;
 use crate::vsock::Vsock;
 
 /// Says whether the kernel merges pages.
-pub(super) const SWITCH: &str = "/sys/kernel/mm/ksm/run";
+pub(super) const KSM_RUN_PATH: &str = "/sys/kernel/mm/ksm/run";
 
 /// Is 2 if the kernel counts all private memory as in use, including the headroom of VMs.
-pub(super) const OVERCOMMIT: &str = "/proc/sys/vm/overcommit_memory";
+pub(super) const OVERCOMMIT_PATH: &str = "/proc/sys/vm/overcommit_memory";
 
-/// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of [`OVERCOMMIT`].
+/// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of [`OVERCOMMIT_PATH`].
 pub(super) fn can_be_private(vm: &Vm, devices: &Devices, vsock: &Vsock, overcommit: &str) -> bool {
     // `raw.qemu` may add devices that programs serve.
-    let is_needed = vm.raw.is_some() || matches!(vsock, Vsock::Program(_)) || !devices.file_systems().is_empty();
-    vm.private_memory && !(is_needed || vm.huge_pages || overcommit.trim() == "2")
+    let needs_shared_memory =
+        vm.raw_qemu.is_some() || matches!(vsock, Vsock::Helper(_)) || !devices.file_systems().is_empty();
+    vm.private_memory && !(needs_shared_memory || vm.huge_pages || overcommit.trim() == "2")
 }
 
 /// Checks that no program needs the memory of a VM that will use merging.
-pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
+pub(super) fn check_no_shared_memory_users(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
     if let Some(directory) = disks.iter().find(|disk| disk.path.is_some()) {
         let why = format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);
         return Err(Error::Unsupported(format!("limits.memory.merge: {why}")));
     }
     match vsock {
-        Vsock::Program(_) => Err(Error::Host(
+        Vsock::Helper(_) => Err(Error::Host(
             "limits.memory.merge: this member reaches VMs through vhost-device-vsock, which needs shared memory: \
              modprobe vhost_vsock"
                 .into(),
@@ -43,9 +44,9 @@ pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
 
 /// Enables page merging in the kernel, unless the administrator has configured otherwise. It continues after the VM has
 /// stopped: others may rely on it.
-pub(super) fn begin(switch: &Path) -> std::io::Result<()> {
-    match fs::read_to_string(switch)?.trim() {
-        "0" => fs::write(switch, "1"),
+pub(super) fn enable_ksm(ksm_run_path: &Path) -> std::io::Result<()> {
+    match fs::read_to_string(ksm_run_path)?.trim() {
+        "0" => fs::write(ksm_run_path, "1"),
         _ => Ok(()),
     }
 }
@@ -57,11 +58,19 @@ mod tests {
     #[test]
     fn nothing_else_may_need_the_memory() {
         let disk = |path: Option<&str>| Disk { device: "data".into(), path: path.map(Into::into), ..Disk::default() };
-        assert!(check(&[disk(None)], &Vsock::Kernel).is_ok());
+        assert!(check_no_shared_memory_users(&[disk(None)], &Vsock::Kernel).is_ok());
         assert!(
-            check(&[disk(Some("/srv"))], &Vsock::Kernel).unwrap_err().to_string().contains("has the directory data")
+            check_no_shared_memory_users(&[disk(Some("/srv"))], &Vsock::Kernel)
+                .unwrap_err()
+                .to_string()
+                .contains("has the directory data")
         );
-        assert!(check(&[], &Vsock::Program("/x".into())).unwrap_err().to_string().contains("modprobe vhost_vsock"));
+        assert!(
+            check_no_shared_memory_users(&[], &Vsock::Helper("/x".into()))
+                .unwrap_err()
+                .to_string()
+                .contains("modprobe vhost_vsock")
+        );
     }
 
     #[test]
@@ -78,12 +87,12 @@ mod tests {
             &Vsock::Kernel,
             "0\n"
         ));
-        assert!(!can_be_private(&plain, &none, &Vsock::Program("/x".into()), "0\n"));
+        assert!(!can_be_private(&plain, &none, &Vsock::Helper("/x".into()), "0\n"));
         assert!(!can_be_private(&plain, &none, &Vsock::Kernel, "2\n"));
         for vm in [
             Vm::default(),
             Vm { huge_pages: true, ..plain.clone() },
-            Vm { raw: Some("-device vhost-user-blk-pci".into()), ..plain.clone() },
+            Vm { raw_qemu: Some("-device vhost-user-blk-pci".into()), ..plain.clone() },
         ] {
             assert!(!can_be_private(&vm, &none, &Vsock::Kernel, "0\n"), "{vm:?}");
         }
@@ -93,10 +102,10 @@ mod tests {
     fn only_a_kernel_that_does_nothing_is_asked_to_merge() {
         let directory = tempfile::tempdir().unwrap();
         let switch = directory.path().join("run");
-        assert!(begin(&switch).is_err(), "it cannot");
+        assert!(enable_ksm(&switch).is_err(), "it cannot");
         for (before, after) in [("0\n", "1"), ("1\n", "1\n"), ("2\n", "2\n")] {
             std::fs::write(&switch, before).unwrap();
-            begin(&switch).unwrap();
+            enable_ksm(&switch).unwrap();
             assert_eq!(std::fs::read_to_string(&switch).unwrap(), after);
         }
     }

@@ -17,42 +17,43 @@ use crate::qmp::{BlockdevSetActive, Stop};
 use crate::vsock;
 
 /// How long a pause waits for calls: longer than a report may take.
-const CALLS_TIMEOUT: Duration = Duration::from_secs(10);
+const AGENT_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the vsock helper and the guest to close the last connection, which cannot be observed.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
 /// Tracks the running periodic calls to guest agents.
 #[derive(Debug, Default)]
-pub(super) struct Calls(KeyedLocks<InstanceId, RwLock<()>>);
+pub(super) struct AgentCalls(KeyedLocks<InstanceId, RwLock<()>>);
 
-impl Calls {
+impl AgentCalls {
     /// Delays pauses of a guest until the returned guard is dropped. The guest may be paused already.
-    pub(super) async fn begin(&self, id: InstanceId) -> OwnedRwLockReadGuard<()> {
-        self.0.of(id).read_owned().await
+    pub(super) async fn block_pauses(&self, id: InstanceId) -> OwnedRwLockReadGuard<()> {
+        self.0.lock_for(id).read_owned().await
     }
 }
 
 impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        if self.was_sent(id, "pause").await? {
-            return self.stay_paused(id).await;
+        self.require_running(id).await?;
+        if self.is_paused_by_migration(id, "pause").await? {
+            return self.abort_migration_paused(id).await;
         }
         // A VM that has arrived paused needs its disks for snapshots. Since 10.0, QEMU takes them over only when it resumes.
-        if self.host.vm_record(id).is_ok_and(|record| record.arrives)
+        if self.host.read_vm_record(id).is_ok_and(|record| record.arrives)
             && self.version().await.is_ok_and(|Version(major, ..)| major >= 10)
         {
-            let activated = async { self.qmp(id).await?.run(&BlockdevSetActive { active: true }).await };
+            let activated = async { self.connect_qmp(id).await?.run(&BlockdevSetActive { active: true }).await };
             activated.await.map_err(qmp_error(id, "take over its disks"))?;
         }
-        let _no_calls = if vsock::has_program(self.directory(id).path()) {
-            let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.0.of(id).write_owned()).await;
+        let _no_calls = if vsock::uses_helper(self.directory(id).path()) {
+            let lock_result =
+                tokio::time::timeout(AGENT_CALLS_TIMEOUT, self.host.agent_calls.0.lock_for(id).write_owned()).await;
             tokio::time::sleep(SETTLE_TIME).await;
-            held.ok()
+            lock_result.ok()
         } else {
             None
         };
-        let paused = async { self.qmp(id).await?.run(&Stop {}).await };
+        let paused = async { self.connect_qmp(id).await?.run(&Stop {}).await };
         paused.await.map(drop).map_err(qmp_error(id, "pause"))
     }
 }

@@ -1,4 +1,4 @@
-//! VMs keep the hardware of their first start: see [`Recorded`].
+//! VMs keep the hardware of their first start: see [`HardwareRecord`].
 //!
 //! ```text
 //!   start:    record -> command line -> paused VM -> record -> it runs
@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_model::cpu::CpuModel;
@@ -17,55 +17,59 @@ use basalt_runtime::{ExecError, chain, fs, spawn_blocking};
 
 use super::{QemuDriver, merge, qmp_error};
 use crate::accelerator::Accelerator;
-use crate::hardware::{self, Device, Devices, Headroom, NEWEST_BOARD, Recorded, processor_slots, processor_slots_here};
+use crate::hardware::{
+    self, Device, Devices, HardwareRecord, Headroom, NEWEST_MACHINE_TYPE, default_processor_slots, next_processor_slots,
+};
 use crate::qmp::{Qmp, QomGet};
 use crate::vsock::Vsock;
 use crate::{firmware, probe};
 
-pub(super) const READ: &str = "read the record of its hardware";
-const WRITE: &str = "record its hardware";
+pub(super) const READ_HARDWARE_STEP: &str = "read the record of its hardware";
+const WRITE_HARDWARE_STEP: &str = "record its hardware";
 
 /// The hardware of a VM that is about to be created.
 #[derive(Debug)]
 pub(super) struct Hardware {
-    pub(super) recorded: Recorded,
+    pub(super) recorded: HardwareRecord,
     pub(super) devices: Devices,
     /// See [`VmRecord::cpu`](super::vm_record::VmRecord::cpu).
     pub(super) cpu: Option<CpuModel>,
     /// Whether the VM has run before, and waits for its memory.
-    pub(super) arrives: bool,
+    pub(super) resumes_from_memory: bool,
     /// The directory of the saved memory. If this is `None`, the memory of an arriving VM comes from another host.
-    pub(super) memory: Option<PathBuf>,
+    pub(super) memory_directory: Option<PathBuf>,
 }
 
 impl QemuDriver {
     /// Returns the hardware for a boot: the recorded hardware, with the currently configured devices.
     pub(super) async fn hardware_at_start(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
         let vm = guest.vm()?;
-        let before = Recorded::of(vm).map_err(step(guest.id, READ))?;
-        let before = before.unwrap_or_else(|| {
-            let new = Recorded::new(vm.hardware_version.clone());
-            Recorded { processor_slots: Some(processor_slots_here()), ..new }
+        let previous = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
+        let previous = previous.unwrap_or_else(|| {
+            let new = HardwareRecord::new(vm.hardware_version.clone());
+            HardwareRecord { processor_slots: Some(default_processor_slots()), ..new }
         });
-        let all = Device::each(guest, before.places.revision).map(|(_, device)| device);
-        let devices = Devices::at_next_start(all.collect::<Result<Vec<_>, _>>()?, &before.places);
-        devices.check_places()?;
-        let (processor, cpu) = self.cpu_at_boot(guest, before.processor.clone()).await?;
-        let widest =
-            processor.as_ref().zip(self.cpu().await?).map(|(own, host)| own.on(&host.processor).address_bits());
-        let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(widest);
-        let processor_slots = before.processor_slots.map(|slots| processor_slots(slots, vm.processors));
+        let all = Device::list_for_guest(guest, previous.places.revision).map(|(_, device)| device);
+        let devices = Devices::arrange_for_boot(all.collect::<Result<Vec<_>, _>>()?, &previous.places);
+        devices.check_positions()?;
+        let (processor, cpu) = self.cpu_at_boot(guest, previous.processor.clone()).await?;
+        let max_address_bits = processor
+            .as_ref()
+            .zip(self.cached_host_cpu().await?)
+            .map(|(vm_processor, host)| vm_processor.limited_to_host(&host.processor).address_bits());
+        let address_bits = cpu.as_ref().map(|cpu| cpu.address_bits).or(max_address_bits);
+        let processor_slots = previous.processor_slots.map(|slots| next_processor_slots(slots, vm.processors));
         let headroom = processor_slots.map(|processors| match vm.huge_pages {
             // No memory headroom: QEMU would reserve huge pages for the maximum size.
             true => Headroom { processors, memory: 0 },
-            false => Headroom::at_start(processors, hardware::memory(guest), address_bits),
+            false => Headroom::at_start(processors, hardware::boot_memory_bytes(guest), address_bits),
         });
         let tpm = vm.tpm.clone();
         let watchdog = vm.watchdog;
         let merges_memory = vm.merges_memory;
         let queues = Some(vm.processors);
         let standard_vga = self.accelerator().await == Accelerator::Tcg && devices.revision >= 2;
-        let overcommit = fs::read_to_string(merge::OVERCOMMIT).unwrap_or_default();
+        let overcommit = fs::read_to_string(merge::OVERCOMMIT_PATH).unwrap_or_default();
         let private_memory = merge::can_be_private(vm, &devices, &Vsock::of_host(), &overcommit);
         let devices = Devices {
             tpm,
@@ -78,26 +82,27 @@ impl QemuDriver {
             standard_vga,
             ..devices
         };
-        let chosen = hardware::firmware(vm, before.firmware.as_deref())?;
-        let firmware = firmware::record(vm.firmware, chosen, before.firmware.clone());
-        let recorded = Recorded { processor, processor_slots, firmware, ..before };
-        Ok(Hardware { recorded, devices, cpu, arrives: false, memory: None })
+        let chosen_firmware = hardware::choose_firmware(vm, previous.firmware.as_deref())?;
+        let firmware = firmware::value_to_record(vm.firmware, chosen_firmware, previous.firmware.clone());
+        let recorded = HardwareRecord { processor, processor_slots, firmware, ..previous };
+        Ok(Hardware { recorded, devices, cpu, resumes_from_memory: false, memory_directory: None })
     }
 
     /// Checks that this host has the machine type with which a VM was first started.
-    pub(super) async fn check_board(&self, program: &Path, board: &str) -> Result<(), Error> {
-        if self.boards.lock().contains(board) {
+    pub(super) async fn check_machine_type(&self, program: &Path, machine_type: &str) -> Result<(), Error> {
+        if self.machine_types.lock().contains(machine_type) {
             return Ok(());
         }
         // QEMU may have been upgraded since it was last asked.
-        let found = probe::boards(&*self.host.runner, program).await.map_err(no_answer)?;
-        let is_known = found.contains(board);
-        *self.boards.lock() = found;
+        let supported =
+            probe::query_machine_types(&*self.host.runner, program).await.map_err(capability_query_error)?;
+        let is_known = supported.contains(machine_type);
+        *self.machine_types.lock() = supported;
         if is_known {
             Ok(())
         } else {
             Err(Error::Host(format!(
-                "this member's QEMU does not support the machine type {board}, with which the VM was first \
+                "this member's QEMU does not support the machine type {machine_type}, with which the VM was first \
                  started: install a QEMU release that does, run the VM on another member, or change \
                  {HARDWARE_VERSION}, which gives it new hardware"
             )))
@@ -105,23 +110,29 @@ impl QemuDriver {
     }
 
     /// Records the hardware of a newly created VM, before the guest runs.
-    pub(super) async fn record(&self, guest: &GuestSpec, hardware: &Hardware, qmp: &mut Qmp) -> Result<(), Error> {
-        let mut recorded = Recorded { places: hardware.devices.places(), ..hardware.recorded.clone() };
-        if recorded.board == NEWEST_BOARD {
+    pub(super) async fn record_hardware(
+        &self,
+        guest: &GuestSpec,
+        hardware: &Hardware,
+        qmp: &mut Qmp,
+    ) -> Result<(), Error> {
+        let mut recorded = HardwareRecord { places: hardware.devices.positions(), ..hardware.recorded.clone() };
+        if recorded.board == NEWEST_MACHINE_TYPE {
             let board = qmp.run(&QomGet { path: "/machine", property: "type" }).await;
-            recorded.board = board.map_err(qmp_error(guest.id, WRITE))?.trim_end_matches("-machine").to_owned();
-            self.boards.lock().insert(recorded.board.clone());
+            recorded.board =
+                board.map_err(qmp_error(guest.id, WRITE_HARDWARE_STEP))?.trim_end_matches("-machine").to_owned();
+            self.machine_types.lock().insert(recorded.board.clone());
         }
-        write(guest.id, &guest.vm()?.state, recorded).await
+        write(guest.id, &guest.vm()?.state_directory, recorded).await
     }
 
     /// Records where a running VM has its devices now.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
-        let record = self.host.vm_record(id)?;
-        let last = Recorded::last(&record.state).map_err(step(id, READ))?;
+        let record = self.host.read_vm_record(id)?;
+        let last = HardwareRecord::read_any_version(&record.state).map_err(step_error(id, READ_HARDWARE_STEP))?;
         match (record.devices, last) {
             (Some(devices), Some(last)) => {
-                write(id, &record.state, Recorded { places: devices.places(), ..last }).await
+                write(id, &record.state, HardwareRecord { places: devices.positions(), ..last }).await
             }
             // An earlier release started the VM. It gets a record at its next start.
             (_, None) | (None, _) => Ok(()),
@@ -129,12 +140,12 @@ impl QemuDriver {
     }
 }
 
-fn no_answer(error: ExecError) -> Error {
+fn capability_query_error(error: ExecError) -> Error {
     Error::Host(format!("QEMU does not say what it supports: {}", chain(&error)))
 }
 
-async fn write(id: InstanceId, state: &Path, recorded: Recorded) -> Result<(), Error> {
+async fn write(id: InstanceId, state: &Path, recorded: HardwareRecord) -> Result<(), Error> {
     let state = state.to_owned();
     let written = spawn_blocking("qemu hardware", move || recorded.write(&state)).await;
-    written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, WRITE))
+    written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step_error(id, WRITE_HARDWARE_STEP))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{DiskClients, Error, RemoteDisk};
 use basalt_model::InstanceId;
 
@@ -16,8 +16,11 @@ use crate::hardware::{Devices, Drive};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the description of a VM's root disk, if that is remote.
-pub(super) fn root(id: InstanceId, devices: &Devices) -> Result<Option<RemoteDisk>, Error> {
-    devices.root().map_or(Ok(None), Drive::remote).map_err(step(id, "read the description of its root disk"))
+pub(super) fn read_remote_root(id: InstanceId, devices: &Devices) -> Result<Option<RemoteDisk>, Error> {
+    devices
+        .root_drive()
+        .map_or(Ok(None), Drive::read_remote)
+        .map_err(step_error(id, "read the description of its root disk"))
 }
 
 impl QemuDriver {
@@ -33,22 +36,22 @@ impl QemuDriver {
         devices: &Devices,
         launch: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        if root(id, devices)?.is_none() {
+        if read_remote_root(id, devices)?.is_none() {
             return launch.await;
         }
-        let failed = |error| step(id, "open its root disk")(io::Error::other(error));
-        let clients = self.disk_clients.get().ok_or_else(|| failed("this process has no pools".into()))?;
-        let before = clients.before_open(id.into()).await.map_err(failed)?;
+        let open_error = |error| step_error(id, "open its root disk")(io::Error::other(error));
+        let clients = self.disk_clients.get().ok_or_else(|| open_error("this process has no pools".into()))?;
+        let clients_before = clients.before_open(id.into()).await.map_err(open_error)?;
         let launched = launch.await?;
-        clients.after_open(id.into(), &before).await.map_err(failed)?;
+        clients.after_open(id.into(), &clients_before).await.map_err(open_error)?;
         Ok(launched)
     }
 
     /// Lets a QEMU that is about to be killed close its remote disk. A killed client keeps its lock, and the next writer
     /// waits until it is fenced.
-    pub(super) async fn close_client(&self, id: InstanceId, process: Process) {
-        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
-        if devices.is_some_and(|devices| matches!(root(id, &devices), Ok(Some(_))))
+    pub(super) async fn terminate_if_remote_root(&self, id: InstanceId, process: Process) {
+        let devices = self.host.read_vm_record(id).ok().and_then(|record| record.devices);
+        if devices.is_some_and(|devices| matches!(read_remote_root(id, &devices), Ok(Some(_))))
             && !matches!(process.terminate(CLOSE_TIMEOUT).await, Ok(true))
         {
             tracing::warn!(instance = %id, "QEMU does not close its root disk; killing it");

@@ -11,28 +11,28 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time after a resume for which requests wait for the guest agent. The guest may have no agent.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const AGENT_RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The QEMU process and the deadline for each guest whose agent is expected to return.
 #[derive(Debug, Default)]
-pub(super) struct Returning(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
+pub(super) struct ResumedGuests(Mutex<BTreeMap<InstanceId, (Process, Instant)>>);
 
-impl Returning {
-    pub(super) fn expect(&self, id: InstanceId, process: Process) {
+impl ResumedGuests {
+    pub(super) fn expect_agent(&self, id: InstanceId, process: Process) {
         let now = Instant::now();
         let mut guests = self.0.lock();
         guests.retain(|_, (_, deadline)| *deadline > now);
-        guests.insert(id, (process, now + TIMEOUT));
+        guests.insert(id, (process, now + AGENT_RETURN_TIMEOUT));
     }
 
     /// Waits while an agent is expected and `call` finds none. Other errors are left to the request that follows.
-    pub(super) async fn wait<F>(&self, id: InstanceId, call: impl Fn() -> F)
+    pub(super) async fn wait_for_agent<F>(&self, id: InstanceId, call: impl Fn() -> F)
     where
         F: Future<Output = Result<(), Error>>,
     {
         let expected = self.0.lock().get(&id).copied();
-        let Some((_, deadline)) = expected.filter(|(process, end)| *end > Instant::now() && process.alive()) else {
+        let Some((_, deadline)) = expected.filter(|(process, end)| *end > Instant::now() && process.is_alive()) else {
             return;
         };
         loop {
@@ -42,7 +42,7 @@ impl Returning {
                 Ok(Ok(())) => break,
             }
         }
-        self.0.lock().retain(|other, held| *other != id || Some(*held) != expected);
+        self.0.lock().retain(|other, entry| *other != id || Some(*entry) != expected);
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_only_for_an_agent_that_is_expected() {
-        let returning = Returning::default();
+        let returning = ResumedGuests::default();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         let process = Process::find(std::process::id()).unwrap();
         // Returns the number of calls to an agent that answers the one with this number.
@@ -64,13 +64,13 @@ mod tests {
                 count.set(count.get() + 1);
                 std::future::ready(if count.get() == answers { Ok(()) } else { Err(Error::NoAgent { id }) })
             };
-            returning.wait(id, call).await;
+            returning.wait_for_agent(id, call).await;
             count.get()
         };
         assert_eq!(calls(3).await, 0, "it boots");
-        returning.expect(id, process);
+        returning.expect_agent(id, process);
         assert_eq!([calls(3).await, calls(3).await], [3, 0]);
-        returning.expect(id, process);
+        returning.expect_agent(id, process);
         assert!(calls(0).await > 3);
         assert_eq!(calls(3).await, 0, "it has no agent");
     }

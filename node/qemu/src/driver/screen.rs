@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestScreen, Vm};
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
@@ -21,17 +21,17 @@ use super::{QemuDriver, qmp_error};
 use crate::hardware::{SCREEN_SOCKET, replaces_spice, replaces_vnc};
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, Screendump};
-use crate::screens::{Screens, VNC_SOCKET, has_keymaps};
+use crate::screens::{ScreenProtocols, VNC_SOCKET, has_keymaps};
 
 /// The first version that writes PNG images.
-const WRITES_PNG: Version = Version(7, 1, 0);
+const MIN_VERSION_FOR_PNG: Version = Version(7, 1, 0);
 /// Largest picture, in bytes. The guest chooses the size of its screen.
-const MAX_PICTURE: u64 = 64 << 20;
+const MAX_SCREENSHOT_BYTES: u64 = 64 << 20;
 
 impl QemuDriver {
     /// Returns the protocols in which a VM that starts now can serve its screen.
-    pub(super) async fn serves_screen(&self, program: &Path, vm: &Vm) -> Result<Screens, Error> {
-        Ok(Screens {
+    pub(super) async fn available_screen_protocols(&self, program: &Path, vm: &Vm) -> Result<ScreenProtocols, Error> {
+        Ok(ScreenProtocols {
             spice: !replaces_spice(vm)? && self.can_serve(program, ScreenProtocol::Spice).await,
             vnc: !replaces_vnc(vm)? && self.can_serve(program, ScreenProtocol::Vnc).await,
         })
@@ -51,12 +51,12 @@ impl QemuDriver {
     }
 
     /// Why a running VM does not serve its screen, and what to do.
-    async fn without_screen(&self, protocol: ScreenProtocol) -> String {
+    async fn no_screen_message(&self, protocol: ScreenProtocol) -> String {
         let (console, package) = match protocol {
             ScreenProtocol::Spice => ("graphical console", "qemu-system-modules-spice"),
             ScreenProtocol::Vnc => ("VNC console", "qemu-system-data"),
         };
-        match probe::qemu() {
+        match probe::find_qemu() {
             Some(program) if self.can_serve(&program, protocol).await => {
                 format!("the VM was started without a {console}: restart it, or use the one that raw.qemu sets up")
             }
@@ -69,41 +69,42 @@ impl QemuDriver {
 
 #[async_trait]
 impl GuestScreen for QemuDriver {
-    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error> {
-        self.running(id).await?;
+    async fn screen_socket(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error> {
+        self.require_running(id).await?;
         let socket = self.directory(id).file(match protocol {
             ScreenProtocol::Spice => SCREEN_SOCKET,
             ScreenProtocol::Vnc => VNC_SOCKET,
         });
-        if fs::exists(&socket) { Ok(socket) } else { Err(Error::Unsupported(self.without_screen(protocol).await)) }
+        if fs::exists(&socket) { Ok(socket) } else { Err(Error::Unsupported(self.no_screen_message(protocol).await)) }
     }
 
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        self.running(id).await?;
+        self.require_running(id).await?;
         let version = self.version().await.map_err(Error::Host)?;
-        if version < WRITES_PNG {
-            let why = format!("QEMU {version} does not support screenshots: upgrade it to {WRITES_PNG} or newer");
+        if version < MIN_VERSION_FOR_PNG {
+            let why =
+                format!("QEMU {version} does not support screenshots: upgrade it to {MIN_VERSION_FOR_PNG} or newer");
             return Err(Error::Unsupported(why));
         }
-        let taken = async { take(&mut self.qmp(id).await?).await };
+        let taken = async { take_screenshot(&mut self.connect_qmp(id).await?).await };
         let picture = taken.await.map_err(qmp_error(id, "take a screenshot"))?;
-        read(picture).map_err(step(id, "take a screenshot"))
+        read(picture).map_err(step_error(id, "take a screenshot"))
     }
 }
 
 /// Lets QEMU write a picture of the screen to a file in memory.
-async fn take(qmp: &mut Qmp) -> Result<File, QmpError> {
+async fn take_screenshot(qmp: &mut Qmp) -> Result<File, QmpError> {
     let picture = File::from(memfd_create("screenshot", MFdFlags::MFD_CLOEXEC).map_err(io::Error::from)?);
     // QEMU accepts the descriptor only in the mode in which it would open the file: write-only.
     let target = block_in_place(|| File::options().write(true).open(format!("/proc/self/fd/{}", picture.as_raw_fd())))?;
-    qmp.run_on(&target, |filename| Screendump { filename, format: "png" }).await?;
+    qmp.run_with_fdset(&target, |filename| Screendump { filename, format: "png" }).await?;
     Ok(picture)
 }
 
 fn read(mut picture: File) -> io::Result<Vec<u8>> {
     block_in_place(|| {
         let length = picture.metadata()?.len();
-        if length > MAX_PICTURE {
+        if length > MAX_SCREENSHOT_BYTES {
             let megabytes = length >> 20;
             return Err(io::Error::other(format!("it is {megabytes} MiB: lower the screen resolution in the guest")));
         }
@@ -152,7 +153,7 @@ mod tests {
             let listener = UnixListener::bind(&path).unwrap();
             let client = async {
                 let mut qmp = Qmp::connect(&path, Duration::from_secs(5)).await.unwrap();
-                take(&mut qmp).await.map(drop).map_err(|error| error.to_string())
+                take_screenshot(&mut qmp).await.map(drop).map_err(|error| error.to_string())
             };
             let (asked, taken) = tokio::join!(serve(listener, refused), client);
             assert_eq!(taken.err().as_deref(), (!refused.is_empty()).then_some("QEMU refused screendump: no screen"));
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn a_picture_has_a_largest_size() {
         let picture = tempfile::tempfile().unwrap();
-        picture.set_len(MAX_PICTURE + 1).unwrap();
+        picture.set_len(MAX_SCREENSHOT_BYTES + 1).unwrap();
         assert!(read(picture).unwrap_err().to_string().contains("64 MiB"));
     }
 }

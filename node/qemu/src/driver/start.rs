@@ -12,42 +12,42 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use basalt_driver::host::cgroup::settings;
+use basalt_driver::host::cgroup::start_settings;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Stamp, Started, Starting};
-use basalt_driver::host::{self, step};
+use basalt_driver::host::{self, step_error};
 use basalt_driver::{Error, GuestSpec};
 use basalt_layers::Chain;
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{chain, fs, ignore_missing, spawn_blocking};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
-use basalt_vm::process::{process_of, started};
+use basalt_vm::process::{process_of, start_record};
 use basalt_vm::share;
 
 use super::events::EventsSince;
-use super::file_systems::mounts;
-use super::limits::processor_limits;
-use super::plug::disks::limit;
+use super::file_systems::guest_mounts;
+use super::limits::qemu_process_limits;
+use super::plug::disks::apply_initial_limits;
 use super::plug::usb_filters;
-use super::recorded::{Hardware, READ};
+use super::recorded::{Hardware, READ_HARDWARE_STEP};
 use super::vm_record::VmRecord;
 use super::{QemuDriver, agent_status, merge, qmp_error, remote};
 use crate::firmware::Firmware;
-use crate::hardware::{self, Devices, Drive, FileSystem, Recorded, SCREEN_SOCKET, Setup};
+use crate::hardware::{self, Devices, Drive, FileSystem, HardwareRecord, LaunchSettings, SCREEN_SOCKET};
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
 use crate::screens::VNC_SOCKET;
 use crate::tpm::{self, Tpm};
 use crate::virtiofs::Server;
-use crate::vsock::{Backend, Vsock};
+use crate::vsock::{Vsock, VsockHelper};
 
 /// Time limit for QEMU to create a VM on a busy host.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The longest path of a Unix socket, and the longest one below the runtime directory.
-const SOCKET_PATH: usize = 107;
-const LONGEST_SOCKET: &str = "/vsock/guest_65535";
+const MAX_SOCKET_PATH: usize = 107;
+const LONGEST_SOCKET_SUFFIX: &str = "/vsock/guest_65535";
 /// With less memory the firmware stops without a message.
 const MIN_MEMORY: u64 = 64 << 20;
 
@@ -59,7 +59,7 @@ struct Prerequisites {
     /// `None` if the VM has a BIOS, or `raw.qemu` replaces the firmware.
     firmware: Option<Firmware>,
     /// Whether the VM had firmware of another kind at its last start.
-    is_new_kind: bool,
+    has_firmware_kind_changed: bool,
 }
 
 impl QemuDriver {
@@ -67,20 +67,20 @@ impl QemuDriver {
     /// possible changes to a running guest.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let old = self.stamp(id)?;
-        if let Some(old) = old.as_ref().filter(|old| old.epoch > guest.epoch) {
-            return Err(Error::Epoch { id, found: old.epoch, given: guest.epoch });
+        let old_stamp = self.read_stamp(id)?;
+        if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
+            return Err(Error::Epoch { id, found: old_stamp.epoch, given: guest.epoch });
         }
-        let runs = match &old {
-            Some(old) => self.discover(old, true).await?.process.is_some(),
+        let is_running = match &old_stamp {
+            Some(old_stamp) => self.discover(old_stamp, true).await?.process.is_some(),
             None => false,
         };
-        let can_start = self.prerequisites(guest).await.map(drop);
-        let failure = match runs {
+        let start_check = self.check_prerequisites(guest).await.map(drop);
+        let failure = match is_running {
             // Before the stamp, so that an interrupted change is repeated.
-            true => Error::of_changes(self.change_guest(guest, can_start.err()).await),
+            true => Error::from_failed_changes(self.change_guest(guest, start_check.err()).await),
             false => {
-                can_start?;
+                start_check?;
                 None
             }
         };
@@ -88,71 +88,73 @@ impl QemuDriver {
         // After a partial change, the guest matches neither generation, so none is recorded.
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
-        if old.as_ref() != Some(&stamp) {
+        if old_stamp.as_ref() != Some(&stamp) {
             let directory = self.directory(id);
-            let work = move || make_directory(directory.path(), 0o711).and_then(|()| directory.write_stamp(&stamp));
+            let work = move || ensure_directory(directory.path(), 0o711).and_then(|()| directory.write_stamp(&stamp));
             let written = spawn_blocking("qemu prepare", work).await;
-            written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, "prepare"))?;
+            written
+                .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
+                .map_err(step_error(id, "prepare"))?;
         }
         failure.map_or(Ok(()), Err)
     }
 
-    /// Applies each limit and device change to a running guest independently. Returns `failed`, followed by the errors
+    /// Applies each limit and device change to a running guest independently. Returns `errors`, followed by those
     /// of the changes.
-    async fn change_guest(&self, guest: &GuestSpec, failed: Option<Error>) -> Vec<Error> {
-        let mut failed: Vec<Error> = failed.into_iter().chain(self.limit_processors(guest)).collect();
-        failed.extend(self.record_ignores_agent(guest).err());
-        failed.extend(self.change_processors(guest).await.err());
+    async fn change_guest(&self, guest: &GuestSpec, errors: Option<Error>) -> Vec<Error> {
+        let mut errors: Vec<Error> = errors.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
+        errors.extend(self.record_ignores_agent(guest).err());
+        errors.extend(self.change_processors(guest).await.err());
         // Resize the memory while the devices change, because clients wait for both.
-        let resizing = match check_memory_of(guest) {
-            Ok(()) => Some(self.limit_memory(guest).await),
+        let resizing = match check_guest_memory(guest) {
+            Ok(()) => Some(self.request_memory_resize(guest).await),
             // The check of the prerequisites has already reported this error.
             Err(_) => None,
         };
-        self.change_access(guest).await;
+        self.update_guest_api_access(guest).await;
         let devices = self.change_devices(guest).await;
-        failed.extend(match resizing {
-            Some(Ok(resizing)) => self.resized(guest.id, resizing).await.err(),
+        errors.extend(match resizing {
+            Some(Ok(resizing)) => self.wait_for_memory_resize(guest.id, resizing).await.err(),
             Some(Err(error)) => Some(error),
             None => None,
         });
-        failed.extend(devices.unwrap_or_else(|error| vec![error]));
-        failed
+        errors.extend(devices.unwrap_or_else(|error| vec![error]));
+        errors
     }
 
     /// Finds the parts of the host that a start needs; the error says what is missing.
-    async fn prerequisites(&self, guest: &GuestSpec) -> Result<Prerequisites, Error> {
+    async fn check_prerequisites(&self, guest: &GuestSpec) -> Result<Prerequisites, Error> {
         let vm = guest.vm()?;
         let version = self.version().await.map_err(Error::Host)?;
-        let program = probe::qemu().ok_or_else(|| Error::Host(probe::no_qemu()))?;
-        check_memory_of(guest)?;
+        let program = probe::find_qemu().ok_or_else(|| Error::Host(probe::no_qemu_message()))?;
+        check_guest_memory(guest)?;
         if vm.merges_memory {
-            merge::check(&guest.disks, &Vsock::of_host())?;
+            merge::check_no_shared_memory_users(&guest.disks, &Vsock::of_host())?;
         }
         if vm.tpm.is_some() {
-            tpm::program().map_err(Error::Host)?;
+            tpm::find_swtpm().map_err(Error::Host)?;
         }
         if vm.agent_cd.is_some() {
             cd::check().map_err(Error::Host)?;
         }
-        let before = Recorded::of(vm).map_err(step(guest.id, READ))?;
-        if let Some(before) = &before {
-            self.check_board(&program, &before.board).await?;
+        let recorded = HardwareRecord::read_for_vm(vm).map_err(step_error(guest.id, READ_HARDWARE_STEP))?;
+        if let Some(recorded) = &recorded {
+            self.check_machine_type(&program, &recorded.board).await?;
         }
-        let last = before.as_ref().and_then(|before| before.firmware.as_deref());
-        let firmware = hardware::firmware(vm, last)?;
-        let is_new_kind = firmware.is_some_and(|firmware| firmware.replaces(last));
-        Ok(Prerequisites { version, program, firmware, is_new_kind })
+        let last_firmware = recorded.as_ref().and_then(|recorded| recorded.firmware.as_deref());
+        let firmware = hardware::choose_firmware(vm, last_firmware)?;
+        let has_firmware_kind_changed = firmware.is_some_and(|firmware| firmware.changes_kind_from(last_firmware));
+        Ok(Prerequisites { version, program, firmware, has_firmware_kind_changed })
     }
 
     pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let stamp = self.stamp(id)?.ok_or(Error::NotFound { id })?;
+        let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
         if stamp.epoch != guest.epoch {
             return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
         }
-        let seen = self.discover(&stamp, true).await?;
-        if let (Some(last), Some(_)) = (&seen.last, seen.process) {
+        let discovered = self.discover(&stamp, true).await?;
+        if let (Some(last), Some(_)) = (&discovered.last_start, discovered.process) {
             if last.start == guest.start {
                 return Ok(());
             }
@@ -160,8 +162,8 @@ impl QemuDriver {
             return Err(Error::Step { id, doing: "start", detail, source: None });
         }
         self.clean_up(id).await?;
-        let Some((guest, hardware)) = self.saved_guest(guest).await? else {
-            return self.create_vm(guest, &self.hardware_at_start(guest).await?, seen.last).await;
+        let Some((guest, hardware)) = self.plan_from_saved_memory(guest).await? else {
+            return self.create_vm(guest, &self.hardware_at_start(guest).await?, discovered.last_start).await;
         };
         // The VM resumes with its saved configuration. Clear the generation, so that later changes are applied once it
         // runs.
@@ -170,8 +172,8 @@ impl QemuDriver {
         let written = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
         written
             .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
-            .map_err(step(id, "write the record"))?;
-        self.create_vm(&guest, &hardware, seen.last).await?;
+            .map_err(step_error(id, "write the record"))?;
+        self.create_vm(&guest, &hardware, discovered.last_start).await?;
         self.resume_guest(id).await
     }
 
@@ -186,25 +188,25 @@ impl QemuDriver {
         let directory = self.directory(guest.id);
         let vsock = Vsock::of_host();
         let _layers = self.layer_locks.lock(id).await;
-        let (command, nodes) = self.command(guest, hardware, &vsock).await?;
+        let (command, nodes) = self.prepare_command_line(guest, hardware, &vsock).await?;
         let record = VmRecord {
-            arrives: hardware.arrives,
+            arrives: hardware.resumes_from_memory,
             nodes,
             cpu: hardware.cpu.clone(),
-            ..vm_record(guest, &hardware.devices)?
+            ..new_vm_record(guest, &hardware.devices)?
         };
-        let starting = Starting { start: guest.start, boot: self.boot.clone() };
-        directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
+        let starting = Starting { start: guest.start, boot: self.boot_id.clone() };
+        directory.write_starting(last.clone(), starting).map_err(step_error(id, "write the record"))?;
         let launched = async {
-            let launch = self.launch(guest, &hardware.devices, &record, &vsock, command);
+            let launch = self.launch_paused(guest, &hardware.devices, &record, &vsock, command);
             let (mut qmp, process) = self.with_client_recorded(id, &hardware.devices, Box::pin(launch)).await?;
-            self.record(guest, hardware, &mut qmp).await?;
-            if let Some(directory) = &hardware.memory {
+            self.record_hardware(guest, hardware, &mut qmp).await?;
+            if let Some(directory) = &hardware.memory_directory {
                 drop(qmp);
                 self.load_memory(id, directory.clone()).await?;
-                self.connect(id, &hardware.devices).await?;
-            } else if !hardware.arrives {
-                self.connect(id, &hardware.devices).await?;
+                self.attach_interfaces(id, &hardware.devices).await?;
+            } else if !hardware.resumes_from_memory {
+                self.attach_interfaces(id, &hardware.devices).await?;
                 qmp.run(&Cont {}).await.map_err(qmp_error(id, "start"))?;
             }
             Ok(process)
@@ -215,33 +217,34 @@ impl QemuDriver {
                 // The start may have failed because the SPICE package was removed.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
-                directory.write_run(last).map_err(step(id, "write the record"))?;
+                directory.write_run(last).map_err(step_error(id, "write the record"))?;
                 return Err(error);
             }
         };
-        let last = started(&directory, guest.start, &self.boot, process);
-        let since = match (hardware.arrives, &hardware.memory) {
-            (_, Some(_)) => EventsSince::Save,
+        let last = start_record(&directory, guest.start, &self.boot_id, process);
+        let since = match (hardware.resumes_from_memory, &hardware.memory_directory) {
+            (_, Some(_)) => EventsSince::SavedMemory,
             // An incoming VM has no vsock device yet, as after a missed reboot.
             (true, None) => EventsSince::Now,
             (false, None) => EventsSince::Start,
         };
         self.watch(id, &last, process, since);
-        directory.write_run(Some(last)).map_err(step(id, "write the record"))?;
+        directory.write_run(Some(last)).map_err(step_error(id, "write the record"))?;
         Ok(())
     }
 
     /// Attaches the interfaces of a VM to their networks.
-    async fn connect(&self, id: InstanceId, devices: &Devices) -> Result<(), Error> {
+    async fn attach_interfaces(&self, id: InstanceId, devices: &Devices) -> Result<(), Error> {
         for interface in devices.interfaces() {
             interface.tap().attach(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())
     }
 
-    /// QEMU's command line, and the NUMA nodes in it. If something is missing on the host, fails here, before anything
-    /// is changed.
-    async fn command(
+    /// Writes the VM's UEFI variables and share, and returns QEMU's command line and its NUMA nodes. If something
+    /// is missing on the host, fails here, before any process
+    /// is started.
+    async fn prepare_command_line(
         &self,
         guest: &GuestSpec,
         hardware: &Hardware,
@@ -250,54 +253,56 @@ impl QemuDriver {
         let id = guest.id;
         let vm = guest.vm()?;
         let directory = self.directory(id);
-        let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
-        if directory.path().as_os_str().len() + LONGEST_SOCKET.len() > SOCKET_PATH {
+        let Prerequisites { version, program, firmware, has_firmware_kind_changed } =
+            self.check_prerequisites(guest).await?;
+        if directory.path().as_os_str().len() + LONGEST_SOCKET_SUFFIX.len() > MAX_SOCKET_PATH {
             let path = directory.path().display();
             return Err(Error::Host(format!("{path} is too long for socket paths: choose a shorter state directory")));
         }
         let firmware = match firmware {
             None => None,
             Some(firmware) => {
-                let state = vm.state.clone();
-                let copy = move || firmware.variables_in(&state, is_new_kind);
+                let state = vm.state_directory.clone();
+                let copy = move || firmware.ensure_variables_file(&state, has_firmware_kind_changed);
                 let copied = spawn_blocking("qemu firmware", copy).await;
                 let copied = copied.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
-                Some((firmware, copied.map_err(step(id, "copy the firmware's variables"))?))
+                Some((firmware, copied.map_err(step_error(id, "copy the firmware's variables"))?))
             }
         };
         if vm.huge_pages {
-            probe::check_huge_pages(hardware::memory(guest)).map_err(Error::Host)?;
+            probe::check_huge_pages(hardware::boot_memory_bytes(guest)).map_err(Error::Host)?;
         }
-        let nodes = self.choose_nodes(guest)?;
-        share::prepare(&*self.host.runner, guest, mounts(guest)).await?;
+        let nodes = self.choose_numa_nodes(guest)?;
+        share::prepare(&*self.host.runner, guest, guest_mounts(guest)).await?;
         let processor = self.cpu_options(hardware.recorded.processor.as_ref(), hardware.cpu.as_ref()).await?;
-        let layers = hardware.devices.root().map_or(Ok(None), Drive::layers);
-        let layers = layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::check).map(|()| layers));
-        let layers = layers.map_err(step(id, "open the layers of its root disk"))?;
-        let remote_root = remote::root(id, &hardware.devices)?;
-        let setup = Setup {
+        let layers = hardware.devices.root_drive().map_or(Ok(None), Drive::read_layers);
+        let layers =
+            layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::refuse_external_data).map(|()| layers));
+        let layers = layers.map_err(step_error(id, "open the layers of its root disk"))?;
+        let remote_root = remote::read_remote_root(id, &hardware.devices)?;
+        let setup = LaunchSettings {
             directory: directory.path(),
             version,
             accelerator: self.accelerator().await,
-            board: &hardware.recorded.board,
-            processor: &processor,
+            machine_type: &hardware.recorded.board,
+            cpu_options: &processor,
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
-            vhost_net: fs::exists(hardware::VHOST),
-            serves_screen: self.serves_screen(&program, vm).await?,
+            has_vhost_net: fs::exists(hardware::VHOST_NET_PATH),
+            screen_protocols: self.available_screen_protocols(&program, vm).await?,
             devices: &hardware.devices,
             layers: layers.as_ref(),
             remote_root: remote_root.as_ref(),
-            nodes: &nodes,
-            arrives: hardware.arrives,
+            numa_nodes: &nodes,
+            resumes_from_memory: hardware.resumes_from_memory,
         };
         let mut command = vec![program.to_string_lossy().into_owned()];
-        command.extend(hardware::arguments(guest, &setup)?);
+        command.extend(hardware::build_arguments(guest, &setup)?);
         Ok((command, nodes))
     }
 
     /// Performs all steps from creating the control group to a paused VM that is ready to run.
-    async fn launch(
+    async fn launch_paused(
         &self,
         guest: &GuestSpec,
         devices: &Devices,
@@ -307,52 +312,62 @@ impl QemuDriver {
     ) -> Result<(Qmp, Process), Error> {
         let id = guest.id;
         let directory = self.directory(id);
-        let groups = self.make_group(guest, &record.nodes)?;
+        let groups = self.create_cgroup(guest, &record.nodes)?;
         if devices.merges_memory
-            && let Err(error) = merge::begin(Path::new(merge::SWITCH))
+            && let Err(error) = merge::enable_ksm(Path::new(merge::KSM_RUN_PATH))
         {
             tracing::warn!(instance = %id, %error, "this host does not merge VM memory");
         }
-        record.write(&directory).map_err(step(id, "write the record"))?;
+        record.write(&directory).map_err(step_error(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
-        for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::FILE].into_iter().chain(sockets) {
+        for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::AGENT_STARTED_FILE]
+            .into_iter()
+            .chain(sockets)
+        {
             ignore_missing(fs::remove_file(directory.file(name)))
-                .map_err(step(id, "remove the files of the previous start"))?;
+                .map_err(step_error(id, "remove the files of the previous start"))?;
         }
         for name in ["vsock", "tpm"] {
             ignore_missing(fs::remove_dir_all(directory.file(name)))
-                .map_err(step(id, "remove the files of the previous start"))?;
+                .map_err(step_error(id, "remove the files of the previous start"))?;
         }
         // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
         ignore_missing(fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
-            .map_err(step(id, "keep the previous log"))?;
-        self.take_hardware(guest, devices).await?;
-        if let Vsock::Program(program) = vsock {
-            let user = hardware::user(id);
+            .map_err(step_error(id, "keep the previous log"))?;
+        self.take_passthrough_devices(guest, devices).await?;
+        if let Vsock::Helper(program) = vsock {
+            let user = hardware::engine_user(id);
             let vsock_id = guest.vm()?.vsock_id;
-            let backend = Backend { program, directory: directory.path(), groups: &groups, user, id: vsock_id };
+            let backend = VsockHelper {
+                program,
+                directory: directory.path(),
+                cgroup_procs_files: &groups,
+                user,
+                guest_cid: vsock_id,
+            };
             backend.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
-            self.open_calls(id)?;
+            self.open_guest_api_socket(id)?;
         }
         if devices.tpm.is_some() {
             let directory = directory.path();
-            let state = guest.vm()?.state.as_path();
-            let user = hardware::user(id);
-            let tpm = Tpm { directory, state, groups: &groups, user };
+            let state = guest.vm()?.state_directory.as_path();
+            let user = hardware::engine_user(id);
+            let tpm = Tpm { directory, state_directory: state, cgroup_procs_files: &groups, user };
             tpm.start(&*self.host.runner).await.map_err(command_error(id, "start its TPM"))?;
         }
         for (port, FileSystem { source, readonly, .. }) in devices.file_systems() {
             let directory = directory.path();
-            let user = hardware::user(id);
+            let user = hardware::engine_user(id);
             let readonly = *readonly;
-            let server = Server { directory, groups: &groups, user, port, source, readonly };
+            let server = Server { directory, cgroup_procs_files: &groups, user, port, source, readonly };
             server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
-        let socket = UnixListener::bind(directory.file("qmp.sock")).map_err(step(id, "create the control socket"))?;
+        let socket =
+            UnixListener::bind(directory.file("qmp.sock")).map_err(step_error(id, "create the control socket"))?;
         let log = directory.file("qemu.log");
         let command = with_status_file(&directory.file("status"), command);
-        let launch = Launch { groups: &groups, log: &log, socket: socket.into(), command };
+        let launch = Launch { cgroup_files: &groups, log: &log, socket: socket.into(), command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))?;
         let connected = Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await;
         let mut qmp = connected.map_err(|error| {
@@ -361,50 +376,51 @@ impl QemuDriver {
             Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
         })?;
         for device in &devices.plugged {
-            limit(&mut qmp, device).await.map_err(qmp_error(id, "limit a disk"))?;
+            apply_initial_limits(&mut qmp, device).await.map_err(qmp_error(id, "limit a disk"))?;
         }
-        let lost = || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
-        let process = process_of(&directory).ok_or_else(lost)?;
-        if devices.plugged.iter().any(|held| held.device.pci().is_some()) {
-            let allowed = passthrough::allow_locking(&*self.host.runner, process.pid).await;
+        let process_gone_error =
+            || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
+        let process = process_of(&directory).ok_or_else(process_gone_error)?;
+        if devices.plugged.iter().any(|attached| attached.device.as_pci().is_some()) {
+            let allowed = passthrough::allow_memory_locking(&*self.host.runner, process.pid).await;
             allowed.map_err(command_error(id, "let QEMU lock its memory"))?;
         }
         Ok((qmp, process))
     }
 
     /// Takes the PCI and USB devices of a VM from the host.
-    async fn take_hardware(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
-        let all = || devices.plugged.iter().map(|held| &held.device);
-        let owner = hardware::owner(guest, all());
+    async fn take_passthrough_devices(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
+        let all = || devices.plugged.iter().map(|attached| &attached.device);
+        let owner = hardware::passthrough_owner(guest, all());
         for device in all() {
-            let Some(wanted) = device.of_host() else { continue };
-            let taken = passthrough::take(&*self.host.runner, &owner, wanted).await;
+            let Some(host_device) = device.as_host_device() else { continue };
+            let taken = passthrough::take_from_host(&*self.host.runner, &owner, host_device).await;
             taken.map_err(|why| Error::Host(format!("device {}: {why}", device.name())))?;
         }
         Ok(())
     }
 
     /// Creates the guest's control group, with its limits. Returns the files through which processes enter it.
-    fn make_group(&self, guest: &GuestSpec, nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
-        let group = self.group(guest.id);
-        let procs_files = group.create().map_err(step(guest.id, "create the cgroups"))?;
-        let settings = settings(&processor_limits(guest, nodes)?, &self.host.layout);
+    fn create_cgroup(&self, guest: &GuestSpec, nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
+        let group = self.cgroup(guest.id);
+        let procs_files = group.create().map_err(step_error(guest.id, "create the cgroups"))?;
+        let settings = start_settings(&qemu_process_limits(guest, nodes)?, &self.host.cgroup_layout);
         let settings = settings.map_err(|error| Error::Host(error.to_string()))?;
-        group.apply_all(&settings).map_err(step(guest.id, "apply the limits"))?;
+        group.apply_all(&settings).map_err(step_error(guest.id, "apply the limits"))?;
         Ok(procs_files)
     }
 }
 
-fn vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
+fn new_vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
     let vm = guest.vm()?;
     Ok(VmRecord {
-        memory: hardware::memory(guest),
+        memory: hardware::boot_memory_bytes(guest),
         processors: vm.processors,
         cpu: None,
         firmware: Some(vm.firmware),
         huge_pages: vm.huge_pages,
         vsock_id: vm.vsock_id,
-        state: vm.state.clone(),
+        state: vm.state_directory.clone(),
         devices: Some(devices.clone()),
         arrives: false,
         ignores_agent: vm.ignores_agent,
@@ -413,25 +429,25 @@ fn vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
     })
 }
 
-fn check_memory_of(guest: &GuestSpec) -> Result<(), Error> {
-    let least = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { MIN_MEMORY };
-    check_memory(hardware::memory(guest), host::memory(), least)
+fn check_guest_memory(guest: &GuestSpec) -> Result<(), Error> {
+    let min_bytes = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { MIN_MEMORY };
+    check_memory(hardware::boot_memory_bytes(guest), host::total_memory_bytes(), min_bytes)
 }
 
-fn check_memory(wanted: u64, host: u64, least: u64) -> Result<(), Error> {
-    let megabytes = wanted >> 20;
-    let all = host >> 20;
-    let wrong = if wanted < least {
-        format!("the firmware needs at least {} MiB", least >> 20)
-    } else if wanted > host {
-        format!("this host has {all} MiB: lower it, or move the instance to a larger member")
+fn check_memory(requested_bytes: u64, host_bytes: u64, min_bytes: u64) -> Result<(), Error> {
+    let megabytes = requested_bytes >> 20;
+    let host_mib = host_bytes >> 20;
+    let problem = if requested_bytes < min_bytes {
+        format!("the firmware needs at least {} MiB", min_bytes >> 20)
+    } else if requested_bytes > host_bytes {
+        format!("this host has {host_mib} MiB: lower it, or move the instance to a larger member")
     } else {
         return Ok(());
     };
-    Err(Error::Host(format!("limits.memory is {megabytes} MiB and {wrong}")))
+    Err(Error::Host(format!("limits.memory is {megabytes} MiB and {problem}")))
 }
 
-fn make_directory(path: &Path, mode: u32) -> std::io::Result<()> {
+fn ensure_directory(path: &Path, mode: u32) -> std::io::Result<()> {
     match std::fs::DirBuilder::new().mode(mode).create(path) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
         other => other,

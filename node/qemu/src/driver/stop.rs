@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Stamp;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_model::InstanceId;
 use basalt_vm::launch::command_error;
 use basalt_vm::process::{kill, process_of};
@@ -23,12 +23,12 @@ impl QemuDriver {
     /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
     /// removes the cgroups and the interfaces that were plugged in while the VM ran.
     pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
-        let group = self.group(id);
+        let group = self.cgroup(id);
         if group.exists() {
-            group.remove().await.map_err(step(id, "remove the cgroups"))?;
+            group.remove().await.map_err(step_error(id, "remove the cgroups"))?;
         }
-        passthrough::give_back(id, &[]).await.map_err(step(id, "return passthrough devices to the host"))?;
-        if let Some(devices) = self.host.vm_record(id).ok().and_then(|record| record.devices) {
+        passthrough::return_to_host(id, &[]).await.map_err(step_error(id, "return passthrough devices to the host"))?;
+        if let Some(devices) = self.host.read_vm_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let removed = interface.tap().remove(&*self.host.runner).await;
                 removed.map_err(command_error(id, "remove its network interfaces"))?;
@@ -42,22 +42,22 @@ impl QemuDriver {
         let id = stamp.id;
         let process = self.discover(stamp, false).await?.process;
         if let Some(process) = process.or_else(|| process_of(&self.directory(id))) {
-            self.close_client(id, process).await;
+            self.terminate_if_remote_root(id, process).await;
             kill(id, process).await?;
         }
         self.clean_up(id).await
     }
 
     /// Presses the power button until the guest has ended. Cancel-safe.
-    pub(super) async fn ask_to_stop(&self, id: InstanceId, process: Process) -> Result<(), Error> {
-        self.forget_memory(id).await?;
+    pub(super) async fn shut_down_cleanly(&self, id: InstanceId, process: Process) -> Result<(), Error> {
+        self.delete_saved_memory(id).await?;
         // A VM that arrived paused may need its network to shut down, so resume it fully.
-        if self.host.vm_record(id).is_ok_and(|record| record.arrives) {
+        if self.host.read_vm_record(id).is_ok_and(|record| record.arrives) {
             self.resume_guest(id).await?;
         }
         loop {
             let pressed = async {
-                let mut qmp = self.qmp(id).await?;
+                let mut qmp = self.connect_qmp(id).await?;
                 // A paused guest would not react.
                 if qmp.run(&QueryStatus {}).await?.status != RunState::Running {
                     qmp.run(&Cont {}).await?;
@@ -66,10 +66,10 @@ impl QemuDriver {
             };
             match pressed.await {
                 Ok(_) => {}
-                Err(error) if is_exiting(&error, process).await => return Ok(()),
+                Err(error) if wait_if_exiting(&error, process).await => return Ok(()),
                 Err(error) => return Err(qmp_error(id, "press the power button")(error)),
             }
-            if process.ended_within(POWER_BUTTON_INTERVAL).await.map_err(step(id, "stop"))? {
+            if process.wait_for_exit_within(POWER_BUTTON_INTERVAL).await.map_err(step_error(id, "stop"))? {
                 return Ok(());
             }
         }
@@ -77,9 +77,9 @@ impl QemuDriver {
 }
 
 /// Whether a QMP command failed because QEMU is exiting. If so, waits until it has exited.
-async fn is_exiting(error: &QmpError, process: Process) -> bool {
+async fn wait_if_exiting(error: &QmpError, process: Process) -> bool {
     let is_disconnected = matches!(error, QmpError::Io(_) | QmpError::Closed);
-    !process.alive() || is_disconnected && matches!(process.ended_within(EXIT_TIMEOUT).await, Ok(true))
+    !process.is_alive() || is_disconnected && matches!(process.wait_for_exit_within(EXIT_TIMEOUT).await, Ok(true))
 }
 
 #[cfg(test)]
@@ -93,9 +93,9 @@ mod tests {
     async fn a_lost_connection_is_no_error_if_qemu_exits_after_it() {
         let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         let process = Process::find(child.id()).unwrap();
-        assert!(!is_exiting(&QmpError::Refused { command: "cont", text: String::new() }, process).await);
+        assert!(!wait_if_exiting(&QmpError::Refused { command: "cont", text: String::new() }, process).await);
         let reset = QmpError::Io(ErrorKind::ConnectionReset.into());
-        let (exits, ()) = tokio::join!(biased; is_exiting(&reset, process), async { drop(child.stdin.take()) });
+        let (exits, ()) = tokio::join!(biased; wait_if_exiting(&reset, process), async { drop(child.stdin.take()) });
         assert!(exits);
         child.wait().unwrap();
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{DiskUsage, Error, GuestSpec, Link, Usage};
 use basalt_model::InstanceId;
-use basalt_vm::process::steal;
+use basalt_vm::process::steal_time_ns;
 
 use super::QemuDriver;
-use super::limits::memory_size;
+use super::limits::query_memory_size;
 use super::vm_record::VmRecord;
 use crate::hardware::{Device, Devices};
 use crate::qmp::{BlockStats, Qmp, QmpError, QueryBlockstats};
@@ -20,56 +20,56 @@ const QEMU_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl QemuDriver {
     pub(super) async fn guest_usage(&self, id: InstanceId) -> Result<Usage, Error> {
-        let process = self.running(id).await?;
-        let record = self.host.vm_record(id)?;
-        let asked = async {
+        let process = self.require_running(id).await?;
+        let record = self.host.read_vm_record(id)?;
+        let query = async {
             let mut qmp = Qmp::connect(&self.directory(id).file("qmp.sock"), QEMU_TIMEOUT).await?;
-            Ok::<_, QmpError>((memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
+            Ok::<_, QmpError>((query_memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
         };
         // A busy QEMU is asked again for the next sample.
-        let (memory_total, stats) = asked.await.unwrap_or((record.memory, Vec::new()));
+        let (memory_total, stats) = query.await.unwrap_or((record.memory, Vec::new()));
         Ok(Usage {
             memory_total,
             cpus: record.processors,
             // The processes in the control group are QEMU's, not the guest's.
             processes: 0,
-            steal_ns: steal(Path::new(&format!("/proc/{}/task", process.pid))),
-            disks: record.devices.map(|devices| disks(&devices, &stats)).unwrap_or_default(),
-            ..self.group(id).usage()
+            steal_ns: steal_time_ns(Path::new(&format!("/proc/{}/task", process.pid))),
+            disks: record.devices.map(|devices| usage_by_disk(&devices, &stats)).unwrap_or_default(),
+            ..self.cgroup(id).usage()
         })
     }
 
     /// Records whether the agent of a running guest is queried for measurements.
     pub(super) fn record_ignores_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
         let ignores_agent = guest.vm()?.ignores_agent;
-        let record = VmRecord { ignores_agent, ..self.host.vm_record(guest.id)? };
-        record.write(&self.directory(guest.id)).map_err(step(guest.id, "write the record"))
+        let record = VmRecord { ignores_agent, ..self.host.read_vm_record(guest.id)? };
+        record.write(&self.directory(guest.id)).map_err(step_error(guest.id, "write the record"))
     }
 
     /// The interfaces of a VM, as the host sees them: without addresses.
     pub(super) fn host_links(&self, id: InstanceId) -> Vec<Link> {
-        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
+        let devices = self.host.read_vm_record(id).ok().and_then(|record| record.devices);
         devices
             .iter()
             .flat_map(Devices::interfaces)
-            .map(|interface| interface.tap().link(&interface.name, interface.mac))
+            .map(|interface| interface.tap().guest_link(&interface.name, interface.mac))
             .collect()
     }
 }
 
 /// Traffic of each disk, by its name in the instance's configuration.
-fn disks(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, DiskUsage> {
+fn usage_by_disk(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, DiskUsage> {
     let disks = devices.plugged.iter().filter_map(|attached| {
         let Device::Drive(drive) = &attached.device else { return None };
         let id = attached.id();
         // The path of a virtio-blk disk lies below that of its device.
-        let found = stats.iter().find(|one| one.qdev.split('/').any(|part| part == id))?;
-        let of = &found.stats;
+        let disk_stats = stats.iter().find(|one| one.qdev.split('/').any(|part| part == id))?;
+        let counters = &disk_stats.stats;
         let used = DiskUsage {
-            read_bytes: of.rd_bytes,
-            reads: of.rd_operations,
-            written_bytes: of.wr_bytes,
-            writes: of.wr_operations,
+            read_bytes: counters.rd_bytes,
+            reads: counters.rd_operations,
+            written_bytes: counters.wr_bytes,
+            writes: counters.wr_operations,
         };
         Some((drive.name.clone(), used))
     });
@@ -98,7 +98,7 @@ mod tests {
                 r#"[{{"device":"","node-name":"code","stats":{{}}}},{{"qdev":"{qdev}","stats":{{"rd_bytes":1,
                     "wr_bytes":2,"rd_operations":3,"wr_operations":4,"flush_operations":5}}}}]"#
             );
-            let found = disks(&devices, &serde_json::from_str::<Vec<BlockStats>>(&stats).unwrap());
+            let found = usage_by_disk(&devices, &serde_json::from_str::<Vec<BlockStats>>(&stats).unwrap());
             let used = DiskUsage { read_bytes: 1, reads: 3, written_bytes: 2, writes: 4 };
             assert_eq!(found, [("data".to_owned(), used)].into());
         }

@@ -1,6 +1,6 @@
 //! The record of the hardware with which a VM was started.
 
-use crate::hardware::{Device, Devices, Plugged};
+use crate::hardware::{Device, Devices, PluggedDevice};
 use basalt_driver::FirmwareKind;
 use basalt_driver::host::record::Directory;
 use basalt_model::cpu::CpuModel;
@@ -47,8 +47,8 @@ pub(crate) struct VmRecord {
 
 impl VmRecord {
     /// The CD with its agent, if it has one.
-    pub(crate) fn agent_cd(&self) -> Option<&Plugged> {
-        let image = cd::image(&self.state);
+    pub(crate) fn agent_cd(&self) -> Option<&PluggedDevice> {
+        let image = cd::image_path(&self.state);
         let mut plugged = self.devices.iter().flat_map(|devices| &devices.plugged);
         plugged.find(|attached| matches!(&attached.device, Device::Drive(drive) if drive.path == image))
     }

@@ -18,7 +18,7 @@ const AUTHENTICATED_STORE: Uuid = uuid!("aaf32c78-947b-439a-a180-2e144ec37792");
 const GLOBAL_VARIABLES: Uuid = uuid!("8be4df61-93ca-11d2-aa0d-00e098032b8c");
 const IMAGE_SECURITY_DATABASE: Uuid = uuid!("d719b2cb-3d3a-4596-a3bc-dad00e67656f");
 const X509_SIGNATURE: Uuid = uuid!("a5c059a1-94e4-4aa7-87b5-ab155c2bf072");
-const MICROSOFT: Uuid = uuid!("77fa9abd-0359-4d32-bd60-28f4e78f784b");
+const MICROSOFT_OWNER: Uuid = uuid!("77fa9abd-0359-4d32-bd60-28f4e78f784b");
 
 const GUID_LENGTH: usize = 16;
 const VOLUME_HEADER_LENGTH_OFFSET: usize = 48;
@@ -40,10 +40,12 @@ const STATE_DELETED: u8 = 0x3c;
 /// # Errors
 /// The image is not a variable store with enrolled keys, or is full.
 pub(super) fn enroll(image: &mut [u8]) -> io::Result<()> {
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "not a store of Secure Boot keys: reinstall ovmf");
-    let store = variable_log(image).ok_or_else(invalid)?;
-    append(store, GLOBAL_VARIABLES, "KEK", &[KEY_EXCHANGE_CERTIFICATE]).ok_or_else(invalid)?;
-    append(store, IMAGE_SECURITY_DATABASE, "db", &[UEFI_CERTIFICATE, WINDOWS_CERTIFICATE]).ok_or_else(invalid)
+    let invalid_store_error =
+        || io::Error::new(io::ErrorKind::InvalidData, "not a store of Secure Boot keys: reinstall ovmf");
+    let store = variable_log(image).ok_or_else(invalid_store_error)?;
+    append_certificates(store, GLOBAL_VARIABLES, "KEK", &[KEY_EXCHANGE_CERTIFICATE]).ok_or_else(invalid_store_error)?;
+    append_certificates(store, IMAGE_SECURITY_DATABASE, "db", &[UEFI_CERTIFICATE, WINDOWS_CERTIFICATE])
+        .ok_or_else(invalid_store_error)
 }
 
 /// Returns the part of the image that holds the variables.
@@ -58,7 +60,7 @@ fn variable_log(image: &mut [u8]) -> Option<&mut [u8]> {
 }
 
 /// Appends certificates to a variable that holds signature lists.
-fn append(log: &mut [u8], vendor: Uuid, name: &str, certificates: &[&[u8]]) -> Option<()> {
+fn append_certificates(log: &mut [u8], vendor: Uuid, name: &str, certificates: &[&[u8]]) -> Option<()> {
     let encoded_name: Vec<u8> = name.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect();
     let identity = [&vendor.to_bytes_le()[..], &encoded_name].concat();
     let mut current = None;
@@ -98,7 +100,7 @@ fn signature_list(certificate: &[u8]) -> Option<Vec<u8>> {
     // This type of list has no additional header.
     list.extend(encode_length(0)?);
     list.extend(encode_length(signature_length)?);
-    list.extend(MICROSOFT.to_bytes_le());
+    list.extend(MICROSOFT_OWNER.to_bytes_le());
     list.extend(certificate);
     Some(list)
 }

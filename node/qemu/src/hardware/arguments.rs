@@ -3,7 +3,7 @@
 use basalt_driver::Error;
 use serde_json::{Value, json};
 
-use super::Setup;
+use super::LaunchSettings;
 
 /// A command line under construction.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Arguments {
     }
 
     /// Adds one of several devices that share a port.
-    pub(super) fn function(&mut self, port: u32, function: u32, mut device: Value) {
+    pub(super) fn pci_function(&mut self, port: u32, function: u32, mut device: Value) {
         device["bus"] = format!("port{port}").into();
         device["addr"] = format!("0.{function}").into();
         if function == 0 {
@@ -34,41 +34,41 @@ impl Arguments {
 }
 
 /// The host's side of memory: private, or shared with the programs beside QEMU that serve devices.
-pub(super) fn memory_backend(id: &str, size: u64, setup: &Setup<'_>) -> Value {
+pub(super) fn memory_backend(id: &str, size: u64, setup: &LaunchSettings<'_>) -> Value {
     let mut backend = if !setup.devices.shares_memory() {
         // Set `merge` explicitly: by default, QEMU lets the kernel merge private memory.
         json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": setup.devices.merges_memory })
     } else {
         json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true })
     };
-    if !setup.nodes.is_empty() {
-        backend["host-nodes"] = setup.nodes.into();
+    if !setup.numa_nodes.is_empty() {
+        backend["host-nodes"] = setup.numa_nodes.into();
         backend["policy"] = "bind".into();
     }
     backend
 }
 
 /// Escapes a value inside a list, which a comma would end.
-pub(super) fn escape(value: &str) -> String {
+pub(super) fn escape_commas(value: &str) -> String {
     value.replace(',', ",,")
 }
 
 /// Splits text as a shell does: blanks between words, quotes and backslashes to keep them.
-pub(super) fn words(text: &str) -> Result<Vec<String>, Error> {
+pub(super) fn split_shell_words(text: &str) -> Result<Vec<String>, Error> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        match (quote, letter) {
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match (quote, character) {
             (None, ' ' | '\t' | '\n' | '\r') => words.extend(word.take()),
             (None, '\'' | '"') => {
-                quote = Some(letter);
+                quote = Some(character);
                 word.get_or_insert_default();
             }
-            (Some(open), _) if open == letter => quote = None,
-            (None | Some('"'), '\\') => word.get_or_insert_default().extend(letters.next()),
-            (_, _) => word.get_or_insert_default().push(letter),
+            (Some(open), _) if open == character => quote = None,
+            (None | Some('"'), '\\') => word.get_or_insert_default().extend(characters.next()),
+            (_, _) => word.get_or_insert_default().push(character),
         }
     }
     if quote.is_some() {

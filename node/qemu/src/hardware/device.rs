@@ -10,9 +10,9 @@ use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::arguments::{Arguments, escape};
+use super::arguments::{Arguments, escape_commas};
 use super::drive::ROOT;
-use super::{Drive, FileSystem, Interface, Setup};
+use super::{Drive, FileSystem, Interface, LaunchSettings};
 use crate::passthrough::{self, HostDevice, PciDevice, UsbDevice};
 use crate::virtiofs;
 
@@ -25,9 +25,9 @@ pub(crate) enum Device {
     Usb(UsbDevice),
 }
 
-/// A device with its position: a port or unit number within its [`Row`].
+/// A device with its position: a port or unit number within its [`Controller`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Plugged {
+pub(crate) struct PluggedDevice {
     pub(crate) place: usize,
     pub(crate) device: Device,
 }
@@ -44,30 +44,33 @@ impl From<HostDevice> for Device {
 impl Device {
     /// All devices of a guest, the root disk first, as a VM of this revision has them. Each comes with its name in the
     /// instance's configuration, or the reason why a VM cannot have it.
-    pub(crate) fn each(guest: &GuestSpec, revision: u32) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
-        let set_up = move |drive: Drive| drive.set_up_for(guest.vm()?).map(Device::Drive);
-        let root = guest.vm().and_then(|vm| Drive::root(&vm.disk)).and_then(set_up);
+    pub(crate) fn list_for_guest(
+        guest: &GuestSpec,
+        revision: u32,
+    ) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
+        let set_up = move |drive: Drive| drive.with_vm_settings(guest.vm()?).map(Device::Drive);
+        let root = guest.vm().and_then(|vm| Drive::inspect_root(&vm.disk)).and_then(set_up);
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
-        let disks = disks.map(move |disk| (disk.device.as_str(), Drive::of_disk(disk, revision).and_then(set_up)));
+        let disks = disks.map(move |disk| (disk.device.as_str(), Drive::from_disk(disk, revision).and_then(set_up)));
         let interface = move |nic: &Nic| -> Result<Self, Error> {
-            Ok(Device::Interface(Interface::of(nic)?.set_up_for(guest.vm()?, revision)))
+            Ok(Device::Interface(Interface::from_nic(nic)?.with_vm_settings(guest.vm()?, revision)))
         };
         let nics = guest.nics.iter().map(move |nic| (nic.device.as_str(), interface(nic)));
-        let directory = |disk: &Disk| Some(FileSystem::of(disk, disk.path.as_ref()?).map(Device::FileSystem));
+        let directory = |disk: &Disk| Some(FileSystem::from_disk(disk, disk.path.as_ref()?).map(Device::FileSystem));
         let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), directory(disk)?)));
         let vm = guest.vm().ok();
-        let agent = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state)));
-        let agent = agent.map(|(name, state)| (name, set_up(Drive::with_agent(name, state))));
-        let hardware = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, wanted)| {
-            let found = passthrough::find(name, wanted).map_err(|why| Error::Host(format!("device {name}: {why}")));
-            Some((name.as_str(), found.transpose()?.map(Device::from)))
+        let agent = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state_directory)));
+        let agent = agent.map(|(name, state)| (name, set_up(Drive::agent_cd(name, state))));
+        let hardware = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, filter)| {
+            let lookup = passthrough::find(name, filter).map_err(|why| Error::Host(format!("device {name}: {why}")));
+            Some((name.as_str(), lookup.transpose()?.map(Device::from)))
         });
         // The first interface is at the first port.
         std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(directories).chain(hardware)
     }
 
     /// Returns the host device that is passed through; `None` for an emulated device.
-    pub(crate) fn of_host(&self) -> Option<HostDevice> {
+    pub(crate) fn as_host_device(&self) -> Option<HostDevice> {
         match self {
             Device::Pci(device) => Some(HostDevice::Pci(device.clone())),
             Device::Usb(device) => Some(HostDevice::Usb(device.clone())),
@@ -76,7 +79,7 @@ impl Device {
     }
 
     /// The PCI device of the host, if it is one.
-    pub(crate) fn pci(&self) -> Option<&PciDevice> {
+    pub(crate) fn as_pci(&self) -> Option<&PciDevice> {
         match self {
             Device::Pci(device) => Some(device),
             Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Usb(_) => None,
@@ -95,7 +98,7 @@ impl Device {
     }
 
     /// Returns a description for messages if the device cannot be hot-plugged or unplugged.
-    pub(crate) fn built_in(&self) -> Option<&'static str> {
+    pub(crate) fn describe_if_not_hotpluggable(&self) -> Option<&'static str> {
         match self {
             Device::Drive(drive) if drive.io.bus == DiskBus::Sata => Some("this disk on sata"),
             Device::Pci(device) if device.functions.len() > 1 => Some("this multi-function card"),
@@ -126,13 +129,13 @@ impl Device {
 
     /// Whether a VM cannot have both at once: they need the same tap, disk or hardware of the host, or the guest would take
     /// them for two paths to one disk.
-    pub(crate) fn excludes(&self, other: &Self) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.host_name == other.host_name,
             (Device::Drive(one), Device::Drive(other)) => one.name == other.name || one.path == other.path,
-            (Device::FileSystem(one), Device::FileSystem(other)) => one.excludes(other),
+            (Device::FileSystem(one), Device::FileSystem(other)) => one.conflicts_with(other),
             (Device::Pci(one), Device::Pci(other)) => one.name == other.name || one.overlaps(other),
-            (Device::Usb(one), Device::Usb(other)) => one.name == other.name || one.key() == other.key(),
+            (Device::Usb(one), Device::Usb(other)) => one.name == other.name || one.claim_key() == other.claim_key(),
             (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => {
                 false
             }
@@ -141,35 +144,35 @@ impl Device {
 
     /// Returns this device with the guest-visible settings of `other`, which the VM had on another host or when it was
     /// saved.
-    pub(super) fn seen_as(self, other: &Self) -> Self {
+    pub(super) fn with_guest_visible_settings(self, other: &Self) -> Self {
         match (self, other) {
-            (Device::Drive(own), Device::Drive(other)) => {
-                Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..own.io }, ..own })
+            (Device::Drive(local), Device::Drive(other)) => {
+                Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..local.io }, ..local })
             }
-            (Device::Interface(own), Device::Interface(Interface { bus, more_queues, .. })) => {
-                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..own })
+            (Device::Interface(local), Device::Interface(Interface { bus, more_queues, .. })) => {
+                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..local })
             }
             (
-                own @ (Device::Drive(_)
+                local @ (Device::Drive(_)
                 | Device::Interface(_)
                 | Device::FileSystem(_)
                 | Device::Pci(_)
                 | Device::Usb(_)),
                 _,
-            ) => own,
+            ) => local,
         }
     }
 
     /// Returns the controller on which the device's position is counted.
-    pub(super) fn row(&self) -> Row {
+    pub(super) fn controller(&self) -> Controller {
         match self {
-            Device::Interface(Interface { bus: NicBus::Usb, .. }) | Device::Usb(_) => Row::Usb,
-            Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Row::Port,
+            Device::Interface(Interface { bus: NicBus::Usb, .. }) | Device::Usb(_) => Controller::Usb,
+            Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Port,
             Device::Drive(drive) => match drive.io.bus {
-                DiskBus::VirtioScsi => Row::Lun,
-                DiskBus::VirtioBlk | DiskBus::Nvme => Row::Port,
-                DiskBus::Usb => Row::Usb,
-                DiskBus::Sata => Row::Sata,
+                DiskBus::VirtioScsi => Controller::Lun,
+                DiskBus::VirtioBlk | DiskBus::Nvme => Controller::Port,
+                DiskBus::Usb => Controller::Usb,
+                DiskBus::Sata => Controller::Sata,
             },
         }
     }
@@ -187,14 +190,14 @@ impl Device {
     }
 }
 
-impl Plugged {
+impl PluggedDevice {
     /// QEMU's id of the device.
     pub(crate) fn id(&self) -> String {
-        format!("dev-{}", self.backend())
+        format!("dev-{}", self.backend_id())
     }
 
     /// QEMU's id of the device's backend on the host.
-    pub(crate) fn backend(&self) -> String {
+    pub(crate) fn backend_id(&self) -> String {
         match &self.device {
             Device::Interface(Interface { bus: NicBus::Usb, .. }) => format!("usbnic{}", self.place),
             Device::Interface(_) => format!("nic{}", self.place),
@@ -206,36 +209,36 @@ impl Plugged {
     }
 
     /// The device that the guest sees, as the arguments of `-device` and of `device_add`.
-    pub(crate) fn frontend(&self) -> Value {
+    pub(crate) fn frontend_arguments(&self) -> Value {
         let mut device = match &self.device {
             Device::Interface(interface) => {
-                let mut device = interface.frontend(self.place);
-                device["netdev"] = self.backend().into();
+                let mut device = interface.frontend_arguments(self.place);
+                device["netdev"] = self.backend_id().into();
                 device
             }
             Device::Drive(drive) => {
-                let mut device = drive.frontend(self.place);
-                device["drive"] = self.backend().into();
+                let mut device = drive.frontend_arguments(self.place);
+                device["drive"] = self.backend_id().into();
                 device
             }
             Device::FileSystem(directory) => {
-                let mut device = directory.frontend();
-                device["chardev"] = self.backend().into();
+                let mut device = directory.frontend_arguments();
+                device["chardev"] = self.backend_id().into();
                 device["bus"] = format!("port{}", self.place).into();
                 device
             }
-            Device::Pci(device) => device.frontends(self.place).swap_remove(0),
-            Device::Usb(device) => device.frontend(self.place),
+            Device::Pci(device) => device.frontend_arguments(self.place).swap_remove(0),
+            Device::Usb(device) => device.frontend_arguments(self.place),
         };
         device["id"] = self.id().into();
         device
     }
 
-    /// The adapter that a disk on USB needs: what QEMU calls it, and its arguments as in [`Plugged::frontend`].
-    pub(crate) fn adapter(&self) -> Option<(String, Value)> {
+    /// The adapter that a disk on USB needs: what QEMU calls it, and its arguments as in [`PluggedDevice::frontend_arguments`].
+    pub(crate) fn usb_adapter(&self) -> Option<(String, Value)> {
         match &self.device {
             Device::Drive(drive) if drive.io.bus == DiskBus::Usb => {
-                let id = drive.adapter();
+                let id = drive.usb_adapter_id();
                 let device = json!({ "driver": "usb-bot", "id": id, "bus": "usb.0", "port": self.place.to_string() });
                 Some((id, device))
             }
@@ -244,7 +247,7 @@ impl Plugged {
     }
 
     /// QEMU's id or path of the disk. A virtio-blk disk is a child of its PCI device.
-    pub(crate) fn disk(&self) -> String {
+    pub(crate) fn disk_qom_path(&self) -> String {
         match &self.device {
             Device::Drive(drive) if drive.io.bus == DiskBus::VirtioBlk => {
                 format!("/machine/peripheral/{}/virtio-backend", self.id())
@@ -256,11 +259,16 @@ impl Plugged {
     }
 
     /// Adds the device to the command line, with its position in the order of those to boot from.
-    pub(super) fn add(&self, out: &mut Arguments, setup: &Setup<'_>, position: Option<usize>) {
+    pub(super) fn add_to_command_line(
+        &self,
+        out: &mut Arguments,
+        setup: &LaunchSettings<'_>,
+        boot_index: Option<usize>,
+    ) {
         match &self.device {
             Device::Interface(interface) => {
-                let vhost = if setup.vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
-                let id = self.backend();
+                let vhost = if setup.has_vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
+                let id = self.backend_id();
                 let name = &interface.host_name;
                 let queues = match interface.more_queues {
                     0 => String::new(),
@@ -275,34 +283,34 @@ impl Plugged {
                 let nodes = match (layers, remote) {
                     (Some(chain), _) => {
                         let (nodes, top) = chain.nodes(true, drive.cache());
-                        nodes.into_iter().chain([drive.node_on(top.into())]).collect()
+                        nodes.into_iter().chain([drive.raw_node_over(top.into())]).collect()
                     }
                     (None, Some(remote)) => drive.remote_nodes(remote).into(),
-                    (None, None) => vec![drive.node(&drive.path.to_string_lossy())],
+                    (None, None) => vec![drive.block_node(&drive.path.to_string_lossy())],
                 };
                 for node in nodes {
                     out.option("-blockdev", node.to_string());
                 }
             }
             Device::FileSystem(_) => {
-                let socket = virtiofs::socket(setup.directory, self.place);
+                let socket = virtiofs::socket_path(setup.directory, self.place);
                 out.option(
                     "-chardev",
-                    format!("socket,id={},path={}", self.backend(), escape(&socket.to_string_lossy())),
+                    format!("socket,id={},path={}", self.backend_id(), escape_commas(&socket.to_string_lossy())),
                 );
             }
             Device::Pci(_) | Device::Usb(_) => {}
         }
-        if let Some((_, adapter)) = self.adapter() {
+        if let Some((_, adapter)) = self.usb_adapter() {
             out.device(adapter);
         }
-        let mut device = self.frontend();
+        let mut device = self.frontend_arguments();
         setup.devices.set_queues(&mut device);
-        if let Some(position) = position {
-            device["bootindex"] = position.into();
+        if let Some(boot_index) = boot_index {
+            device["bootindex"] = boot_index.into();
         }
         out.device(device);
-        for function in self.device.pci().into_iter().flat_map(|card| card.frontends(self.place)).skip(1) {
+        for function in self.device.as_pci().into_iter().flat_map(|card| card.frontend_arguments(self.place)).skip(1) {
             out.device(function);
         }
     }
@@ -310,7 +318,7 @@ impl Plugged {
 
 /// A kind of controller. Positions of devices are numbered separately for each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Row {
+pub(crate) enum Controller {
     /// PCIe ports.
     Port,
     /// Units of the SCSI controller.

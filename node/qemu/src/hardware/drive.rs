@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Longer names are replaced by their hash: guests see only a short name of a disk.
-const MAX_NAME: usize = 25;
+const MAX_NAME_LENGTH: usize = 25;
 /// Name of the root disk.
 pub(super) const ROOT: &str = "root";
 /// Name of the block node of a remote root disk.
@@ -45,23 +45,24 @@ pub(crate) struct Drive {
 
 impl Drive {
     /// The root disk, in the file, device, directory of layers or description at `path`.
-    pub(crate) fn root(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn inspect_root(path: &Path) -> Result<Self, Error> {
         let sized = |drive: Drive| {
-            let size = drive.layers()?.map(|chain| chain.top.size).or(drive.remote()?.map(|remote| remote.size));
+            let size =
+                drive.read_layers()?.map(|chain| chain.top.size).or(drive.read_remote()?.map(|remote| remote.size));
             Ok(Drive { size: size.unwrap_or(drive.size), ..drive })
         };
-        let drive = Drive::of(ROOT, path, false).and_then(sized);
+        let drive = Drive::inspect_path(ROOT, path, false).and_then(sized);
         drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
 
     /// Returns the current layers of the disk; `None` if it is not layered.
-    pub(crate) fn layers(&self) -> io::Result<Option<Chain>> {
+    pub(crate) fn read_layers(&self) -> io::Result<Option<Chain>> {
         fs::is_dir(&self.path).then(|| Chain::read(&self.path)).transpose()
     }
 
     /// Returns the description of a root disk that QEMU opens with its own client. Other disks are never remote,
     /// because users choose their paths.
-    pub(crate) fn remote(&self) -> io::Result<Option<RemoteDisk>> {
+    pub(crate) fn read_remote(&self) -> io::Result<Option<RemoteDisk>> {
         if self.name == ROOT { RemoteDisk::read(&self.path) } else { Ok(None) }
     }
 
@@ -69,7 +70,7 @@ impl Drive {
     pub(crate) fn remote_nodes(&self, remote: &RemoteDisk) -> [Value; 2] {
         let mut node = remote.node.clone();
         node["node-name"] = REMOTE_NODE.into();
-        [node, self.node_on(REMOTE_NODE.into())]
+        [node, self.raw_node_over(REMOTE_NODE.into())]
     }
 
     pub(crate) fn cache(&self) -> Cache {
@@ -78,11 +79,11 @@ impl Drive {
 
     /// Waits until what QEMU has written is on the host's disk. Blocks.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        File::open(self.layers()?.map_or_else(|| self.path.clone(), |chain| chain.path(&chain.top)))?.sync_all()
+        File::open(self.read_layers()?.map_or_else(|| self.path.clone(), |chain| chain.path(&chain.top)))?.sync_all()
     }
 
     /// A disk of the instance other than its root, in a VM of this revision.
-    pub(crate) fn of_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
+    pub(crate) fn from_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
         if fs::is_dir(&disk.source) {
             let why = "path is missing: it specifies where the VM mounts the directory";
@@ -91,20 +92,21 @@ impl Drive {
         if device == ROOT {
             return Err(Error::Unsupported(format!("device {device}: only the root disk can have this name")));
         }
-        let ends_in = |wanted: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted));
+        let has_extension =
+            |expected: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(expected));
         if let Some(why) = non_raw_image_error(&disk.source) {
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
-        let medium = if revision > 0 && ends_in("iso") { Medium::Cd } else { disk.medium };
-        let drive = Drive::of(device, &disk.source, disk.readonly || medium == Medium::Cd)
+        let medium = if revision > 0 && has_extension("iso") { Medium::Cd } else { disk.medium };
+        let drive = Drive::inspect_path(device, &disk.source, disk.readonly || medium == Medium::Cd)
             .map_err(|error| Error::Host(format!("device {device}: {}: {error}", disk.source.display())))?;
         Ok(Drive { medium, ..drive })
     }
 
     /// The CD with the agent of a VM whose state is in this directory. Its image is written just before QEMU opens it.
-    pub(super) fn with_agent(name: &str, state: &Path) -> Self {
+    pub(super) fn agent_cd(name: &str, state: &Path) -> Self {
         let name = name.to_owned();
-        let path = cd::image(state);
+        let path = cd::image_path(state);
         let size = cd::SIZE;
         let medium = Medium::Cd;
         let limits = DiskLimits::default();
@@ -112,13 +114,13 @@ impl Drive {
         Drive { name, path, readonly: true, block: false, direct: false, size, medium, limits, io }
     }
 
-    fn of(name: &str, path: &Path, readonly: bool) -> io::Result<Self> {
+    fn inspect_path(name: &str, path: &Path, readonly: bool) -> io::Result<Self> {
         block_in_place(|| {
-            let found = std::fs::metadata(path)?;
-            let block = found.file_type().is_block_device();
+            let path_metadata = std::fs::metadata(path)?;
+            let block = path_metadata.file_type().is_block_device();
             let kind = statfs(path)?.filesystem_type();
             let direct = block || kind == EXT4_SUPER_MAGIC || kind == XFS_SUPER_MAGIC;
-            let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { found.len() };
+            let size = if block { File::open(path)?.seek(SeekFrom::End(0))? } else { path_metadata.len() };
             let name = name.to_owned();
             let path = path.to_owned();
             let medium = Medium::default();
@@ -131,22 +133,22 @@ impl Drive {
     /// Whether changing from one disk to the other needs no unplugging. The root disk is never unplugged, nor is a disk
     /// that only becomes shared.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        let what = |drive: &Self| (drive.path.clone(), drive.readonly, drive.medium == Medium::Cd);
-        self.name == other.name && (self.name == ROOT || what(self) == what(other))
+        let compared_fields = |drive: &Self| (drive.path.clone(), drive.readonly, drive.medium == Medium::Cd);
+        self.name == other.name && (self.name == ROOT || compared_fields(self) == compared_fields(other))
     }
 
     /// What QEMU calls the disk, and what the guest sees as its serial number.
     pub(crate) fn id(&self) -> String {
-        guest_name(&self.name)
+        name_in_guest(&self.name)
     }
 
     /// What QEMU calls the adapter for the disk, if it is on USB.
-    pub(super) fn adapter(&self) -> String {
+    pub(super) fn usb_adapter_id(&self) -> String {
         format!("usb-{}", self.id())
     }
 
     /// The disk with its settings in the VM's configuration.
-    pub(super) fn set_up_for(self, vm: &Vm) -> Result<Self, Error> {
+    pub(super) fn with_vm_settings(self, vm: &Vm) -> Result<Self, Error> {
         let limits = vm.disk_limits.get(&self.name).copied().unwrap_or_default();
         let io = vm.disk_io.get(&self.name).copied().unwrap_or_default();
         if io.bus == DiskBus::Sata && self.readonly && self.medium != Medium::Cd {
@@ -165,8 +167,8 @@ impl Drive {
     }
 
     /// Returns the block node of the disk, which QEMU opens as `filename`.
-    pub(crate) fn node(&self, filename: &str) -> Value {
-        let mut file = self.cache().file(filename);
+    pub(crate) fn block_node(&self, filename: &str) -> Value {
+        let mut file = self.cache().file_node(filename);
         file["discard"] = "unmap".into();
         if self.block {
             file["driver"] = "host_device".into();
@@ -175,11 +177,11 @@ impl Drive {
             // QEMU's file lock would keep other VMs from opening the disk.
             file["locking"] = "off".into();
         }
-        self.node_on(file)
+        self.raw_node_over(file)
     }
 
     /// Returns the raw node that has the disk's name. `file` is the node below it: its options, or its name.
-    pub(crate) fn node_on(&self, file: Value) -> Value {
+    pub(crate) fn raw_node_over(&self, file: Value) -> Value {
         let mut node = json!({
             "driver": "raw", "node-name": self.id(), "read-only": self.readonly, "discard": "unmap",
             "cache": self.cache().options(),
@@ -189,33 +191,33 @@ impl Drive {
     }
 
     /// Returns the guest-visible device at this position, without its id and backend.
-    pub(super) fn frontend(&self, place: usize) -> Value {
+    pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let id = self.id();
         let scsi = match self.medium {
             Medium::Disk | Medium::Shared => "scsi-hd",
             Medium::Cd => "scsi-cd",
         };
-        let port = || format!("port{place}");
+        let port = || format!("port{position}");
         let serial = || disk::serial(&self.name);
         match self.io.bus {
             DiskBus::VirtioScsi => json!({
-                "driver": scsi, "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": place, "device_id": id, "serial": id,
+                "driver": scsi, "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": position, "device_id": id, "serial": id,
             }),
             DiskBus::Usb => json!({
-                "driver": scsi, "bus": format!("{}.0", self.adapter()), "channel": 0, "scsi-id": 0, "lun": 0,
+                "driver": scsi, "bus": format!("{}.0", self.usb_adapter_id()), "channel": 0, "scsi-id": 0, "lun": 0,
                 "device_id": id, "serial": id,
             }),
             DiskBus::VirtioBlk => json!({ "driver": "virtio-blk-pci", "bus": port(), "serial": serial() }),
             DiskBus::Nvme => json!({ "driver": "nvme", "bus": port(), "serial": serial() }),
             DiskBus::Sata => {
                 let driver = if self.medium == Medium::Cd { "ide-cd" } else { "ide-hd" };
-                json!({ "driver": driver, "bus": format!("ide.{place}"), "serial": serial() })
+                json!({ "driver": driver, "bus": format!("ide.{position}"), "serial": serial() })
             }
         }
     }
 }
 
 /// What a guest sees as the name of a device.
-pub(crate) fn guest_name(device: &str) -> String {
-    disk::name(device, MAX_NAME)
+pub(crate) fn name_in_guest(device: &str) -> String {
+    disk::name(device, MAX_NAME_LENGTH)
 }

@@ -13,16 +13,16 @@ use basalt_driver::Vm;
 use basalt_model::cpu::CpuModel;
 
 use super::processor::{Processor, normalized_flag};
-use crate::expansion::{Expander, Features};
+use crate::expansion::{CpuModelExpander, Features};
 
 /// Enlightenments that speed up Windows and can be migrated. `hv-passthrough` would add those for debugging.
-const HYPER_V: [&str; 9] =
+const ENLIGHTENMENTS: [&str; 9] =
     ["hv-ipi", "hv-relaxed", "hv-runtime", "hv-stimer", "hv-synic", "hv-time", "hv-tlbflush", "hv-vapic", "hv-vpindex"];
 /// The performance counters, and the features that need them.
 const PMU: &str = "pmu";
-const COUNTERS: [&str; 6] = [PMU, "arch-lbr", "full-width-write", "pdcm", "perfctr-core", "perfmon-v2"];
+const PERF_COUNTER_FEATURES: [&str; 6] = [PMU, "arch-lbr", "full-width-write", "pdcm", "perfctr-core", "perfmon-v2"];
 /// The features for nested virtualization.
-const NESTING: [&str; 2] = ["svm", "vmx"];
+const NESTING_FEATURES: [&str; 2] = ["svm", "vmx"];
 /// Every x86-64 processor has at least this many bytes of physical addresses.
 const MIN_ADDRESS_SPACE: u64 = 1 << 36;
 
@@ -33,112 +33,119 @@ pub(crate) struct HostCpu {
     pub(crate) processor: Processor,
     pub(crate) model: CpuModel,
     /// All features that QEMU knows, supported or not.
-    pub(crate) names: BTreeSet<String>,
+    pub(crate) known_feature_names: BTreeSet<String>,
 }
 
 fn is_enlightenment(feature: &str) -> bool {
-    HYPER_V.contains(&feature)
+    ENLIGHTENMENTS.contains(&feature)
 }
 
 /// Whether a feature is independent of the CPU model.
-fn is_virtual(feature: &str) -> bool {
+fn is_model_independent(feature: &str) -> bool {
     feature.starts_with("kvm") || feature == PMU || is_enlightenment(feature)
 }
 
 impl HostCpu {
     /// Asks QEMU about its `model` for the host's processor.
-    pub(crate) async fn query(qemu: Expander<'_>, model: &str) -> Result<Self, String> {
+    pub(crate) async fn query(qemu: CpuModelExpander<'_>, model: &str) -> Result<Self, String> {
         let none = Features::new();
-        let (all, enlightened) = tokio::join!(qemu.features(model, &none), qemu.enlightened(model));
+        let (all, enlightenments) = tokio::join!(qemu.query_features(model, &none), qemu.query_enlightenments(model));
         // A kernel can be built without Hyper-V.
-        Ok(HostCpu::new(Processor::of_host(), &all?, &enlightened.unwrap_or_default()))
+        Ok(HostCpu::new(Processor::of_host(), &all?, &enlightenments.unwrap_or_default()))
     }
 
-    pub(crate) fn new(processor: Processor, all: &Features, enlightened: &Features) -> Self {
-        let found = all.iter().chain(enlightened.iter().filter(|(name, _)| is_enlightenment(name)));
-        let features = found.filter(|(_, on)| **on).map(|(name, _)| name.clone()).chain([PMU.to_owned()]).collect();
-        HostCpu { model: processor.with(features), processor, names: all.keys().cloned().collect() }
+    pub(crate) fn new(processor: Processor, all: &Features, enlightenments: &Features) -> Self {
+        let candidates = all.iter().chain(enlightenments.iter().filter(|(name, _)| is_enlightenment(name)));
+        let features =
+            candidates.filter(|(_, on)| **on).map(|(name, _)| name.clone()).chain([PMU.to_owned()]).collect();
+        HostCpu {
+            model: processor.to_cpu_model(features),
+            processor,
+            known_feature_names: all.keys().cloned().collect(),
+        }
     }
 
     /// The feature for nested virtualization, if the host has one.
-    pub(crate) fn nesting(&self) -> Option<&'static str> {
-        NESTING.into_iter().find(|name| self.model.features.contains(*name))
+    pub(crate) fn nesting_feature(&self) -> Option<&'static str> {
+        NESTING_FEATURES.into_iter().find(|name| self.model.features.contains(*name))
     }
 
     /// Returns the processor to record for a VM that boots here, and whose recorded processor was `before`.
-    pub(crate) fn record(&self, before: Processor, vm: &Vm) -> Processor {
-        let needed = if vm.nested { self.nesting() } else { None };
-        before.with_features(&self.processor, &self.model.features, needed)
+    pub(crate) fn processor_to_record(&self, before: Processor, vm: &Vm) -> Processor {
+        let needed = if vm.nested { self.nesting_feature() } else { None };
+        before.with_recorded_features(&self.processor, &self.model.features, needed)
     }
 
-    /// Returns the CPU of a VM that boots here with its `own` processor and `memory` bytes. `defined` is the expansion of
+    /// Returns the CPU of a booting VM with `vm_processor` and `memory` bytes. `baseline_features` is the expansion of
     /// its group's model and flags, if there are any.
     ///
     /// # Errors
     /// The flags ask for a feature that the VM cannot have.
-    pub(crate) fn at_boot(
+    pub(crate) fn cpu_for_boot(
         &self,
-        own: &Processor,
+        vm_processor: &Processor,
         vm: &Vm,
         memory: u64,
-        defined: Option<&Features>,
+        baseline_features: Option<&Features>,
     ) -> Result<CpuModel, String> {
         let flags = &vm.cpu_baseline.flags;
         let common = vm.cpu_baseline.common.as_ref();
-        let asked = |name: &str| {
+        let flag_setting = |name: &str| {
             flags.iter().find(|(flag, _)| normalized_flag(flag) == normalized_flag(name)).map(|(_, on)| *on)
         };
         let is_kept = |name: &&String| {
-            let is_defined = defined.is_none_or(|defined| defined.get(*name) == Some(&true));
-            let is_wanted = asked(name).unwrap_or(is_virtual(name) || own.has_feature(name));
+            let is_defined =
+                baseline_features.is_none_or(|baseline_features| baseline_features.get(*name) == Some(&true));
+            let is_wanted = flag_setting(name).unwrap_or(is_model_independent(name) || vm_processor.has_feature(name));
             is_wanted
-                && (is_defined || is_virtual(name))
+                && (is_defined || is_model_independent(name))
                 && common.is_none_or(|common| common.features.contains(*name))
                 && (vm.windows || !is_enlightenment(name))
         };
         let mut features: BTreeSet<String> = self.model.features.iter().filter(is_kept).cloned().collect();
         // Such a VM may move to an older processor, on which QEMU cannot restore the counters of this one.
-        let is_limited = self.model.features.difference(&features).any(|name| !is_virtual(name));
-        let wants_counters = COUNTERS.iter().any(|name| asked(name) == Some(true));
+        let is_limited = self.model.features.difference(&features).any(|name| !is_model_independent(name));
+        let wants_counters = PERF_COUNTER_FEATURES.iter().any(|name| flag_setting(name) == Some(true));
         if is_limited && !wants_counters || !features.contains(PMU) {
-            features.retain(|name| !COUNTERS.contains(&name.as_str()));
+            features.retain(|name| !PERF_COUNTER_FEATURES.contains(&name.as_str()));
         }
-        let has: BTreeSet<String> = features.iter().map(|name| normalized_flag(name)).collect();
-        let is_missing = |name: &str| !has.contains(&normalized_flag(name)) && !is_enlightenment(name);
+        let normalized_features: BTreeSet<String> = features.iter().map(|name| normalized_flag(name)).collect();
+        let is_missing = |name: &str| !normalized_features.contains(&normalized_flag(name)) && !is_enlightenment(name);
         if let Some((name, _)) = flags.iter().find(|(name, on)| **on && is_missing(name)) {
             return Err(format!("not all members can give {name} to a VM that may be migrated: remove that flag"));
         }
         // A member whose addresses are too narrow for the VM's memory could not take it anyway.
-        let needed = (memory.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
-        let shared = common.map_or(u32::MAX, |common| common.address_bits.max(needed));
+        let needed_bits = (memory.saturating_mul(2).max(MIN_ADDRESS_SPACE) - 1).ilog2() + 1;
+        let common_bits = common.map_or(u32::MAX, |common| common.address_bits.max(needed_bits));
         Ok(CpuModel {
             features,
-            address_bits: own.on(&self.processor).address_bits().min(shared),
+            address_bits: vm_processor.limited_to_host(&self.processor).address_bits().min(common_bits),
             ..self.model.clone()
         })
     }
 
     /// Removes the features that depend on those which `cpu` lacks: with `enforce`, QEMU would refuse them. `model` is
     /// that of [`HostCpu::query`].
-    pub(crate) async fn consistent(
+    pub(crate) async fn drop_dependent_features(
         &self,
-        qemu: Expander<'_>,
+        qemu: CpuModelExpander<'_>,
         model: &str,
         mut cpu: CpuModel,
     ) -> Result<CpuModel, String> {
-        let removed = self.model.features.difference(&cpu.features).filter(|name| self.names.contains(*name));
+        let removed =
+            self.model.features.difference(&cpu.features).filter(|name| self.known_feature_names.contains(*name));
         let removed: Features = removed.map(|name| (name.clone(), false)).collect();
         if !removed.is_empty() {
-            let left = qemu.features(model, &removed).await?;
-            cpu.features.retain(|name| left.get(name) != Some(&false));
+            let remaining = qemu.query_features(model, &removed).await?;
+            cpu.features.retain(|name| remaining.get(name) != Some(&false));
         }
         Ok(cpu)
     }
 
-    /// Options for QEMU that give a VM exactly this `cpu`, under the name of its `own` processor. Only names from QEMU
+    /// Options for QEMU that give a VM exactly this `cpu`, under the name of `vm_processor`. Only names from QEMU
     /// itself get into them: a saved record may contain anything.
-    pub(crate) fn options(&self, own: &Processor, cpu: &CpuModel) -> String {
-        let mut options = format!("{},enforce", own.identity(&self.processor));
+    pub(crate) fn cpu_options(&self, vm_processor: &Processor, cpu: &CpuModel) -> String {
+        let mut options = format!("{},enforce", vm_processor.model_options(&self.processor));
         if cpu.address_bits > 0 {
             options += &format!(",host-phys-bits-limit={}", cpu.address_bits);
         }

@@ -7,7 +7,7 @@ use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::drive::guest_name;
+use super::drive::name_in_guest;
 use crate::virtiofs;
 
 /// A directory that a guest mounts. A program serves it: see [`virtiofs`].
@@ -24,17 +24,17 @@ pub(crate) struct FileSystem {
 
 impl FileSystem {
     /// The file system of a disk that is seen at `path`.
-    pub(super) fn of(disk: &Disk, path: &str) -> Result<Self, Error> {
+    pub(super) fn from_disk(disk: &Disk, path: &str) -> Result<Self, Error> {
         let device = &disk.device;
-        let failed = |error| Error::Host(format!("device {device}: {}: {error}", disk.source.display()));
-        let root = fs::canonicalize(&disk.source).map_err(failed)?;
+        let source_error = |error| Error::Host(format!("device {device}: {}: {error}", disk.source.display()));
+        let root = fs::canonicalize(&disk.source).map_err(source_error)?;
         // As the shell names it: without `//` and `/./`.
-        let source: PathBuf = root.join(&disk.within).components().collect();
+        let source: PathBuf = root.join(&disk.subpath).components().collect();
         if !fs::is_dir(&source) {
             let why = "a virtual machine can mount directories, but not single files";
             return Err(Error::Unsupported(format!("device {device}: source: {why}")));
         }
-        if virtiofs::program().is_none() {
+        if virtiofs::find_virtiofsd().is_none() {
             let why = "this member has no virtiofsd, which serves directories to virtual machines: install it";
             return Err(Error::Host(format!("device {device}: {why}")));
         }
@@ -42,17 +42,17 @@ impl FileSystem {
     }
 
     /// The mount tag, which the guest uses as the source of the mount.
-    pub(crate) fn tag(&self) -> String {
-        guest_name(&self.name)
+    pub(crate) fn mount_tag(&self) -> String {
+        name_in_guest(&self.name)
     }
 
     /// Whether a guest cannot have both at once.
-    pub(super) fn excludes(&self, other: &Self) -> bool {
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
         self.name == other.name || self.path == other.path
     }
 
     /// Returns the guest-visible device, without its id, backend and port.
-    pub(super) fn frontend(&self) -> Value {
-        json!({ "driver": "vhost-user-fs-pci", "tag": self.tag() })
+    pub(super) fn frontend_arguments(&self) -> Value {
+        json!({ "driver": "vhost-user-fs-pci", "tag": self.mount_tag() })
     }
 }

@@ -15,17 +15,17 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::Setup;
+use super::LaunchSettings;
 use super::arguments::{Arguments, memory_backend};
 
 /// The id of the virtio-mem device and of its memory backend.
-pub(crate) const MORE_MEMORY: &str = "more-memory";
+pub(crate) const VIRTIO_MEM_ID: &str = "more-memory";
 /// Guests take and return memory in multiples of this.
-const BLOCK: u64 = 2 << 20;
+const BLOCK_BYTES: u64 = 2 << 20;
 /// Linux manages memory in multiples of this.
-const SECTION: u64 = 128 << 20;
+const SECTION_BYTES: u64 = 128 << 20;
 /// VMs with less memory get no more while they run: Linux would reserve 64 MiB for devices that cannot address it.
-const MIN_MEMORY: u64 = 1 << 30;
+const MIN_MEMORY_FOR_GROWTH: u64 = 1 << 30;
 /// Maximum additional memory, as a multiple of the boot memory, from which Linux takes the metadata for new pages.
 const MAX_GROWTH_FACTOR: u64 = 3;
 /// Bytes of physical address space that are left for devices, and for the gaps before them.
@@ -43,15 +43,15 @@ pub(crate) struct Headroom {
 }
 
 /// How many slots for processors a VM gets on this host.
-pub(crate) fn processor_slots_here() -> u32 {
+pub(crate) fn default_processor_slots() -> u32 {
     let processors = basalt_runtime::block_in_place(std::thread::available_parallelism).map_or(1, |count| count.get());
     u32::try_from(processors).unwrap_or(u32::MAX).min(MAX_DEFAULT_SLOTS)
 }
 
-/// Returns the number of CPU slots for a VM that had `before`. A number above the default maximum came from an earlier
+/// Returns the number of CPU slots for a VM that had `previous_slots`. More than the default maximum came from an old
 /// `limits.cpu`, and is not kept: with hundreds of slots, the firmware takes minutes.
-pub(crate) fn processor_slots(before: u32, processors: u32) -> u32 {
-    let kept = if before > MAX_DEFAULT_SLOTS { processor_slots_here() } else { before };
+pub(crate) fn next_processor_slots(previous_slots: u32, processors: u32) -> u32 {
+    let kept = if previous_slots > MAX_DEFAULT_SLOTS { default_processor_slots() } else { previous_slots };
     kept.max(processors)
 }
 
@@ -62,29 +62,29 @@ impl Headroom {
         let Some(address_bits) = address_bits else { return Headroom { processors, memory: 0 } };
         let addresses = 1_u64.checked_shl(address_bits).unwrap_or(u64::MAX);
         let free = addresses.saturating_sub(DEVICE_ADDRESS_SPACE).saturating_sub(memory);
-        let more = if memory < MIN_MEMORY { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free) };
-        Headroom { processors, memory: more / SECTION * SECTION }
+        let extra_memory =
+            if memory < MIN_MEMORY_FOR_GROWTH { 0 } else { memory.saturating_mul(MAX_GROWTH_FACTOR).min(free) };
+        Headroom { processors, memory: extra_memory / SECTION_BYTES * SECTION_BYTES }
     }
 
     /// How much of the requested additional memory the VM gets.
-    pub(crate) fn grants(self, wanted: u64) -> u64 {
-        wanted.min(self.memory) / BLOCK * BLOCK
+    pub(crate) fn grantable_bytes(self, requested_bytes: u64) -> u64 {
+        requested_bytes.min(self.memory) / BLOCK_BYTES * BLOCK_BYTES
     }
 
     /// Adds the device for more memory.
-    pub(super) fn add(self, out: &mut Arguments, setup: &Setup<'_>) {
+    pub(super) fn add_virtio_mem(self, out: &mut Arguments, setup: &LaunchSettings<'_>) {
         if self.memory == 0 {
             return;
         }
-        let mut backend = memory_backend(MORE_MEMORY, self.memory, setup);
+        let mut backend = memory_backend(VIRTIO_MEM_ID, self.memory, setup);
         if !setup.devices.shares_memory() {
             // Otherwise the kernel would count the whole headroom as committed, and refuse more than the host has.
             backend["reserve"] = false.into();
         }
         out.option("-object", backend.to_string());
-        let device =
-            json!({ "driver": "virtio-mem-pci", "id": MORE_MEMORY, "memdev": MORE_MEMORY, "block-size": BLOCK });
-        out.function(0, 7, device);
+        let device = json!({ "driver": "virtio-mem-pci", "id": VIRTIO_MEM_ID, "memdev": VIRTIO_MEM_ID, "block-size": BLOCK_BYTES });
+        out.pci_function(0, 7, device);
     }
 }
 
@@ -94,8 +94,8 @@ mod tests {
 
     #[test]
     fn slots_stay_unless_they_are_far_too_many() {
-        assert_eq!([processor_slots(16, 2), processor_slots(2, 4)], [16, 4]);
-        assert_eq!([processor_slots(500, 500), processor_slots(500, 1)], [500, processor_slots_here()]);
+        assert_eq!([next_processor_slots(16, 2), next_processor_slots(2, 4)], [16, 4]);
+        assert_eq!([next_processor_slots(500, 500), next_processor_slots(500, 1)], [500, default_processor_slots()]);
     }
 
     #[test]
@@ -109,6 +109,6 @@ mod tests {
         assert_eq!([gib(8, 0), gib(8, 200)], [0, 24]);
         assert_eq!(Headroom::at_start(2, 8 << 30, None), Headroom { processors: 2, memory: 0 }, "it is emulated");
         let headroom = Headroom { processors: 2, memory: 1 << 30 };
-        assert_eq!([5 << 20, 2 << 30].map(|wanted| headroom.grants(wanted)), [4 << 20, 1 << 30]);
+        assert_eq!([5 << 20, 2 << 30].map(|wanted| headroom.grantable_bytes(wanted)), [4 << 20, 1 << 30]);
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Where it exists, the kernel moves packets without QEMU.
-pub(crate) const VHOST: &str = "/dev/vhost-net";
+pub(crate) const VHOST_NET_PATH: &str = "/dev/vhost-net";
 /// The kernel's limit on the queues of a tap.
 const MAX_QUEUES: u32 = 256;
 
@@ -35,8 +35,8 @@ pub(crate) struct Interface {
 }
 
 impl Interface {
-    pub(crate) fn of(nic: &Nic) -> Result<Self, Error> {
-        let Tap { host_name, mtu, bridge, registration, vlans } = Tap::of(nic)?;
+    pub(crate) fn from_nic(nic: &Nic) -> Result<Self, Error> {
+        let Tap { host_name, mtu, bridge, registration, vlans } = Tap::from_nic(nic)?;
         let name = nic.device.clone();
         let mac = nic.mac;
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, vlans, bus: NicBus::Virtio, more_queues: 0 })
@@ -50,11 +50,11 @@ impl Interface {
     }
 
     /// The interface with its settings in the VM's configuration, as a VM of this revision has it.
-    pub(super) fn set_up_for(self, vm: &Vm, revision: u32) -> Self {
+    pub(super) fn with_vm_settings(self, vm: &Vm, revision: u32) -> Self {
         let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one queue.
-        let has_one = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
-        let more_queues = if has_one { 0 } else { vm.processors.clamp(1, MAX_QUEUES) - 1 };
+        let has_single_queue = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
+        let more_queues = if has_single_queue { 0 } else { vm.processors.clamp(1, MAX_QUEUES) - 1 };
         Interface { bus, more_queues, ..self }
     }
 
@@ -67,18 +67,18 @@ impl Interface {
         if self.bridge.is_some() {
             return self == other;
         }
-        let unknown = self.registration.is_empty() || other.registration.is_empty();
-        let registration = if unknown { &self.registration } else { &other.registration };
+        let is_registration_unknown = self.registration.is_empty() || other.registration.is_empty();
+        let registration = if is_registration_unknown { &self.registration } else { &other.registration };
         *self == Interface { mtu: self.mtu, registration: registration.clone(), ..other.clone() }
     }
 
     /// Returns the guest-visible device at this position, without its id and backend.
-    pub(super) fn frontend(&self, place: usize) -> Value {
+    pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let mac = self.mac.to_string();
-        let port = format!("port{place}");
+        let port = format!("port{position}");
         let card = |driver: &str| json!({ "driver": driver, "bus": port, "mac": mac, "romfile": "" });
         match self.bus {
-            NicBus::Virtio => self.tuned(card("virtio-net-pci")),
+            NicBus::Virtio => self.with_virtio_settings(card("virtio-net-pci")),
             NicBus::E1000 => card("e1000"),
             NicBus::E1000e => {
                 let mut device = card("e1000e");
@@ -86,12 +86,12 @@ impl Interface {
                 device["disable_vnet_hdr"] = u8::from(!self.registration.is_empty()).into();
                 device
             }
-            NicBus::Usb => json!({ "driver": "usb-net", "bus": "usb.0", "port": place.to_string(), "mac": mac }),
+            NicBus::Usb => json!({ "driver": "usb-net", "bus": "usb.0", "port": position.to_string(), "mac": mac }),
         }
     }
 
     /// Adds the settings that only virtio has.
-    fn tuned(&self, mut device: Value) -> Value {
+    fn with_virtio_settings(&self, mut device: Value) -> Value {
         if self.more_queues > 0 {
             device["mq"] = true.into();
         }

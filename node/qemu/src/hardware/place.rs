@@ -1,6 +1,6 @@
 //! The positions of devices on the buses of a VM.
 
-use super::device::Row;
+use super::device::Controller;
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::ops::RangeInclusive;
@@ -12,30 +12,30 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::drive::ROOT;
-use super::{Device, Drive, FileSystem, Headroom, Interface, Plugged};
+use super::{Device, Drive, FileSystem, Headroom, Interface, PluggedDevice};
 
 /// The port of the first interface; other fixed devices are at those before it.
-const FIRST_INTERFACE: usize = 4;
+const FIRST_INTERFACE_PORT: usize = 4;
 /// Number of spare PCIe ports for hot-plugging.
-const FREE_PORTS: usize = 4;
+const SPARE_PORTS: usize = 4;
 /// Highest valid port or LUN. Recorded positions are checked against it, because the record may have been imported.
-const LAST_PLACE: usize = 127;
+const MAX_POSITION: usize = 127;
 /// Revision of the default hardware. A VM keeps the revision of its first start. From 1 on, images whose names end in
 /// `.iso` are CDs, interfaces have a queue for each processor, and the clock of Windows uses the host's time zone. From
 /// 2 on, emulated VMs have [`Devices::standard_vga`].
-const REVISION: u32 = 2;
+const HARDWARE_REVISION: u32 = 2;
 
-/// Where a VM has its devices. They keep their places from one start to the next.
+/// Where a VM has its devices. They keep their positions from one start to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Places {
+pub(crate) struct DevicePositions {
     /// Number of PCIe ports.
     ports: usize,
-    /// Place of each device, by its name in the instance's configuration.
+    /// Position of each device, by its name in the instance's configuration.
     devices: BTreeMap<String, usize>,
-    /// Rows of devices that are not in the usual one: PCIe ports for interfaces, and the SCSI controller for disks.
+    /// Controllers of devices that are not on the default one: PCIe ports for interfaces, and the SCSI controller for disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    rows: BTreeMap<String, Row>,
-    /// See [`REVISION`]. 0 if the record has none.
+    rows: BTreeMap<String, Controller>,
+    /// See [`HARDWARE_REVISION`]. 0 if the record has none.
     #[serde(default)]
     pub(crate) revision: u32,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Places {
 pub(crate) struct Devices {
     /// Number of PCIe ports that the VM was started with.
     pub(crate) ports: usize,
-    pub(crate) plugged: Vec<Plugged>,
+    pub(crate) plugged: Vec<PluggedDevice>,
     /// Replacement devices that QEMU refused to hot-plug, each with the error.
     #[serde(default)]
     pub(crate) refused: Vec<(Device, String)>,
@@ -81,41 +81,41 @@ pub(crate) struct Devices {
 }
 
 /// The positions for a new VM.
-impl Default for Places {
+impl Default for DevicePositions {
     fn default() -> Self {
-        Places { ports: 0, devices: BTreeMap::new(), rows: BTreeMap::new(), revision: REVISION }
+        DevicePositions { ports: 0, devices: BTreeMap::new(), rows: BTreeMap::new(), revision: HARDWARE_REVISION }
     }
 }
 
-impl Places {
+impl DevicePositions {
     /// Returns the recorded position of a device, if it is still valid: the device may have changed its type or bus.
-    fn place_of(&self, device: &Device) -> Option<usize> {
-        let row = self.rows.get(device.name()).copied().unwrap_or(usual_row(device));
-        if row != device.row() {
+    fn position_of(&self, device: &Device) -> Option<usize> {
+        let controller = self.rows.get(device.name()).copied().unwrap_or(default_controller(device));
+        if controller != device.controller() {
             return None;
         }
         let place = *self.devices.get(device.name())?;
-        possible_places(device).contains(&place).then_some(place)
+        possible_positions(device).contains(&place).then_some(place)
     }
 }
 
-/// The row in which such a device is without any settings.
-fn usual_row(device: &Device) -> Row {
+/// The controller that such a device is on without any settings.
+fn default_controller(device: &Device) -> Controller {
     match device {
-        Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Row::Port,
-        Device::Drive(_) => Row::Lun,
-        Device::Usb(_) => Row::Usb,
+        Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Controller::Port,
+        Device::Drive(_) => Controller::Lun,
+        Device::Usb(_) => Controller::Usb,
     }
 }
 
-/// The places that a device can have in its row.
-fn possible_places(device: &Device) -> RangeInclusive<usize> {
-    match (device.row(), device) {
-        (Row::Port, Device::Interface(_)) => FIRST_INTERFACE..=LAST_PLACE,
-        (Row::Port, _) => FIRST_INTERFACE + 1..=LAST_PLACE,
-        (Row::Lun, _) => 1..=LAST_PLACE,
-        (Row::Usb, _) => 1..=USB_PORTS,
-        (Row::Sata, _) => 0..=SATA_PORTS - 1,
+/// The positions that a device can have on its controller.
+fn possible_positions(device: &Device) -> RangeInclusive<usize> {
+    match (device.controller(), device) {
+        (Controller::Port, Device::Interface(_)) => FIRST_INTERFACE_PORT..=MAX_POSITION,
+        (Controller::Port, _) => FIRST_INTERFACE_PORT + 1..=MAX_POSITION,
+        (Controller::Lun, _) => 1..=MAX_POSITION,
+        (Controller::Usb, _) => 1..=USB_PORTS,
+        (Controller::Sata, _) => 0..=SATA_PORTS - 1,
     }
 }
 
@@ -123,14 +123,16 @@ impl Devices {
     /// Places the devices of a new VM.
     #[cfg(test)]
     pub(crate) fn at_start(all: Vec<Device>) -> Self {
-        Devices::at_next_start(all, &Places::default())
+        Devices::arrange_for_boot(all, &DevicePositions::default())
     }
 
     /// Places the devices for a boot. Each keeps the position that it had `before`; new ones get the first free
     /// positions.
-    pub(crate) fn at_next_start(all: Vec<Device>, before: &Places) -> Self {
-        let ports = FIRST_INTERFACE + all.iter().filter(|device| device.row() == Row::Port).count() + FREE_PORTS;
-        let ports = ports.max(before.ports.min(LAST_PLACE));
+    pub(crate) fn arrange_for_boot(configured: Vec<Device>, before: &DevicePositions) -> Self {
+        let ports = FIRST_INTERFACE_PORT
+            + configured.iter().filter(|device| device.controller() == Controller::Port).count()
+            + SPARE_PORTS;
+        let ports = ports.max(before.ports.min(MAX_POSITION));
         let mut devices = Devices {
             ports,
             plugged: Vec::new(),
@@ -145,81 +147,96 @@ impl Devices {
             queues: None,
             standard_vga: false,
         };
-        let (old, mut new): (Vec<_>, Vec<_>) =
-            all.into_iter().map(|device| (before.place_of(&device), device)).partition(|(place, _)| place.is_some());
+        let (with_position, mut without_position): (Vec<_>, Vec<_>) = configured
+            .into_iter()
+            .map(|device| (before.position_of(&device), device))
+            .partition(|(place, _)| place.is_some());
         // Place disks last: guests name interfaces by their ports, which must not depend on the buses of disks.
-        new.sort_by_key(|(_, device)| device.row() == Row::Port && matches!(device, Device::Drive(_)));
-        for (place, device) in old.into_iter().chain(new) {
+        without_position
+            .sort_by_key(|(_, device)| device.controller() == Controller::Port && matches!(device, Device::Drive(_)));
+        for (place, device) in with_position.into_iter().chain(without_position) {
             let place = place.filter(|place| devices.is_free(*place, &device));
-            let place = place.unwrap_or_else(|| devices.free_place(&device));
-            if device.row() == Row::Port {
+            let place = place.unwrap_or_else(|| devices.first_free_position(&device));
+            if device.controller() == Controller::Port {
                 devices.ports = devices.ports.max(place + 1);
             }
-            devices.plugged.push(Plugged { place, device });
+            devices.plugged.push(PluggedDevice { place, device });
         }
         devices
     }
 
     /// Returns the positions to record.
-    pub(crate) fn places(&self) -> Places {
+    pub(crate) fn positions(&self) -> DevicePositions {
         let devices = self.plugged.iter().map(|attached| (attached.device.name().to_owned(), attached.place)).collect();
-        let unusual =
-            self.plugged.iter().map(|attached| &attached.device).filter(|device| device.row() != usual_row(device));
-        let rows = unusual.map(|device| (device.name().to_owned(), device.row())).collect();
-        Places { ports: self.ports, devices, rows, revision: self.revision }
+        let unusual = self
+            .plugged
+            .iter()
+            .map(|attached| &attached.device)
+            .filter(|device| device.controller() != default_controller(device));
+        let rows = unusual.map(|device| (device.name().to_owned(), device.controller())).collect();
+        DevicePositions { ports: self.ports, devices, rows, revision: self.revision }
     }
 
-    /// Places the devices of an incoming VM as they are on the source. `own` are its configured devices on this host.
+    /// Places the `configured` devices of an incoming VM as they are on the source.
     ///
     /// # Errors
     /// The VM has other devices than its configuration says.
-    pub(crate) fn like(elsewhere: &Self, mut own: Vec<Device>) -> Result<Self, Error> {
+    pub(crate) fn arrange_like_source(on_source: &Self, mut configured: Vec<Device>) -> Result<Self, Error> {
         let mut plugged = Vec::new();
-        for Plugged { place, device } in &elsewhere.plugged {
-            let same = |own: &Device| own.name() == device.name() && discriminant(own) == discriminant(device);
-            let Some(found) = own.iter().position(same) else {
+        for PluggedDevice { place, device } in &on_source.plugged {
+            let is_same_device = |configured: &Device| {
+                configured.name() == device.name() && discriminant(configured) == discriminant(device)
+            };
+            let Some(index) = configured.iter().position(is_same_device) else {
                 let why = format!("device {} was removed, and the VM still has it: restart it first", device.name());
                 return Err(Error::Unsupported(why));
             };
-            plugged.push(Plugged { place: *place, device: own.remove(found).seen_as(device) });
+            plugged.push(PluggedDevice {
+                place: *place,
+                device: configured.remove(index).with_guest_visible_settings(device),
+            });
         }
-        match own.first() {
+        match configured.first() {
             Some(new) => {
                 let why = format!("device {} was added, but the VM does not have it yet: restart it first", new.name());
                 Err(Error::Unsupported(why))
             }
-            None => Ok(Devices { plugged, refused: Vec::new(), ..elsewhere.clone() }),
+            None => Ok(Devices { plugged, refused: Vec::new(), ..on_source.clone() }),
         }
     }
 
-    /// The first free place for a device. The VM may not have the port: see [`Devices::has_place`].
-    pub(crate) fn free_place(&self, device: &Device) -> usize {
-        let mut place = *possible_places(device).start();
-        while !self.is_free(place, device) {
-            place += 1;
+    /// The first free position for a device. The VM may not have the port: see [`Devices::has_position`].
+    pub(crate) fn first_free_position(&self, device: &Device) -> usize {
+        let mut position = *possible_positions(device).start();
+        while !self.is_free(position, device) {
+            position += 1;
         }
-        place
+        position
     }
 
-    fn is_free(&self, place: usize, device: &Device) -> bool {
-        !self.plugged.iter().any(|attached| attached.place == place && attached.device.row() == device.row())
+    fn is_free(&self, position: usize, device: &Device) -> bool {
+        !self
+            .plugged
+            .iter()
+            .any(|attached| attached.place == position && attached.device.controller() == device.controller())
     }
 
-    /// Whether the VM has the place of a device.
-    pub(crate) fn has_place(&self, plugged: &Plugged) -> bool {
-        let is_there = plugged.device.row() != Row::Port || plugged.place < self.ports;
-        is_there && possible_places(&plugged.device).contains(&plugged.place)
+    /// Whether the VM has the port or unit at which a device is positioned.
+    pub(crate) fn has_position(&self, plugged: &PluggedDevice) -> bool {
+        let is_there = plugged.device.controller() != Controller::Port || plugged.place < self.ports;
+        is_there && possible_positions(&plugged.device).contains(&plugged.place)
     }
 
-    /// Checks that a VM has a place for each device that it will start with.
-    pub(crate) fn check_places(&self) -> Result<(), Error> {
-        let Some(Plugged { device, .. }) = self.plugged.iter().find(|attached| !self.has_place(attached)) else {
+    /// Checks that a VM has a position for each device that it will start with.
+    pub(crate) fn check_positions(&self) -> Result<(), Error> {
+        let Some(PluggedDevice { device, .. }) = self.plugged.iter().find(|attached| !self.has_position(attached))
+        else {
             return Ok(());
         };
         let name = device.name();
-        let most = possible_places(device).count();
+        let max_devices = possible_positions(device).count();
         Err(Error::Unsupported(format!(
-            "device {name}: a VM has at most {most} devices on this bus: choose another one"
+            "device {name}: a VM has at most {max_devices} devices on this bus: choose another one"
         )))
     }
 
@@ -245,16 +262,16 @@ impl Devices {
         self.plugged.iter().find_map(|attached| attached.device.migration_blocker()).or(tpm)
     }
 
-    /// Returns a message if the `wanted` TPM differs from the VM's, a change that waits for the next start.
-    pub(crate) fn deferred_tpm_change(&self, wanted: Option<&String>) -> Option<String> {
-        match (&self.tpm, wanted) {
+    /// Returns a message if the `desired` TPM differs from the VM's, a change that waits for the next start.
+    pub(crate) fn deferred_tpm_change(&self, desired: Option<&String>) -> Option<String> {
+        match (&self.tpm, desired) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
             (Some(name), None) => Some(format!("device {name}: the VM loses its TPM at its next start")),
             (Some(_), Some(_)) | (None, None) => None,
         }
     }
 
-    pub(crate) fn root(&self) -> Option<&Drive> {
+    pub(crate) fn root_drive(&self) -> Option<&Drive> {
         self.plugged.iter().find_map(|attached| match &attached.device {
             Device::Drive(drive) if drive.name == ROOT => Some(drive),
             Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,

@@ -82,55 +82,55 @@ impl Processor {
         }
     }
 
-    /// Returns the processor of a VM that starts on a host with the processor `here`: the one it had `before`, unless
+    /// Returns the processor of a VM that starts on a host with the processor `host`: the one it had `before`, unless
     /// the vendor differs. `None` if the VM was always emulated.
-    pub(crate) fn at_next_start(before: Option<Self>, here: Option<Self>) -> Option<Self> {
-        match (before, here) {
-            (Some(before), Some(here)) if before.vendor != here.vendor => Some(here),
-            (before, here) => before.or(here),
+    pub(crate) fn at_next_start(before: Option<Self>, host: Option<Self>) -> Option<Self> {
+        match (before, host) {
+            (Some(before), Some(host)) if before.vendor != host.vendor => Some(host),
+            (before, host) => before.or(host),
         }
     }
 
     /// Its vendor and address width, with these features.
-    pub(crate) fn with(&self, features: BTreeSet<String>) -> CpuModel {
+    pub(crate) fn to_cpu_model(&self, features: BTreeSet<String>) -> CpuModel {
         CpuModel { vendor: self.vendor.clone(), address_bits: self.address_bits, features }
     }
 
-    /// Says what a VM on `self` would miss on `other`, by the kernel's flags. Those that are not among QEMU's `names` never
+    /// Says what a VM on `self` would miss on `other`, by the kernel's flags. Those not among `qemu_flag_names` never
     /// reach a VM, and vary with the kernel and the firmware.
-    pub(crate) fn missing(&self, other: &Self, names: &BTreeSet<String>) -> Option<String> {
-        let known: BTreeSet<String> = names.iter().map(|name| normalized_flag(name)).collect();
-        let seen = self.flags.iter().filter(|flag| known.contains(&normalized_flag(flag))).cloned().collect();
-        self.with(seen).missing(&other.with(other.flags.clone()))
+    pub(crate) fn describe_missing_flags(&self, other: &Self, qemu_flag_names: &BTreeSet<String>) -> Option<String> {
+        let known: BTreeSet<String> = qemu_flag_names.iter().map(|name| normalized_flag(name)).collect();
+        let visible = self.flags.iter().filter(|flag| known.contains(&normalized_flag(flag))).cloned().collect();
+        self.to_cpu_model(visible).incompatibility_with(&other.to_cpu_model(other.flags.clone()))
     }
 
-    /// Records the features of a VM that boots on the processor `here`, for which QEMU has `offered` these. On its own
+    /// Records the features of a VM that boots on the processor `host`, for which QEMU has `offered` these. On its own
     /// model, the VM gets all of them: updates of microcode and kernel add mitigations. On another one, it keeps what it
     /// has, unless that lacks a `needed` feature.
-    pub(crate) fn with_features(self, here: &Self, offered: &BTreeSet<String>, needed: Option<&str>) -> Self {
-        if self.model == here.model {
-            return Processor { features: Some(offered.clone()), ..here.clone() };
+    pub(crate) fn with_recorded_features(self, host: &Self, offered: &BTreeSet<String>, needed: Option<&str>) -> Self {
+        if self.model == host.model {
+            return Processor { features: Some(offered.clone()), ..host.clone() };
         }
-        if self.features.as_ref().is_some_and(|own| needed.is_none_or(|name| own.contains(name))) {
+        if self.features.as_ref().is_some_and(|recorded| needed.is_none_or(|name| recorded.contains(name))) {
             return self;
         }
-        let hidden = self.hidden(here);
+        let hidden = self.hidden_flags(host);
         let features = offered.iter().filter(|name| !hidden.contains(&normalized_flag(name))).cloned().collect();
         Processor { features: Some(features), ..self }
     }
 
     /// Whether a VM with this processor may have a feature, by QEMU's name.
     pub(crate) fn has_feature(&self, name: &str) -> bool {
-        self.features.as_ref().is_none_or(|own| own.contains(name))
+        self.features.as_ref().is_none_or(|recorded| recorded.contains(name))
             || COMMON_FLAGS.iter().any(|flag| normalized_flag(flag) == normalized_flag(name))
     }
 
-    /// Returns this processor, limited to the flags and the address width of the host's processor `here`.
-    pub(crate) fn on(&self, here: &Self) -> Self {
-        let flags = here.flags.iter().filter(|flag| self.shows(flag)).cloned().collect();
+    /// Returns this processor, limited to the flags and the address width of the `host` processor.
+    pub(crate) fn limited_to_host(&self, host: &Self) -> Self {
+        let flags = host.flags.iter().filter(|flag| self.exposes_flag(flag)).cloned().collect();
         let address_bits = match self.address_bits {
-            0 => here.address_bits,
-            own => own.min(here.address_bits),
+            0 => host.address_bits,
+            recorded_bits => recorded_bits.min(host.address_bits),
         };
         Processor { flags, address_bits, ..self.clone() }
     }
@@ -141,19 +141,19 @@ impl Processor {
     }
 
     /// Whether a VM with this processor sees a flag of its host.
-    fn shows(&self, flag: &str) -> bool {
+    fn exposes_flag(&self, flag: &str) -> bool {
         // An empty set means that the host's flags could not be read.
         self.flags.is_empty() || self.flags.contains(flag) || COMMON_FLAGS.contains(&flag)
     }
 
-    /// The [`normalized_flag`] of the flags of a host with the processor `here` that a VM with this one must not see.
-    fn hidden(&self, here: &Self) -> BTreeSet<String> {
-        here.flags.iter().filter(|flag| !self.shows(flag)).map(|flag| normalized_flag(flag)).collect()
+    /// The [`normalized_flag`] of each flag of the `host` processor that a VM with this one must not see.
+    fn hidden_flags(&self, host: &Self) -> BTreeSet<String> {
+        host.flags.iter().filter(|flag| !self.exposes_flag(flag)).map(|flag| normalized_flag(flag)).collect()
     }
 
-    /// Options for QEMU that give the processor `here` the model of this one.
-    pub(crate) fn identity(&self, here: &Self) -> String {
-        if self.model == here.model {
+    /// Options for QEMU that give the processor `host` the model of this one.
+    pub(crate) fn model_options(&self, host: &Self) -> String {
+        if self.model == host.model {
             return String::new();
         }
         let Some(Model { family, number, stepping, name }) = &self.model else {
@@ -167,15 +167,15 @@ impl Processor {
         options
     }
 
-    /// Returns the `-cpu` options that turn the host's processor `here` into this one, for a VM that an earlier release
-    /// booted. `names` are the flags that QEMU knows: a VM sees no others.
-    pub(crate) fn options(&self, here: &Self, names: &BTreeSet<String>) -> String {
-        let mut options = self.identity(here);
-        if (1..here.address_bits).contains(&self.address_bits) {
+    /// Returns the `-cpu` options that turn the `host` processor into this one, for a VM that an earlier release
+    /// booted. A VM sees no flags other than `qemu_flag_names`.
+    pub(crate) fn legacy_cpu_options(&self, host: &Self, qemu_flag_names: &BTreeSet<String>) -> String {
+        let mut options = self.model_options(host);
+        if (1..host.address_bits).contains(&self.address_bits) {
             options += &format!(",host-phys-bits-limit={}", self.address_bits);
         }
-        let hidden = self.hidden(here);
-        for name in names.iter().filter(|name| hidden.contains(&normalized_flag(name))) {
+        let hidden = self.hidden_flags(host);
+        for name in qemu_flag_names.iter().filter(|name| hidden.contains(&normalized_flag(name))) {
             options += &format!(",{name}=off");
         }
         options
@@ -203,22 +203,27 @@ mod tests {
         let old = processor("AMD", 1, "sse4_1 avx sha_ni", 40);
         let new = processor("AMD", 17, "sse4_1 avx avx512_vnni x2apic ssbd unheard_of", 48);
         let names = ["avx", "avx512vnni", "sse4.1", "ssbd", "x2apic"].map(str::to_owned).into();
-        assert_eq!(old.options(&old, &names), "", "on its first host, nothing is changed");
+        assert_eq!(old.legacy_cpu_options(&old, &names), "", "on its first host, nothing is changed");
         let options = ",family=25,model=1,stepping=2,model-id=EPYC 1,host-phys-bits-limit=40,avx512vnni=off";
-        assert_eq!(old.options(&new, &names), options);
+        assert_eq!(old.legacy_cpu_options(&new, &names), options);
 
-        let seen = old.on(&new);
+        let seen = old.limited_to_host(&new);
         assert_eq!(seen.flags, ["avx", "sse4_1", "ssbd", "x2apic"].map(str::to_owned).into());
         assert_eq!((seen.address_bits, &seen.model), (40, &old.model));
-        assert!(new.missing(&old, &names).is_some(), "one that was first started there cannot go to the old host");
+        assert!(
+            new.describe_missing_flags(&old, &names).is_some(),
+            "one that was first started there cannot go to the old host"
+        );
     }
 
     #[test]
     fn flags_of_the_kernel_itself_are_not_compared() {
         let names = ["avx", "sse4.1"].map(str::to_owned).into();
         let before = processor("AMD", 1, "avx sse4_1 invpcid_single hwp", 48);
-        assert_eq!(before.missing(&processor("AMD", 1, "avx sse4_1 user_shstk", 48), &names), None);
-        assert!(before.missing(&processor("AMD", 1, "avx", 48), &names).unwrap().ends_with("support sse4_1"));
+        assert_eq!(before.describe_missing_flags(&processor("AMD", 1, "avx sse4_1 user_shstk", 48), &names), None);
+        assert!(
+            before.describe_missing_flags(&processor("AMD", 1, "avx", 48), &names).unwrap().ends_with("support sse4_1")
+        );
     }
 
     #[test]
@@ -226,15 +231,21 @@ mod tests {
         let here = processor("AMD", 1, "avx", 48);
         // As members of an earlier release describe theirs.
         let earlier: Processor = serde_json::from_str(r#"{"vendor":"AMD","flags":["avx"]}"#).unwrap();
-        assert_eq!(earlier.options(&here, &BTreeSet::new()), "");
-        assert_eq!((earlier.missing(&here, &["avx".to_owned()].into()), earlier.on(&here).address_bits), (None, 48));
+        assert_eq!(earlier.legacy_cpu_options(&here, &BTreeSet::new()), "");
+        assert_eq!(
+            (
+                earlier.describe_missing_flags(&here, &["avx".to_owned()].into()),
+                earlier.limited_to_host(&here).address_bits
+            ),
+            (None, 48)
+        );
         let unread = Processor::parse("");
-        assert!(unread.options(&here, &["avx".to_owned()].into()).is_empty());
+        assert!(unread.legacy_cpu_options(&here, &["avx".to_owned()].into()).is_empty());
         let forged = Processor {
             model: here.model.clone().map(|model| Model { name: "a,b=c".into(), ..model }),
             ..here.clone()
         };
-        assert!(!forged.options(&here, &BTreeSet::new()).contains("b=c"));
+        assert!(!forged.legacy_cpu_options(&here, &BTreeSet::new()).contains("b=c"));
     }
 
     #[test]

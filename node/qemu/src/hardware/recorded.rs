@@ -8,60 +8,60 @@ use std::io;
 use std::path::Path;
 
 use basalt_driver::Vm;
-use basalt_model::instance::VM_HARDWARE;
+use basalt_model::instance::VM_HARDWARE_FILE;
 use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
-use super::place::Places;
+use super::place::DevicePositions;
 use super::processor::Processor;
 
 /// What QEMU calls its newest machine type of the kind that we use.
-pub(crate) const NEWEST_BOARD: &str = "q35";
+pub(crate) const NEWEST_MACHINE_TYPE: &str = "q35";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Recorded {
+pub(crate) struct HardwareRecord {
     /// The value of `hardware.version` that it belongs to.
     pub(crate) version: Option<String>,
     /// QEMU's machine type. It includes the version, unless the VM has never started.
     pub(crate) board: String,
     /// `None` if its code was always emulated.
     pub(crate) processor: Option<Processor>,
-    /// The firmware of the last start: see [`crate::firmware::record`]. `None` if it is not known.
+    /// The firmware of the last start: see [`crate::firmware::value_to_record`]. `None` if it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) firmware: Option<String>,
     /// Number of processor slots. `None` if the VM has neither free slots nor devices for memory hotplug and crash
     /// reporting, like VMs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) processor_slots: Option<u32>,
-    pub(crate) places: Places,
+    pub(crate) places: DevicePositions,
 }
 
-impl Recorded {
+impl HardwareRecord {
     /// What a VM without a record begins with.
     pub(crate) fn new(version: Option<String>) -> Self {
-        Recorded {
+        HardwareRecord {
             version,
-            board: NEWEST_BOARD.to_owned(),
+            board: NEWEST_MACHINE_TYPE.to_owned(),
             processor: None,
             processor_slots: None,
             firmware: None,
-            places: Places::default(),
+            places: DevicePositions::default(),
         }
     }
 
     /// What a VM was previously started with. `None` if it was never started, or will get new hardware.
-    pub(crate) fn of(vm: &Vm) -> io::Result<Option<Self>> {
-        Recorded::read(&vm.state, vm.hardware_version.as_deref())
+    pub(crate) fn read_for_vm(vm: &Vm) -> io::Result<Option<Self>> {
+        HardwareRecord::read(&vm.state_directory, vm.hardware_version.as_deref())
     }
 
-    /// Like [`Self::of`], given the VM's state directory and its `hardware.version`.
-    pub(crate) fn read(state: &Path, version: Option<&str>) -> io::Result<Option<Self>> {
-        Ok(Recorded::last(state)?.filter(|last| last.version.as_deref() == version))
+    /// Like [`Self::read_for_vm`], given the VM's state directory and its `hardware.version`.
+    pub(crate) fn read(state_directory: &Path, version: Option<&str>) -> io::Result<Option<Self>> {
+        Ok(HardwareRecord::read_any_version(state_directory)?.filter(|last| last.version.as_deref() == version))
     }
 
     /// The recorded hardware, whether or not the VM will keep it.
-    pub(crate) fn last(state: &Path) -> io::Result<Option<Self>> {
-        let path = state.join(VM_HARDWARE);
+    pub(crate) fn read_any_version(state_directory: &Path) -> io::Result<Option<Self>> {
+        let path = state_directory.join(VM_HARDWARE_FILE);
         let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
@@ -77,10 +77,10 @@ impl Recorded {
     }
 
     /// Writes the record, unless it is there already. Blocks.
-    pub(crate) fn write(&self, state: &Path) -> io::Result<()> {
-        let path = state.join(VM_HARDWARE);
+    pub(crate) fn write(&self, state_directory: &Path) -> io::Result<()> {
+        let path = state_directory.join(VM_HARDWARE_FILE);
         let text = serde_json::to_vec(self)?;
-        if fs::read(&path).is_ok_and(|found| found == text) {
+        if fs::read(&path).is_ok_and(|existing| existing == text) {
             return Ok(());
         }
         basalt_runtime::replace_file(&path, &text, 0o644)
@@ -94,16 +94,16 @@ mod tests {
     #[test]
     fn hardware_is_kept_until_its_version_changes() {
         let state = tempfile::tempdir().unwrap();
-        let read = |version| Recorded::read(state.path(), version).unwrap();
+        let read = |version| HardwareRecord::read(state.path(), version).unwrap();
         assert_eq!(read(None), None, "it has never started");
-        let first = Recorded { board: "pc-q35-7.2".into(), ..Recorded::new(None) };
+        let first = HardwareRecord { board: "pc-q35-7.2".into(), ..HardwareRecord::new(None) };
         first.write(state.path()).unwrap();
         assert_eq!((read(None), read(Some("2"))), (Some(first.clone()), None));
-        let second = Recorded { board: "pc-q35-10.0".into(), ..Recorded::new(Some("2".into())) };
+        let second = HardwareRecord { board: "pc-q35-10.0".into(), ..HardwareRecord::new(Some("2".into())) };
         second.write(state.path()).unwrap();
         assert_eq!((read(None), read(Some("2"))), (None, Some(second)));
         let files = std::fs::read_dir(state.path()).unwrap().count();
-        std::fs::write(state.path().join(VM_HARDWARE), "{").unwrap();
+        std::fs::write(state.path().join(VM_HARDWARE_FILE), "{").unwrap();
         assert_eq!((read(None), files), (None, 1));
     }
 }

@@ -8,32 +8,34 @@ use basalt_driver::Error;
 use uuid::Uuid;
 
 use super::drive::ROOT;
-use super::{Device, Devices, Drive, Interface, Plugged};
+use super::{Device, Devices, Drive, Interface, PluggedDevice};
 
 impl Devices {
-    /// Places the devices of a VM as they were when its memory was saved. `own` are its configured devices now. The
+    /// Places the `configured` devices of a VM as they were when its memory was saved. The
     /// directory of its root volume was `old_volume`, and is `new_volume` now.
     ///
     /// # Errors
     /// A device was removed since then, or a disk was replaced.
-    pub(crate) fn as_saved(
+    pub(crate) fn arrange_as_saved(
         saved: &Self,
-        mut own: Vec<Device>,
+        mut configured: Vec<Device>,
         old_volume: &Path,
         new_volume: &Path,
     ) -> Result<Self, Error> {
-        let is_same_file = |own: &Path, known: &Path| {
-            own == known
-                || own.strip_prefix(new_volume).is_ok_and(|rest| known.strip_prefix(old_volume) == Ok(rest))
-                || from_volume_id(own).is_some_and(|rest| from_volume_id(known) == Some(rest))
+        let is_same_file = |configured: &Path, saved_path: &Path| {
+            configured == saved_path
+                || configured.strip_prefix(new_volume).is_ok_and(|rest| saved_path.strip_prefix(old_volume) == Ok(rest))
+                || path_from_volume_directory(configured)
+                    .is_some_and(|rest| path_from_volume_directory(saved_path) == Some(rest))
         };
         let mut plugged = Vec::new();
-        for Plugged { place, device } in &saved.plugged {
+        for PluggedDevice { place, device } in &saved.plugged {
             let name = device.name();
-            let found = own.iter().position(|own| own.name() == name).map(|at| own.remove(at));
-            let found = found.and_then(|own| known_as(own, device, is_same_file));
-            let lost = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
-            plugged.push(Plugged { place: *place, device: found.ok_or_else(lost)? });
+            let matching =
+                configured.iter().position(|configured| configured.name() == name).map(|at| configured.remove(at));
+            let matching = matching.and_then(|configured| with_saved_settings(configured, device, is_same_file));
+            let removed_error = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
+            plugged.push(PluggedDevice { place: *place, device: matching.ok_or_else(removed_error)? });
         }
         Ok(Devices { plugged, refused: Vec::new(), ..saved.clone() })
     }
@@ -41,25 +43,31 @@ impl Devices {
 
 /// The path of a file in a storage volume, from the directory that is named after the volume's id. That part is the same on every
 /// member to which the volume moves.
-fn from_volume_id(path: &Path) -> Option<&Path> {
+fn path_from_volume_directory(path: &Path) -> Option<&Path> {
     let is_id = |directory: &&Path| {
         directory.file_name().and_then(OsStr::to_str).is_some_and(|name| Uuid::try_parse(name).is_ok())
     };
     path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
-/// Returns the device `own` with the settings that it had when the VM was saved. `None` if it is a different device.
-fn known_as(own: Device, known: &Device, is_same_file: impl Fn(&Path, &Path) -> bool) -> Option<Device> {
-    match (own.seen_as(known), known) {
+/// Returns the `configured` device with the settings that it had when the VM was saved. `None` if it is another device.
+fn with_saved_settings(
+    configured: Device,
+    saved: &Device,
+    is_same_file: impl Fn(&Path, &Path) -> bool,
+) -> Option<Device> {
+    match (configured.with_guest_visible_settings(saved), saved) {
         // A copy of an instance has other MAC addresses.
-        (Device::Interface(own), Device::Interface(known)) => {
-            Some(Device::Interface(Interface { mac: known.mac, mtu: known.mtu, ..own }))
+        (Device::Interface(configured), Device::Interface(saved)) => {
+            Some(Device::Interface(Interface { mac: saved.mac, mtu: saved.mtu, ..configured }))
         }
         // The root disk is stored with the memory, so it matches whatever its path is now.
-        (Device::Drive(own), Device::Drive(known)) if own.name == ROOT || is_same_file(&own.path, &known.path) => {
-            Some(Device::Drive(Drive { size: known.size, readonly: known.readonly, ..own }))
+        (Device::Drive(configured), Device::Drive(saved))
+            if configured.name == ROOT || is_same_file(&configured.path, &saved.path) =>
+        {
+            Some(Device::Drive(Drive { size: saved.size, readonly: saved.readonly, ..configured }))
         }
-        (own, known) => own.is_same(known).then_some(own),
+        (configured, saved) => configured.is_same(saved).then_some(configured),
     }
 }
 
@@ -106,11 +114,11 @@ mod tests {
             Devices::at_start(vec![drive("root", "/a", 1), drive("cd", "/cd", 1), interface("eth0", "tap1", 1)]);
         let own = || vec![drive("root", "/b", 2), interface("eth1", "tap3", 3), interface("eth0", "tap2", 2)];
         let with_cd = |path: &str| own().into_iter().chain([drive("cd", path, 1)]).collect();
-        let as_saved = |own: Vec<Device>| Devices::as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b"));
+        let as_saved = |own: Vec<Device>| Devices::arrange_as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b"));
         let found = as_saved(with_cd("/cd")).unwrap();
         let devices: Vec<Device> = found.plugged.iter().map(|attached| attached.device.clone()).collect();
         assert_eq!(devices, [drive("root", "/b", 1), drive("cd", "/cd", 1), interface("eth0", "tap2", 1)]);
-        assert_eq!((found.places(), found.ports), (saved.places(), saved.ports));
+        assert_eq!((found.positions(), found.ports), (saved.positions(), saved.ports));
         // The VM finds its disk where it was, and learns of the other bus at its next start.
         let moved = own().into_iter().chain([drive("cd", "/cd", 1)]).map(|device| match device {
             Device::Drive(drive) => Device::Drive(Drive { io: DiskIo { bus: DiskBus::Nvme, ..drive.io }, ..drive }),
@@ -127,7 +135,7 @@ mod tests {
     fn a_storage_volume_is_the_same_on_another_member() {
         let cd = |pool: &str, id: u128| vec![drive("cd", &format!("{pool}/{}/root.img", Uuid::from_u128(id)), 1)];
         let saved = Devices::at_start(cd("/srv/pool/instances", 1));
-        let known = |own| Devices::as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b")).is_ok();
+        let known = |own| Devices::arrange_as_saved(&saved, own, Path::new("/v/a"), Path::new("/v/b")).is_ok();
         assert!(known(cd("/tank/basalt/instances", 1)));
         assert!(!known(cd("/srv/pool/instances", 2)));
     }
@@ -137,8 +145,9 @@ mod tests {
         let saved = Devices::at_start(vec![drive("seed", "/v/a/seed.iso", 1)]);
         let old_volume = Path::new("/v/a");
         let new_volume = Path::new("/v/b");
-        let known =
-            |path: &str| Devices::as_saved(&saved, vec![drive("seed", path, 1)], old_volume, new_volume).is_ok();
+        let known = |path: &str| {
+            Devices::arrange_as_saved(&saved, vec![drive("seed", path, 1)], old_volume, new_volume).is_ok()
+        };
         assert!(known("/v/b/seed.iso"));
         assert!(!known("/v/b/other.iso") && !known("/v/c/seed.iso"));
     }

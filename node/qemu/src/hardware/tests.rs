@@ -16,10 +16,10 @@ fn guest() -> GuestSpec {
         uuid: uuid::Uuid::from_u128(1),
         generation_id: uuid::Uuid::from_u128(2),
         disk: "/pool/v1/root.img".into(),
-        state: "/pool/v1/a,b".into(),
+        state_directory: "/pool/v1/a,b".into(),
         processors: 1,
         vsock_id: 42,
-        files: "/pool/v1/files".into(),
+        rendered_templates: "/pool/v1/files".into(),
         ..Vm::default()
     });
     basalt_driver::testing::spec("12345678-0000-4000-8000-000000000001".parse().unwrap(), "v1", guest)
@@ -41,26 +41,26 @@ fn drive(name: &str) -> Device {
 }
 
 fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
-    text_on(guest, vsock, (Accelerator::Tcg, NEWEST_BOARD, ""))
+    text_on(guest, vsock, (Accelerator::Tcg, NEWEST_MACHINE_TYPE, ""))
 }
 
 /// A host that has all that it may have.
-fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
-    Setup {
+fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> LaunchSettings<'a> {
+    LaunchSettings {
         directory: Path::new("/s/qemu/1"),
         layers: None,
         remote_root: None,
         version: Version(10, 0, 2),
         accelerator: Accelerator::Tcg,
-        board: NEWEST_BOARD,
-        processor: "",
+        machine_type: NEWEST_MACHINE_TYPE,
+        cpu_options: "",
         firmware: None,
         vsock,
-        vhost_net: true,
-        serves_screen: Screens { spice: true, vnc: true },
+        has_vhost_net: true,
+        screen_protocols: ScreenProtocols { spice: true, vnc: true },
         devices,
-        nodes: &[],
-        arrives: false,
+        numa_nodes: &[],
+        resumes_from_memory: false,
     }
 }
 
@@ -74,22 +74,22 @@ fn text_on(
         other => other,
     };
     let mut devices = vec![root, drive("a-name-that-is-too-long-for-a-disk")];
-    devices.extend(guest.nics.iter().map(|nic| Device::Interface(Interface::of(nic).unwrap())));
-    let firmware = Firmware { code: "/f/code", variables: "/f/vars", secure: true };
+    devices.extend(guest.nics.iter().map(|nic| Device::Interface(Interface::from_nic(nic).unwrap())));
+    let firmware = Firmware { code: "/f/code", variables: "/f/vars", has_secure_boot: true };
     let devices = Devices::at_start(devices);
-    let setup = Setup {
+    let setup = LaunchSettings {
         accelerator,
-        board,
-        processor,
+        machine_type: board,
+        cpu_options: processor,
         firmware: Some((firmware, Path::new("/pool/v1/vars"))),
-        vhost_net: false,
-        serves_screen: Screens {
+        has_vhost_net: false,
+        screen_protocols: ScreenProtocols {
             spice: !replaces_spice(guest.vm().unwrap()).unwrap(),
             vnc: !replaces_vnc(guest.vm().unwrap()).unwrap(),
         },
         ..setup(vsock, &devices)
     };
-    arguments(guest, &setup).unwrap()
+    build_arguments(guest, &setup).unwrap()
 }
 
 /// The first argument that contains `part`.
@@ -119,16 +119,16 @@ fn limits_and_raw_arguments() {
     guest.limits = Limits { cpu_set: Some(vec![0, 3]), memory: Some((512 << 20) + 7), ..Limits::default() };
     let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
     vm.processors = 2;
-    vm.raw = Some("-cpu 'a b'  -x \"\" y\\ z\n".into());
+    vm.raw_qemu = Some("-cpu 'a b'  -x \"\" y\\ z\n".into());
     assert!(!replaces_firmware(vm).unwrap());
     let all = text(&guest, &Vsock::Absent);
     assert_eq!(all[all.len() - 5..], ["-cpu", "a b", "-x", "", "y z"].map(String::from));
     assert!(all.contains(&"512M".to_owned()) && all.contains(&"cpus=2,sockets=1,cores=2,threads=1".to_owned()));
     assert!(!all.iter().any(|word| word.contains("vsock")));
     let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    vm.raw = Some("-kernel /k".into());
+    vm.raw_qemu = Some("-kernel /k".into());
     assert!(replaces_firmware(vm).unwrap());
-    vm.raw = Some("'".into());
+    vm.raw_qemu = Some("'".into());
     assert!(replaces_firmware(vm).unwrap_err().to_string().contains("raw.qemu"));
 }
 
@@ -143,10 +143,10 @@ fn the_screen_is_served_unless_raw_arguments_do_that() {
     let own = "unix=on,addr=/s/qemu/1/screen.sock,disable-ticketing=on,streaming-video=off";
     assert_eq!(served(&guest), [own, "unix:/s/qemu/1/vnc.sock"]);
     let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    vm.raw = Some("--spice port=5900".into());
+    vm.raw_qemu = Some("--spice port=5900".into());
     assert_eq!(served(&guest), ["port=5900"]);
     let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
-    vm.raw = Some("-vnc :1".into());
+    vm.raw_qemu = Some("-vnc :1".into());
     assert_eq!(served(&guest), [own, ":1"]);
 }
 
@@ -159,7 +159,10 @@ fn a_vm_has_the_board_and_the_processor_of_its_first_start() {
         (after("-machine"), after("-cpu"))
     };
     let rest = "usb=off,vmport=off,memory-backend=memory";
-    assert_eq!(of(&guest, (Accelerator::Tcg, NEWEST_BOARD, "")), (format!("q35,accel=tcg,{rest}"), "max".to_owned()));
+    assert_eq!(
+        of(&guest, (Accelerator::Tcg, NEWEST_MACHINE_TYPE, "")),
+        (format!("q35,accel=tcg,{rest}"), "max".to_owned())
+    );
     let old = (Accelerator::Kvm, "pc-q35-7.2", ",model=1,avx2=off");
     assert_eq!(of(&guest, old), (format!("pc-q35-7.2,accel=kvm,{rest}"), "host,model=1,avx2=off".to_owned()));
 }
@@ -168,18 +171,18 @@ fn a_vm_has_the_board_and_the_processor_of_its_first_start() {
 fn interfaces_by_attachment() {
     let mut guest = guest();
     guest.nics.push(nic(Attachment::Bridge("br0".into())));
-    let all = text(&guest, &Vsock::Program("/x".into()));
+    let all = text(&guest, &Vsock::Helper("/x".into()));
     assert_eq!(with(&all, "tap1"), "tap,id=nic4,ifname=tap1,script=no,downscript=no,vhost=off");
     let device = with(&all, "virtio-net-pci");
     assert!(device.contains("\"bus\":\"port4\"") && device.contains("\"host_mtu\":1400"), "{device}");
     assert!(!device.contains("csum"));
     let port = SwitchPort { database: "/db".into(), bridge: "br-int".into(), port: "p".into(), keys: Vec::new() };
     guest.nics = vec![nic(Attachment::Kernel), nic(Attachment::Userspace(port))];
-    let all = text(&guest, &Vsock::Program("/x".into()));
+    let all = text(&guest, &Vsock::Helper("/x".into()));
     assert!(with(&all, "\"netdev\":\"nic5\"").contains("\"csum\":false"));
     assert_eq!(with(&all, "/vsock/"), "socket,id=vsock,path=/s/qemu/1/vsock/control");
     guest.nics[0].host_name = "a,script=x".into();
-    assert!(Interface::of(&guest.nics[0]).is_err());
+    assert!(Interface::from_nic(&guest.nics[0]).is_err());
 }
 
 #[test]
@@ -190,10 +193,11 @@ fn interfaces_have_a_queue_for_each_processor() {
     vm.processors = 4;
     let of = |guest: &GuestSpec, revision| {
         let vm = guest.vm().unwrap();
-        let devices = vec![Device::Interface(Interface::of(&guest.nics[0]).unwrap().set_up_for(vm, revision))];
+        let devices =
+            vec![Device::Interface(Interface::from_nic(&guest.nics[0]).unwrap().with_vm_settings(vm, revision))];
         let devices = Devices::at_start(devices);
         let mut out = Arguments::default();
-        devices.plugged[0].add(&mut out, &setup(&Vsock::Absent, &devices), None);
+        devices.plugged[0].add_to_command_line(&mut out, &setup(&Vsock::Absent, &devices), None);
         (out.0[1].clone(), serde_json::from_str::<serde_json::Value>(&out.0[3]).unwrap())
     };
     let tap = "ifname=tap1,script=no,downscript=no,vhost";
@@ -237,20 +241,21 @@ fn vms_boot_from_what_has_a_priority() {
 fn devices_get_the_first_free_place() {
     let [first, second] = ["tap1", "tap2"].map(|host_name| {
         let nic = Nic { host_name: host_name.into(), ..nic(Attachment::Kernel) };
-        Device::Interface(Interface::of(&nic).unwrap())
+        Device::Interface(Interface::from_nic(&nic).unwrap())
     });
     let mut devices = Devices::at_start(vec![first.clone(), second.clone()]);
     assert_eq!(devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(), [4, 5]);
     devices.plugged.remove(0);
-    assert_eq!(devices.free_place(&first), 4);
-    let last = |place| Plugged { place, device: first.clone() };
-    assert!(devices.has_place(&last(9)) && !devices.has_place(&last(10)), "four are free after the first two");
+    assert_eq!(devices.first_free_position(&first), 4);
+    let last = |place| PluggedDevice { place, device: first.clone() };
+    assert!(devices.has_position(&last(9)) && !devices.has_position(&last(10)), "four are free after the first two");
 }
 
 #[test]
 fn devices_keep_their_places() {
-    let nic =
-        |name: &str| Device::Interface(Interface::of(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap());
+    let nic = |name: &str| {
+        Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
+    };
     let found = |devices: &Devices| -> Vec<String> {
         devices.plugged.iter().map(|attached| format!("{} {}", attached.device.name(), attached.place)).collect()
     };
@@ -259,13 +264,13 @@ fn devices_keep_their_places() {
     // Two go, and others come, whose names are before those of the rest.
     let second =
         vec![drive("root"), drive("b"), drive("c"), drive("d"), nic("dmz"), nic("eth1"), nic("eth2"), nic("lan")];
-    let second = Devices::at_next_start(second, &first.places());
+    let second = Devices::arrange_for_boot(second, &first.positions());
     assert_eq!(found(&second), ["root 1", "c 3", "eth1 5", "eth2 6", "b 2", "d 4", "dmz 4", "lan 7"]);
     assert_eq!(second.ports, 12, "four are free");
-    let third = Devices::at_next_start(vec![drive("root"), nic("eth2")], &second.places());
+    let third = Devices::arrange_for_boot(vec![drive("root"), nic("eth2")], &second.positions());
     assert_eq!((found(&third), third.ports), (vec!["root 1".to_owned(), "eth2 6".to_owned()], 12));
     // A disk has become an interface, and the other way round.
-    let turned = Devices::at_next_start(vec![drive("root"), drive("eth2"), nic("c")], &first.places());
+    let turned = Devices::arrange_for_boot(vec![drive("root"), drive("eth2"), nic("c")], &first.positions());
     assert_eq!(found(&turned), ["root 1", "eth2 6", "c 4"]);
 }
 
@@ -274,9 +279,9 @@ fn abilities_are_those_of_the_table() {
     let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     for ability in Ability::ALL {
         let with = GuestSpec { disks: disk_that_needs(ability, &image).into_iter().collect(), ..guest() };
-        let disk = Device::each(&with, 1).all(|(name, device)| name != "data" || device.is_ok());
+        let disk = Device::list_for_guest(&with, 1).all(|(name, device)| name != "data" || device.is_ok());
         let nic = nic_that_needs(ability);
-        let nic = nic.is_none_or(|nic| Interface::of(&nic).is_ok());
+        let nic = nic.is_none_or(|nic| Interface::from_nic(&nic).is_ok());
         assert_eq!(disk && nic, Engine::Qemu.abilities().contains(&ability), "{ability:?}");
     }
 }
@@ -285,25 +290,31 @@ fn abilities_are_those_of_the_table() {
 fn volumes_are_disks_cds_and_directories() {
     let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let of =
-        |medium| Drive::of_disk(&Disk { device: "data".into(), source: image.clone(), medium, ..Disk::default() }, 1);
+        |medium| Drive::from_disk(&Disk { device: "data".into(), source: image.clone(), medium, ..Disk::default() }, 1);
     let [disk, shared, cd] = [Medium::Disk, Medium::Shared, Medium::Cd].map(|medium| of(medium).unwrap());
-    assert!(cd.readonly && cd.frontend(1)["driver"] == "scsi-cd" && shared.frontend(1)["driver"] == "scsi-hd");
+    assert!(
+        cd.readonly
+            && cd.frontend_arguments(1)["driver"] == "scsi-cd"
+            && shared.frontend_arguments(1)["driver"] == "scsi-hd"
+    );
     // By default, no second VM can write to a disk by mistake.
-    assert!(disk.node("/x")["file"].get("locking").is_none() && shared.node("/x")["file"]["locking"] == "off");
+    assert!(
+        disk.block_node("/x")["file"].get("locking").is_none() && shared.block_node("/x")["file"]["locking"] == "off"
+    );
     assert!(disk.is_same(&shared) && !disk.is_same(&cd));
     let packed = Disk { device: "data".into(), source: "/srv/a.QCOW2".into(), ..Disk::default() };
-    assert!(Drive::of_disk(&packed, 1).unwrap_err().to_string().contains("qemu-img convert"));
+    assert!(Drive::from_disk(&packed, 1).unwrap_err().to_string().contains("qemu-img convert"));
 
     let [name, path] = ["data", "/srv"].map(str::to_owned);
     let directory = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });
-    let nic = Device::Interface(Interface::of(&nic(Attachment::Kernel)).unwrap());
+    let nic = Device::Interface(Interface::from_nic(&nic(Attachment::Kernel)).unwrap());
     let devices = Devices::at_start(vec![directory, nic]);
     assert_eq!(
         devices.plugged.iter().map(|attached| attached.place).collect::<Vec<_>>(),
         [5, 4],
         "images expect enp5s0"
     );
-    let device = devices.plugged[0].frontend();
+    let device = devices.plugged[0].frontend_arguments();
     assert_eq!(
         (&device["tag"], &device["chardev"], &device["bus"]),
         (&json!("incus_data"), &json!("fs5"), &json!("port5"))

@@ -8,10 +8,10 @@ use basalt_model::hardware::PciAddress;
 use basalt_runtime::fs;
 use serde::{Deserialize, Serialize};
 
-use super::{Owner, UsbDevice, entries, file_name};
+use super::{ClaimingVm, UsbDevice, file_name, sorted_entries};
 
 /// All nodes on a host share it, as they share the hardware.
-const DIRECTORY: &str = "/run/basalt/passthrough";
+const CLAIMS_DIRECTORY: &str = "/run/basalt/passthrough";
 
 /// A VM's claim on an IOMMU group or a USB device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,39 +28,41 @@ pub(super) struct Claims(pub(super) PathBuf);
 
 impl Claims {
     pub(super) fn of_host() -> Self {
-        Claims(DIRECTORY.into())
+        Claims(CLAIMS_DIRECTORY.into())
     }
 
     /// Makes a VM's claim, or changes the one that it has.
     ///
     /// # Errors
     /// Another VM has the claim. The error names it.
-    pub(super) fn acquire(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
-        let taken = |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
-        let failed = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
-        let present = self.read(key);
-        let mut claim = match present.clone() {
-            Some(claim) if claim.owner != owner.id => return Err(taken(claim)),
+    pub(super) fn acquire(&self, key: &str, owner: &ClaimingVm, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
+        let taken_message =
+            |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
+        let write_error = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
+        let existing = self.read(key);
+        let mut claim = match existing.clone() {
+            Some(claim) if claim.owner != owner.id => return Err(taken_message(claim)),
             Some(claim) => claim,
             None => Claim { owner: owner.id, name: owner.name.clone(), functions: Vec::new(), usb: None },
         };
         change(&mut claim);
         let path = self.0.join(key);
-        let next = self.0.join(format!(".{}", owner.id));
-        let written = fs::create_dir_all(&self.0).and_then(|()| fs::write(&next, serde_json::to_vec(&claim)?));
-        written.map_err(failed)?;
-        if present.is_some() {
-            return fs::rename(next, path).map_err(failed);
+        let temporary_path = self.0.join(format!(".{}", owner.id));
+        let written =
+            fs::create_dir_all(&self.0).and_then(|()| fs::write(&temporary_path, serde_json::to_vec(&claim)?));
+        written.map_err(write_error)?;
+        if existing.is_some() {
+            return fs::rename(temporary_path, path).map_err(write_error);
         }
         // Unlike a rename, a hard link does not replace a claim that another VM has just created.
-        let linked = std::fs::hard_link(&next, path);
-        fs::remove_file(next).map_err(failed)?;
-        linked.map_err(|error| self.read(key).map_or_else(|| failed(error), taken))
+        let linked = std::fs::hard_link(&temporary_path, path);
+        fs::remove_file(temporary_path).map_err(write_error)?;
+        linked.map_err(|error| self.read(key).map_or_else(|| write_error(error), taken_message))
     }
 
     /// The claims of one VM, with their keys.
     pub(super) fn of_vm(&self, id: InstanceId) -> Vec<(String, Claim)> {
-        let keys = entries(&self.0).into_iter().map(|path| file_name(&path)).filter(|key| !key.starts_with('.'));
+        let keys = sorted_entries(&self.0).into_iter().map(|path| file_name(&path)).filter(|key| !key.starts_with('.'));
         keys.filter_map(|key| self.read(&key).filter(|claim| claim.owner == id).map(|claim| (key, claim))).collect()
     }
 
@@ -81,7 +83,7 @@ mod tests {
     fn the_first_vm_keeps_a_device() {
         let directory = tempfile::tempdir().unwrap();
         let claims = Claims(directory.path().join("claims"));
-        let [first, second] = [1, 2].map(|number| Owner {
+        let [first, second] = [1, 2].map(|number| ClaimingVm {
             id: InstanceId(uuid::Uuid::from_u128(number)),
             name: format!("v{number}"),
             user: 0,

@@ -14,15 +14,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::claim::Claims;
-use super::{Owner, attribute, check_unused, entries, file_name};
+use super::{ClaimingVm, check_unused_by_host, file_name, read_attribute, sorted_entries};
 
 /// The driver that hands devices to programs.
-pub(super) const DRIVER: &str = "vfio-pci";
+pub(super) const VFIO_DRIVER: &str = "vfio-pci";
 /// Drivers that only hold a device, without using it.
-const PASSIVE: [&str; 2] = [DRIVER, "pci-stub"];
+const PASSIVE_DRIVERS: [&str; 2] = [VFIO_DRIVER, "pci-stub"];
 /// Class code prefixes of graphics cards and bridges.
-const DISPLAY: &str = "0x03";
-const BRIDGE: &str = "0x06";
+const DISPLAY_CLASS: &str = "0x03";
+const BRIDGE_CLASS: &str = "0x06";
 
 /// The PCI functions of the host that a VM has at one PCIe port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,11 +30,11 @@ pub(crate) struct PciDevice {
     /// Name of the device in the instance's configuration.
     pub(crate) name: String,
     /// At least one. The guest counts them from 0.
-    pub(crate) functions: Vec<Function>,
+    pub(crate) functions: Vec<PciFunction>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Function {
+pub(crate) struct PciFunction {
     pub(crate) address: PciAddress,
     /// Its IOMMU group.
     pub(crate) group: u32,
@@ -42,40 +42,44 @@ pub(crate) struct Function {
 
 impl PciDevice {
     /// The function at an address.
-    pub(super) fn at(sysfs: &Path, name: &str, address: PciAddress) -> Result<Self, String> {
-        Ok(PciDevice { name: name.to_owned(), functions: vec![function(sysfs, address)?] })
+    pub(super) fn find_at_address(sysfs: &Path, name: &str, address: PciAddress) -> Result<Self, String> {
+        Ok(PciDevice { name: name.to_owned(), functions: vec![read_function(sysfs, address)?] })
     }
 
     /// The graphics card that matches, with all its functions.
-    pub(super) fn card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
-        let all = addresses(&sysfs.join("bus/pci/devices"));
-        let has = |address, name, wanted: Option<HardwareId>| {
-            wanted.is_none() || attribute(&directory(sysfs, address), name).and_then(|id| id.parse().ok()) == wanted
+    pub(super) fn find_graphics_card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
+        let all = list_addresses(&sysfs.join("bus/pci/devices"));
+        let has_id = |address, name, expected: Option<HardwareId>| {
+            expected.is_none()
+                || read_attribute(&device_directory(sysfs, address), name).and_then(|id| id.parse().ok()) == expected
         };
         let matches = |address: &PciAddress| {
-            is_of_class(sysfs, *address, DISPLAY)
-                && filter.address.is_none_or(|wanted| wanted == *address)
-                && has(*address, "vendor", filter.vendor)
-                && has(*address, "device", filter.product)
+            is_of_class(sysfs, *address, DISPLAY_CLASS)
+                && filter.address.is_none_or(|expected| expected == *address)
+                && has_id(*address, "vendor", filter.vendor)
+                && has_id(*address, "device", filter.product)
         };
         let card = match all.iter().copied().filter(matches).collect::<Vec<_>>()[..] {
             [] => return Err("this member has no such graphics card: `lspci -nn` lists the available ones".into()),
             [card] => card,
-            ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
+            ref several => {
+                return Err(format!("the cards {} all match: choose one with the key pci", join_addresses(several)));
+            }
         };
         // The virtual functions of an SR-IOV card share its slot, but each is a card for another VM.
-        let is_part = |address: &PciAddress| fs::exists(directory(sysfs, *address).join("physfn"));
-        let is_beside = |address: &PciAddress| *address != card && address.shares_slot(card) && !is_part(address);
-        let others = all.into_iter().filter(|address| is_beside(address) && !is_part(&card));
-        let functions = std::iter::once(card).chain(others).map(|address| function(sysfs, address));
+        let is_virtual_function = |address: &PciAddress| fs::exists(device_directory(sysfs, *address).join("physfn"));
+        let is_sibling_function =
+            |address: &PciAddress| *address != card && address.shares_slot(card) && !is_virtual_function(address);
+        let others = all.into_iter().filter(|address| is_sibling_function(address) && !is_virtual_function(&card));
+        let functions = std::iter::once(card).chain(others).map(|address| read_function(sysfs, address));
         Ok(PciDevice { name: name.to_owned(), functions: functions.collect::<Result<_, _>>()? })
     }
 
     /// The devices that the guest sees at this port, without their names: one for each function.
-    pub(crate) fn frontends(&self, port: usize) -> Vec<Value> {
-        let frontend = |(number, function): (usize, &Function)| {
+    pub(crate) fn frontend_arguments(&self, port: usize) -> Vec<Value> {
+        let frontend = |(number, function): (usize, &PciFunction)| {
             json!({
-                "driver": DRIVER, "host": function.address.to_string(), "bus": format!("port{port}"),
+                "driver": VFIO_DRIVER, "host": function.address.to_string(), "bus": format!("port{port}"),
                 "addr": format!("0.{number}"), "multifunction": self.functions.len() > 1,
             })
         };
@@ -88,20 +92,21 @@ impl PciDevice {
     }
 
     /// Takes its groups from the host. Blocks: a driver may take seconds to let go.
-    pub(super) fn take(&self, sysfs: &Path, claims: &Claims, owner: &Owner) -> Result<(), String> {
+    pub(super) fn take_from_host(&self, sysfs: &Path, claims: &Claims, owner: &ClaimingVm) -> Result<(), String> {
         let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
         for group in groups {
             // Claim first, so that an error names the VM that has the group, rather than its devices.
-            claims.acquire(&key(group), owner, |_| ())?;
-            let to_unbind = to_unbind(sysfs, group, &owner.functions)?;
-            if !sysfs.join("bus/pci/drivers").join(DRIVER).exists() {
-                return Err(format!("this member's kernel does not have the {DRIVER} driver"));
+            claims.acquire(&claim_key(group), owner, |_| ())?;
+            let to_unbind = functions_to_unbind(sysfs, group, &owner.functions)?;
+            if !sysfs.join("bus/pci/drivers").join(VFIO_DRIVER).exists() {
+                return Err(format!("this member's kernel does not have the {VFIO_DRIVER} driver"));
             }
-            claims.acquire(&key(group), owner, |claim| claim.functions.extend(&to_unbind))?;
+            claims.acquire(&claim_key(group), owner, |claim| claim.functions.extend(&to_unbind))?;
             for address in to_unbind {
-                let bound = bind(sysfs, address, DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
-                if bound.is_err() || driver(sysfs, address).as_deref() != Some(DRIVER) {
-                    return bound.and(Err(format!("{DRIVER} does not take {address}: see the kernel log")));
+                let bound =
+                    bind(sysfs, address, VFIO_DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
+                if bound.is_err() || bound_driver(sysfs, address).as_deref() != Some(VFIO_DRIVER) {
+                    return bound.and(Err(format!("{VFIO_DRIVER} does not take {address}: see the kernel log")));
                 }
             }
             // A running QEMU has dropped its privileges. The file disappears with the group's last device.
@@ -113,48 +118,49 @@ impl PciDevice {
 }
 
 /// Name of the claim on a group.
-pub(super) fn key(group: u32) -> String {
+pub(super) fn claim_key(group: u32) -> String {
     format!("iommu-group-{group}")
 }
 
 /// Returns functions to the host's drivers. Blocks.
-pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
-    let present: Vec<PciAddress> =
-        functions.iter().copied().filter(|address| directory(sysfs, *address).exists()).collect();
+pub(super) fn return_to_host(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
+    let existing: Vec<PciAddress> =
+        functions.iter().copied().filter(|address| device_directory(sysfs, *address).exists()).collect();
     // Unbind all first: the kernel binds no device to another driver while one of its group is bound to VFIO.
-    for address in present.iter().filter(|address| driver(sysfs, **address).as_deref() == Some(DRIVER)) {
+    for address in existing.iter().filter(|address| bound_driver(sysfs, **address).as_deref() == Some(VFIO_DRIVER)) {
         unbind(sysfs, *address)?;
     }
-    present.into_iter().try_for_each(|address| probe(sysfs, address, ""))
+    existing.into_iter().try_for_each(|address| offer_to_driver(sysfs, address, ""))
 }
 
-/// Returns the functions of a group that must be unbound from their drivers to assign the `wanted` ones to a VM.
+/// Returns the functions of a group that must be unbound from their drivers to give the `assigned` ones to a VM.
 ///
 /// # Errors
 /// The host uses one of them, or has another one of the group.
-fn to_unbind(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
-    let all = addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
-    let (mut own, others): (Vec<PciAddress>, Vec<PciAddress>) =
-        all.into_iter().partition(|address| wanted.contains(address));
-    for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE)) {
-        if let Some(driver) = driver(sysfs, address).filter(|driver| !PASSIVE.contains(&driver.as_str())) {
+fn functions_to_unbind(sysfs: &Path, group: u32, assigned: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
+    let all = list_addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
+    let (mut for_vm, others): (Vec<PciAddress>, Vec<PciAddress>) =
+        all.into_iter().partition(|address| assigned.contains(address));
+    for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE_CLASS)) {
+        if let Some(driver) = bound_driver(sysfs, address).filter(|driver| !PASSIVE_DRIVERS.contains(&driver.as_str()))
+        {
             return Err(format!(
                 "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): pass \
                  that device through as well, or move the card to another slot"
             ));
         }
     }
-    own.retain(|address| driver(sysfs, *address).as_deref() != Some(DRIVER));
-    own.iter().try_for_each(|address| check_unused(sysfs, &directory(sysfs, *address)))?;
-    Ok(own)
+    for_vm.retain(|address| bound_driver(sysfs, *address).as_deref() != Some(VFIO_DRIVER));
+    for_vm.iter().try_for_each(|address| check_unused_by_host(sysfs, &device_directory(sysfs, *address)))?;
+    Ok(for_vm)
 }
 
-fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
-    let directory = directory(sysfs, address);
+fn read_function(sysfs: &Path, address: PciAddress) -> Result<PciFunction, String> {
+    let directory = device_directory(sysfs, address);
     if !fs::exists(&directory) {
         return Err(format!("this member has no PCI device {address}: `lspci` lists the available ones"));
     }
-    if is_of_class(sysfs, address, BRIDGE) {
+    if is_of_class(sysfs, address, BRIDGE_CLASS) {
         return Err(format!("{address} is a bridge: specify the device behind it"));
     }
     let group = fs::read_link(directory.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
@@ -164,43 +170,43 @@ fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
              with intel_iommu=on"
         )
     })?;
-    Ok(Function { address, group })
+    Ok(PciFunction { address, group })
 }
 
-fn bind(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
-    if driver(sysfs, address).is_some() {
+fn bind(sysfs: &Path, address: PciAddress, driver_name: &str) -> io::Result<()> {
+    if bound_driver(sysfs, address).is_some() {
         unbind(sysfs, address)?;
     }
-    probe(sysfs, address, name)
+    offer_to_driver(sysfs, address, driver_name)
 }
 
 fn unbind(sysfs: &Path, address: PciAddress) -> io::Result<()> {
-    fs::write(directory(sysfs, address).join("driver/unbind"), address.to_string())
+    fs::write(device_directory(sysfs, address).join("driver/unbind"), address.to_string())
 }
 
 /// Offers a function to the driver of this name, or to all drivers if that is empty.
-fn probe(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
-    fs::write(directory(sysfs, address).join("driver_override"), format!("{name}\n"))?;
+fn offer_to_driver(sysfs: &Path, address: PciAddress, driver_name: &str) -> io::Result<()> {
+    fs::write(device_directory(sysfs, address).join("driver_override"), format!("{driver_name}\n"))?;
     fs::write(sysfs.join("bus/pci/drivers_probe"), address.to_string())
 }
 
-fn directory(sysfs: &Path, address: PciAddress) -> PathBuf {
+fn device_directory(sysfs: &Path, address: PciAddress) -> PathBuf {
     sysfs.join(format!("bus/pci/devices/{address}"))
 }
 
-fn addresses(directory: &Path) -> Vec<PciAddress> {
-    entries(directory).iter().filter_map(|entry| file_name(entry).parse().ok()).collect()
+fn list_addresses(directory: &Path) -> Vec<PciAddress> {
+    sorted_entries(directory).iter().filter_map(|entry| file_name(entry).parse().ok()).collect()
 }
 
-fn driver(sysfs: &Path, address: PciAddress) -> Option<String> {
-    fs::read_link(directory(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
+fn bound_driver(sysfs: &Path, address: PciAddress) -> Option<String> {
+    fs::read_link(device_directory(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
 }
 
-fn is_of_class(sysfs: &Path, address: PciAddress, beginning: &str) -> bool {
-    attribute(&directory(sysfs, address), "class").is_some_and(|class| class.starts_with(beginning))
+fn is_of_class(sysfs: &Path, address: PciAddress, class_prefix: &str) -> bool {
+    read_attribute(&device_directory(sysfs, address), "class").is_some_and(|class| class.starts_with(class_prefix))
 }
 
-fn listed(addresses: &[PciAddress]) -> String {
+fn join_addresses(addresses: &[PciAddress]) -> String {
     addresses.iter().map(PciAddress::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -217,10 +223,10 @@ mod tests {
             ("0000:00:01.0", "0x060400", "0x8086", Some(1), "pcieport"),
             ("0000:01:00.0", "0x030000", "0x10de", Some(1), "nouveau"),
             ("0000:01:00.1", "0x040300", "0x10de", Some(1), "snd_hda_intel"),
-            ("0000:02:00.0", "0x030200", "0x1002", Some(2), DRIVER),
+            ("0000:02:00.0", "0x030200", "0x1002", Some(2), VFIO_DRIVER),
             ("0000:03:00.0", "0x020000", "0x8086", None, "igb"),
         ] {
-            let directory = directory(sysfs.path(), address.parse().unwrap());
+            let directory = device_directory(sysfs.path(), address.parse().unwrap());
             std::fs::create_dir_all(&directory).unwrap();
             std::fs::write(directory.join("class"), format!("{class}\n")).unwrap();
             std::fs::write(directory.join("vendor"), format!("{vendor}\n")).unwrap();
@@ -241,10 +247,10 @@ mod tests {
     #[test]
     fn a_card_comes_with_its_sound() {
         let sysfs = host();
-        let card = |filter: &GpuFilter| PciDevice::card(sysfs.path(), "gpu", filter);
+        let card = |filter: &GpuFilter| PciDevice::find_graphics_card(sysfs.path(), "gpu", filter);
         let found = card(&GpuFilter { vendor: "10de".parse().ok(), ..GpuFilter::default() }).unwrap();
         let seen: Vec<String> =
-            found.frontends(5).iter().map(|one| format!("{} {}", one["host"], one["addr"])).collect();
+            found.frontend_arguments(5).iter().map(|one| format!("{} {}", one["host"], one["addr"])).collect();
         assert_eq!(seen, [r#""0000:01:00.0" "0.0""#, r#""0000:01:00.1" "0.1""#]);
         assert!(card(&GpuFilter::default()).unwrap_err().starts_with("the cards 0000:01:00.0, 0000:02:00.0 all match"));
         let other = GpuFilter { address: Some(address("03:00.0")), ..GpuFilter::default() };
@@ -257,15 +263,19 @@ mod tests {
         for (wanted, why) in
             [("04:00.0", "no PCI device 0000:04:00.0"), ("03:00.0", "no IOMMU"), ("00:01.0", "a bridge")]
         {
-            assert!(PciDevice::at(sysfs.path(), "a", address(wanted)).unwrap_err().contains(why), "{wanted}");
+            assert!(
+                PciDevice::find_at_address(sysfs.path(), "a", address(wanted)).unwrap_err().contains(why),
+                "{wanted}"
+            );
         }
     }
 
     #[test]
     fn a_group_leaves_the_host_as_a_whole() {
         let sysfs = host();
-        let to_unbind =
-            |group, wanted: &[&str]| to_unbind(sysfs.path(), group, &wanted.iter().copied().map(address).collect());
+        let to_unbind = |group, wanted: &[&str]| {
+            functions_to_unbind(sysfs.path(), group, &wanted.iter().copied().map(address).collect())
+        };
         let refused = to_unbind(1, &["01:00.0"]).unwrap_err();
         assert!(refused.starts_with("it shares IOMMU group 1 with 0000:01:00.1, which this member uses"), "{refused}");
         assert_eq!(to_unbind(1, &["01:00.0", "01:00.1"]).unwrap(), ["01:00.0", "01:00.1"].map(address));

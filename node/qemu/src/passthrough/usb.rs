@@ -7,19 +7,19 @@ use basalt_model::device::UsbFilter;
 use serde_json::{Value, json};
 
 use super::claim::Claims;
-use super::{Owner, SYSFS, UsbDevice, attribute, check_unused, entries, file_name};
+use super::{ClaimingVm, SYSFS, UsbDevice, check_unused_by_host, file_name, read_attribute, sorted_entries};
 
 /// The class of hubs, which stay with the host.
-const HUB: &str = "09";
+const HUB_CLASS: &str = "09";
 
 impl UsbDevice {
     /// The device that matches. `None` if there is none, and the VM can do without it.
     pub(super) fn find(sysfs: &Path, name: &str, filter: &UsbFilter) -> Result<Option<Self>, String> {
         fn has<T: std::str::FromStr + PartialEq>(directory: &Path, name: &str, wanted: &Option<T>) -> bool {
-            wanted.is_none() || attribute(directory, name).and_then(|value| value.parse().ok()) == *wanted
+            wanted.is_none() || read_attribute(directory, name).and_then(|value| value.parse().ok()) == *wanted
         }
         let matches = |directory: &PathBuf| {
-            attribute(directory, "bDeviceClass").is_some_and(|class| class != HUB)
+            read_attribute(directory, "bDeviceClass").is_some_and(|class| class != HUB_CLASS)
                 && has(directory, "idVendor", &filter.vendor)
                 && has(directory, "idProduct", &filter.product)
                 && has(directory, "serial", &filter.serial)
@@ -27,7 +27,7 @@ impl UsbDevice {
                 && has(directory, "devnum", &filter.number)
         };
         let read = |directory: PathBuf| {
-            let number = |name| attribute(&directory, name)?.parse().ok();
+            let number = |name| read_attribute(&directory, name)?.parse().ok();
             Some(UsbDevice {
                 name: name.to_owned(),
                 socket: file_name(&directory),
@@ -35,11 +35,11 @@ impl UsbDevice {
                 number: number("devnum")?,
             })
         };
-        let mut found: Vec<Self> =
-            entries(&sysfs.join("bus/usb/devices")).into_iter().filter(matches).filter_map(read).collect();
-        match found.len() {
+        let mut matching: Vec<Self> =
+            sorted_entries(&sysfs.join("bus/usb/devices")).into_iter().filter(matches).filter_map(read).collect();
+        match matching.len() {
             0 if filter.required => Err("this member has no such USB device: `lsusb` lists the available ones".into()),
-            0 | 1 => Ok(found.pop()),
+            0 | 1 => Ok(matching.pop()),
             count => {
                 Err(format!("{count} USB devices match: choose one with the key serial, or with busnum and devnum"))
             }
@@ -47,30 +47,32 @@ impl UsbDevice {
     }
 
     /// The file through which programs use it.
-    pub(crate) fn file(&self) -> String {
+    pub(crate) fn device_file(&self) -> String {
         format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.number)
     }
 
     /// The device that the guest sees at this port, without its name.
-    pub(crate) fn frontend(&self, port: usize) -> Value {
-        json!({ "driver": "usb-host", "bus": "usb.0", "port": port.to_string(), "hostdevice": self.file() })
+    pub(crate) fn frontend_arguments(&self, port: usize) -> Value {
+        json!({ "driver": "usb-host", "bus": "usb.0", "port": port.to_string(), "hostdevice": self.device_file() })
     }
 
     /// Name of the claim on it.
-    pub(crate) fn key(&self) -> String {
+    pub(crate) fn claim_key(&self) -> String {
         format!("usb-{:03}-{:03}", self.bus, self.number)
     }
 
-    pub(super) fn take(&self, claims: &Claims, owner: &Owner) -> Result<(), String> {
+    pub(super) fn claim_for_vm(&self, claims: &Claims, owner: &ClaimingVm) -> Result<(), String> {
         let sysfs = Path::new(SYSFS);
-        check_unused(sysfs, &self.directory(sysfs))?;
-        claims.acquire(&self.key(), owner, |claim| claim.usb = Some(self.clone()))
+        check_unused_by_host(sysfs, &self.sysfs_directory(sysfs))?;
+        claims.acquire(&self.claim_key(), owner, |claim| claim.usb = Some(self.clone()))
     }
 
     /// Offers the device to the host's drivers: a QEMU that was killed has not done that. Blocks.
-    pub(super) fn give_back(&self, sysfs: &Path) -> io::Result<()> {
+    pub(super) fn return_to_host(&self, sysfs: &Path) -> io::Result<()> {
         let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
-        for interface in entries(&self.directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface) {
+        for interface in
+            sorted_entries(&self.sysfs_directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface)
+        {
             match std::fs::write(sysfs.join("bus/usb/drivers_probe"), interface) {
                 // It was just unplugged.
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
@@ -80,7 +82,7 @@ impl UsbDevice {
         Ok(())
     }
 
-    fn directory(&self, sysfs: &Path) -> PathBuf {
+    fn sysfs_directory(&self, sysfs: &Path) -> PathBuf {
         sysfs.join("bus/usb/devices").join(&self.socket)
     }
 }
@@ -93,7 +95,7 @@ mod tests {
     fn one_device_has_to_match() {
         let sysfs = tempfile::tempdir().unwrap();
         for (socket, class, number, serial) in
-            [("usb1", HUB, "1", "hub"), ("1-1", "00", "2", "a"), ("1-2", "00", "13", "b")]
+            [("usb1", HUB_CLASS, "1", "hub"), ("1-1", "00", "2", "a"), ("1-2", "00", "13", "b")]
         {
             let directory = sysfs.path().join("bus/usb/devices").join(socket);
             std::fs::create_dir_all(&directory).unwrap();
@@ -107,7 +109,7 @@ mod tests {
             let vendor = "046D".parse().ok();
             let serial = serial.map(str::to_owned);
             let filter = UsbFilter { vendor, serial, required, ..UsbFilter::default() };
-            UsbDevice::find(sysfs.path(), "key", &filter).map(|found| found.map(|device| device.file()))
+            UsbDevice::find(sysfs.path(), "key", &filter).map(|found| found.map(|device| device.device_file()))
         };
         assert_eq!(find(Some("b"), true), Ok(Some("/dev/bus/usb/001/013".to_owned())));
         assert!(find(None, false).unwrap_err().starts_with("2 USB devices match"));

@@ -12,7 +12,7 @@ pub(crate) trait Command: Serialize + Sync {
 
 /// An answer without content.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Done {}
+pub(crate) struct EmptyResponse {}
 
 macro_rules! commands {
     ($($(#[$doc:meta])* $type:ident { $($(#[$attribute:meta])* $field:ident: $of:ty),* } = $name:literal -> $answer:ty;)*) => {$(
@@ -32,59 +32,59 @@ macro_rules! commands {
 
 commands! {
     /// Ends the negotiation at the start of each connection.
-    Capabilities {} = "qmp_capabilities" -> Done;
+    Capabilities {} = "qmp_capabilities" -> EmptyResponse;
     QueryStatus {} = "query-status" -> Status;
     /// Lets the virtual CPUs run.
-    Cont {} = "cont" -> Done;
+    Cont {} = "cont" -> EmptyResponse;
     /// Pauses the virtual CPUs.
-    Stop {} = "stop" -> Done;
+    Stop {} = "stop" -> EmptyResponse;
     /// Presses the power button.
-    Powerdown {} = "system_powerdown" -> Done;
+    Powerdown {} = "system_powerdown" -> EmptyResponse;
     /// Leaves the guest `value` bytes of memory.
-    Balloon { value: u64 } = "balloon" -> Done;
+    Balloon { value: u64 } = "balloon" -> EmptyResponse;
     /// How much memory the guest has now.
     QueryBalloon {} = "query-balloon" -> BalloonInfo;
     /// Reads what the guest has written to a port since the last call: at most `size` bytes.
     RingbufRead { device: &'static str, size: u32 } = "ringbuf-read" -> String;
     /// Asks the guest to release a device.
-    DeviceDel { id: String } = "device_del" -> Done;
+    DeviceDel { id: String } = "device_del" -> EmptyResponse;
     /// Its arguments are those of `-device`.
-    DeviceAdd { #[serde(flatten)] device: Value } = "device_add" -> Done;
+    DeviceAdd { #[serde(flatten)] device: Value } = "device_add" -> EmptyResponse;
     ChardevAdd { id: String, backend: Value } = "chardev-add" -> Value;
     /// Refused while a device uses it.
-    ChardevRemove { id: String } = "chardev-remove" -> Done;
+    ChardevRemove { id: String } = "chardev-remove" -> EmptyResponse;
     /// Its arguments are those of `-netdev`.
-    NetdevAdd { #[serde(flatten)] netdev: Value } = "netdev_add" -> Done;
-    NetdevDel { id: String } = "netdev_del" -> Done;
+    NetdevAdd { #[serde(flatten)] netdev: Value } = "netdev_add" -> EmptyResponse;
+    NetdevDel { id: String } = "netdev_del" -> EmptyResponse;
     /// Its arguments are those of `-blockdev`.
-    BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> Done;
-    BlockdevDel { node_name: String } = "blockdev-del" -> Done;
+    BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> EmptyResponse;
+    BlockdevDel { node_name: String } = "blockdev-del" -> EmptyResponse;
     /// Takes over all disks after a migration, or gives them up. QEMU 10.0 or later.
-    BlockdevSetActive { active: bool } = "blockdev-set-active" -> Done;
+    BlockdevSetActive { active: bool } = "blockdev-set-active" -> EmptyResponse;
     /// Puts `overlay` in the place of `node`, which is flushed and becomes its backing node.
-    BlockdevSnapshot { node: String, overlay: String } = "blockdev-snapshot" -> Done;
+    BlockdevSnapshot { node: String, overlay: String } = "blockdev-snapshot" -> EmptyResponse;
     /// Gives a node these options; omitted ones are reset.
-    BlockdevReopen { options: [Value; 1] } = "blockdev-reopen" -> Done;
+    BlockdevReopen { options: [Value; 1] } = "blockdev-reopen" -> EmptyResponse;
     QueryNamedBlockNodes { flat: bool } = "query-named-block-nodes" -> Vec<BlockNode>;
     /// Notifies the guest that a disk has grown to `size` bytes.
-    BlockResize { node_name: String, size: u64 } = "block_resize" -> Done;
+    BlockResize { node_name: String, size: u64 } = "block_resize" -> EmptyResponse;
     /// Limits what the guest may read from a disk, and write to it.
-    BlockSetIoThrottle { id: String, #[serde(flatten)] limits: Value } = "block_set_io_throttle" -> Done;
+    BlockSetIoThrottle { id: String, #[serde(flatten)] limits: Value } = "block_set_io_throttle" -> EmptyResponse;
     /// The objects at a path.
-    QomList { path: &'static str } = "qom-list" -> Vec<Object>;
+    QomList { path: &'static str } = "qom-list" -> Vec<QomObject>;
     /// Takes the file that is sent along, for a `netdev_add` on the same connection.
-    Getfd { fdname: &'static str } = "getfd" -> Done;
+    Getfd { fdname: &'static str } = "getfd" -> EmptyResponse;
     /// Takes the file that is sent along, which can then be opened as `/dev/fdset/ID`.
-    AddFd {} = "add-fd" -> FileSet;
+    AddFd {} = "add-fd" -> FdSet;
     /// Removes a descriptor set. Files that QEMU has opened from it stay open.
-    RemoveFd { fdset_id: i64 } = "remove-fd" -> Done;
+    RemoveFd { fdset_id: i64 } = "remove-fd" -> EmptyResponse;
     /// Writes what the screen shows to a file.
-    Screendump { filename: String, format: &'static str } = "screendump" -> Done;
+    Screendump { filename: String, format: &'static str } = "screendump" -> EmptyResponse;
     QomGet { path: &'static str, property: &'static str } = "qom-get" -> String;
-    QomSet { path: String, property: &'static str, value: Value } = "qom-set" -> Done;
+    QomSet { path: String, property: &'static str, value: Value } = "qom-set" -> EmptyResponse;
     QueryBlock {} = "query-block" -> Vec<BlockInfo>;
     /// Takes a CD out of its drive, which must be open.
-    BlockdevRemoveMedium { id: String } = "blockdev-remove-medium" -> Done;
+    BlockdevRemoveMedium { id: String } = "blockdev-remove-medium" -> EmptyResponse;
     /// What the VM reads from its disks, and writes to them.
     QueryBlockstats {} = "query-blockstats" -> Vec<BlockStats>;
     QueryKvm {} = "query-kvm" -> Kvm;
@@ -93,44 +93,44 @@ commands! {
     /// The memory that a VM has besides that of its start.
     QueryMemoryDevices {} = "query-memory-devices" -> Vec<MemoryDevice>;
     /// From now on, QEMU remembers which blocks of a disk change.
-    BlockDirtyBitmapAdd { node: String, name: &'static str } = "block-dirty-bitmap-add" -> Done;
-    BlockDirtyBitmapRemove { node: String, name: &'static str } = "block-dirty-bitmap-remove" -> Done;
+    BlockDirtyBitmapAdd { node: String, name: &'static str } = "block-dirty-bitmap-add" -> EmptyResponse;
+    BlockDirtyBitmapRemove { node: String, name: &'static str } = "block-dirty-bitmap-remove" -> EmptyResponse;
     /// Copies blocks from one disk to another, in the background.
-    BlockdevBackup { #[serde(flatten)] job: Value } = "blockdev-backup" -> Done;
+    BlockdevBackup { #[serde(flatten)] job: Value } = "blockdev-backup" -> EmptyResponse;
     /// Runs all actions atomically, between two writes of the guest.
-    Transaction { actions: Value } = "transaction" -> Done;
+    Transaction { actions: Value } = "transaction" -> EmptyResponse;
     /// At most `speed` bytes per second; 0 is no limit.
-    BlockJobSetSpeed { device: String, speed: u64 } = "block-job-set-speed" -> Done;
+    BlockJobSetSpeed { device: String, speed: u64 } = "block-job-set-speed" -> EmptyResponse;
     QueryJobs {} = "query-jobs" -> Vec<Job>;
-    JobCancel { id: String } = "job-cancel" -> Done;
+    JobCancel { id: String } = "job-cancel" -> EmptyResponse;
     /// Forgets a job that has ended.
-    JobDismiss { id: String } = "job-dismiss" -> Done;
+    JobDismiss { id: String } = "job-dismiss" -> EmptyResponse;
     /// Serves disks on a socket.
-    NbdServerStart { addr: Value } = "nbd-server-start" -> Done;
-    NbdServerStop {} = "nbd-server-stop" -> Done;
-    BlockExportAdd { #[serde(flatten)] export: Value } = "block-export-add" -> Done;
-    MigrateSetCapabilities { capabilities: Value } = "migrate-set-capabilities" -> Done;
-    MigrateSetParameters { #[serde(flatten)] parameters: Value } = "migrate-set-parameters" -> Done;
+    NbdServerStart { addr: Value } = "nbd-server-start" -> EmptyResponse;
+    NbdServerStop {} = "nbd-server-stop" -> EmptyResponse;
+    BlockExportAdd { #[serde(flatten)] export: Value } = "block-export-add" -> EmptyResponse;
+    MigrateSetCapabilities { capabilities: Value } = "migrate-set-capabilities" -> EmptyResponse;
+    MigrateSetParameters { #[serde(flatten)] parameters: Value } = "migrate-set-parameters" -> EmptyResponse;
     /// Begins to send the VM's memory.
-    Migrate { uri: String } = "migrate" -> Done;
+    Migrate { uri: String } = "migrate" -> EmptyResponse;
     /// Begins to receive the memory of a VM.
-    MigrateIncoming { uri: String } = "migrate-incoming" -> Done;
+    MigrateIncoming { uri: String } = "migrate-incoming" -> EmptyResponse;
     /// Sends the rest of a VM that was paused for that.
-    MigrateContinue { state: &'static str } = "migrate-continue" -> Done;
-    MigrateCancel {} = "migrate_cancel" -> Done;
+    MigrateContinue { state: &'static str } = "migrate-continue" -> EmptyResponse;
+    MigrateCancel {} = "migrate_cancel" -> EmptyResponse;
     QueryMigrate {} = "query-migrate" -> Migration;
     /// Announces the new location of the VM's interfaces to switches.
-    AnnounceSelf { #[serde(flatten)] rounds: Value } = "announce-self" -> Done;
+    AnnounceSelf { #[serde(flatten)] rounds: Value } = "announce-self" -> EmptyResponse;
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Object {
+pub(crate) struct QomObject {
     pub(crate) name: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct FileSet {
+pub(crate) struct FdSet {
     pub(crate) fdset_id: i64,
 }
 
@@ -147,7 +147,7 @@ pub(crate) struct BlockInfo {
 
 impl BlockInfo {
     /// The drive, if the guest has opened it and a CD is still in it.
-    pub(crate) fn ejected(self) -> Option<String> {
+    pub(crate) fn drive_if_ejected(self) -> Option<String> {
         if self.tray_open == Some(true) && self.inserted.is_some() { self.qdev } else { None }
     }
 }
@@ -284,7 +284,7 @@ pub(crate) enum RunState {
 
 impl RunState {
     /// Why QEMU paused the VM by itself.
-    pub(crate) fn problem(self) -> Option<&'static str> {
+    pub(crate) fn pause_reason(self) -> Option<&'static str> {
         match self {
             RunState::Running
             | RunState::Prelaunch

@@ -118,5 +118,5 @@ fn the_list_has_the_newest_build_of_each_kind() {
     let expected = [(Kind::Container, hash('b')), (Kind::VirtualMachine, hash('e')), (Kind::Container, hash('7'))];
     assert_eq!(images.iter().map(summary).collect::<Vec<_>>(), expected);
     assert_eq!(images[0].aliases, ["alpine/edge/default", "alpine/edge"]);
-    assert_eq!(images[0].built_at, date("2026-02-02"));
+    assert_eq!(images[0].built_at, parse_date("2026-02-02"));
 }

@@ -14,10 +14,10 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Attached, CommandOutput, CommandRunner, ExecError, Invocation, Streaming};
+use super::{AttachedCommand, CommandOutput, CommandRunner, ExecError, Invocation, StreamingCommand};
 use crate::task;
 
-const STDERR_TAIL: usize = 4 * 1024;
+const STDERR_TAIL_BYTES: usize = 4 * 1024;
 /// In bytes. Far above any output that is parsed; a runaway program must not exhaust the agent's memory.
 const STDOUT_LIMIT: usize = 64 * 1024 * 1024;
 /// Capacity in bytes of the stdout pipe of a streaming command.
@@ -43,7 +43,7 @@ impl CommandRunner for HostRunner {
         Ok(CommandOutput { stdout, stderr_tail: stderr })
     }
 
-    async fn stream(&self, mut invocation: Invocation) -> Result<Streaming, ExecError> {
+    async fn stream(&self, mut invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         let input = invocation.stdin.take();
         let pipes = [Stdio::piped(), Stdio::piped(), Stdio::piped()];
         let mut running = RunningCommand::start(invocation, pipes)?;
@@ -59,18 +59,18 @@ impl CommandRunner for HostRunner {
             // may fail, which is harmless.
             let _ = fcntl(stdout.as_fd(), FcntlArg::F_SETPIPE_SZ(STREAM_PIPE_SIZE));
         }
-        Ok(Streaming { stdin, stdout, end })
+        Ok(StreamingCommand { stdin, stdout, completion: end })
     }
 
-    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<Attached, ExecError> {
+    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<AttachedCommand, ExecError> {
         let mut running = RunningCommand::start(invocation, stdio.map(Stdio::from))?;
         let pid = running.group.leader.as_raw();
         let end = task::spawn("command attach", async move {
-            let status = running.child.wait().await.map_err(|source| running.io(source))?;
+            let status = running.child.wait().await.map_err(|source| running.io_error(source))?;
             running.group.disarm();
             Ok(status)
         });
-        Ok(Attached { pid, end })
+        Ok(AttachedCommand { pid, completion: end })
     }
 }
 
@@ -105,7 +105,7 @@ impl RunningCommand {
             _ => ExecError::Spawn { program: invocation.program.clone(), source },
         })?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-        let group = ProcessGroup { leader: Pid::from_raw(pid.unwrap_or(0)), armed: pid.is_some() };
+        let group = ProcessGroup { leader: Pid::from_raw(pid.unwrap_or(0)), is_armed: pid.is_some() };
         Ok(Self { invocation, child, group })
     }
 
@@ -121,11 +121,11 @@ impl RunningCommand {
                 Ok(done)
             }
             Ok(Err(source)) => {
-                self.end_group().await;
-                Err(self.io(source))
+                self.kill_and_reap().await;
+                Err(self.io_error(source))
             }
             Err(_) => {
-                self.end_group().await;
+                self.kill_and_reap().await;
                 let Invocation { program, args, .. } = self.invocation.clone();
                 Err(ExecError::Deadline { program, args, after })
             }
@@ -138,7 +138,8 @@ impl RunningCommand {
         let out = self.child.stdout.take();
         let err = self.child.stderr.take();
         let status = {
-            let pump = async { tokio::try_join!(feed(input), read_all(out, &mut stdout), read_tail(err, &mut stderr)) };
+            let pump =
+                async { tokio::try_join!(write_stdin(input), read_all(out, &mut stdout), read_tail(err, &mut stderr)) };
             let mut pump = std::pin::pin!(pump);
             // Neither arm is polled again after it was dropped midway.
             tokio::select! {
@@ -158,7 +159,7 @@ impl RunningCommand {
     }
 
     /// Kills the process group, and reaps the child.
-    async fn end_group(&mut self) {
+    async fn kill_and_reap(&mut self) {
         self.group.kill();
         // A child stuck in the kernel is left to the runtime's orphan queue.
         let _ = timeout(REAP_TIMEOUT, self.child.wait()).await;
@@ -172,7 +173,7 @@ impl RunningCommand {
         Err(ExecError::Failed { program, args, status, stderr: stderr.to_owned() })
     }
 
-    fn io(&self, source: io::Error) -> ExecError {
+    fn io_error(&self, source: io::Error) -> ExecError {
         ExecError::Io { program: self.invocation.program.clone(), source }
     }
 }
@@ -180,16 +181,16 @@ impl RunningCommand {
 /// Kills a process group when dropped, unless its leader was reaped: after that the id may belong to another group.
 struct ProcessGroup {
     leader: Pid,
-    armed: bool,
+    is_armed: bool,
 }
 
 impl ProcessGroup {
     fn disarm(&mut self) {
-        self.armed = false;
+        self.is_armed = false;
     }
 
     fn kill(&mut self) {
-        if std::mem::take(&mut self.armed) {
+        if std::mem::take(&mut self.is_armed) {
             // The group may just have ended by itself.
             let _ = killpg(self.leader, Signal::SIGKILL);
         }
@@ -213,7 +214,7 @@ fn with_empty_mask<T>(spawn: impl FnOnce() -> T) -> T {
     out
 }
 
-async fn feed(input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<()> {
+async fn write_stdin(input: Option<(ChildStdin, Vec<u8>)>) -> io::Result<()> {
     let Some((mut stdin, bytes)) = input else { return Ok(()) };
     match stdin.write_all(&bytes).await {
         // A program may end without reading everything; its exit status says whether that was right.
@@ -235,7 +236,7 @@ async fn read_all(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> i
 async fn read_tail(pipe: Option<impl AsyncRead + Unpin>, into: &mut Vec<u8>) -> io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
     while pipe.read_buf(into).await? > 0 {
-        let excess = into.len().saturating_sub(STDERR_TAIL);
+        let excess = into.len().saturating_sub(STDERR_TAIL_BYTES);
         into.drain(..excess);
     }
     Ok(())

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::process::{ChildStdin, ChildStdout};
 
-use super::{Attached, CommandOutput, CommandRunner, ExecError, Invocation, Streaming};
+use super::{AttachedCommand, CommandOutput, CommandRunner, ExecError, Invocation, StreamingCommand};
 use crate::task;
 
 /// Outcome of a scripted command.
@@ -56,14 +56,14 @@ struct State {
 #[derive(Debug)]
 struct Rule {
     argv: Vec<String>,
-    prefix: bool,
+    is_prefix: bool,
     answers: VecDeque<Answer>,
-    used: bool,
+    is_used: bool,
 }
 
 impl Rule {
     fn matches(&self, argv: &[String]) -> bool {
-        if self.prefix { argv.starts_with(&self.argv) } else { argv == self.argv }
+        if self.is_prefix { argv.starts_with(&self.argv) } else { argv == self.argv }
     }
 }
 
@@ -86,13 +86,13 @@ impl ScriptedRunner {
     fn add_rule(&self, argv: &[&str], prefix: bool, answer: Answer) -> &Self {
         let argv: Vec<String> = argv.iter().map(|&arg| arg.to_owned()).collect();
         let mut state = self.state.lock();
-        match state.rules.iter_mut().find(|rule| rule.argv == argv && rule.prefix == prefix) {
+        match state.rules.iter_mut().find(|rule| rule.argv == argv && rule.is_prefix == prefix) {
             Some(rule) => rule.answers.push_back(answer),
             None => {
                 let answers = VecDeque::from([answer]);
-                state.rules.push(Rule { argv, prefix, answers, used: false });
+                state.rules.push(Rule { argv, is_prefix: prefix, answers, is_used: false });
                 // Exact before prefix, long prefixes before short ones.
-                state.rules.sort_by_key(|rule| (rule.prefix, usize::MAX - rule.argv.len()));
+                state.rules.sort_by_key(|rule| (rule.is_prefix, usize::MAX - rule.argv.len()));
             }
         }
         drop(state);
@@ -110,9 +110,9 @@ impl ScriptedRunner {
     }
 
     /// Commands in the script that were never run.
-    pub fn unused(&self) -> Vec<Vec<String>> {
+    pub fn unused_rules(&self) -> Vec<Vec<String>> {
         let state = self.state.lock();
-        state.rules.iter().filter(|rule| !rule.used).map(|rule| rule.argv.clone()).collect()
+        state.rules.iter().filter(|rule| !rule.is_used).map(|rule| rule.argv.clone()).collect()
     }
 
     fn answer(&self, invocation: &Invocation) -> Answer {
@@ -122,7 +122,7 @@ impl ScriptedRunner {
         let Some(rule) = state.rules.iter_mut().find(|rule| rule.matches(&argv)) else {
             return Answer::fail(127, format!("not in the script: {argv:?}"));
         };
-        rule.used = true;
+        rule.is_used = true;
         match rule.answers.len() {
             0 | 1 => rule.answers.front().cloned(),
             _ => rule.answers.pop_front(),
@@ -136,13 +136,13 @@ fn outcome(invocation: &Invocation, answer: Answer) -> Result<Vec<u8>, ExecError
     let args = invocation.args.clone();
     match answer {
         Answer::Ok(stdout) => Ok(stdout),
-        Answer::Fail(code, stderr) => Err(ExecError::Failed { program, args, status: exit(code), stderr }),
+        Answer::Fail(code, stderr) => Err(ExecError::Failed { program, args, status: exit_status(code), stderr }),
         Answer::Missing => Err(ExecError::NotFound { program }),
         Answer::Hang => Err(ExecError::Deadline { program, args, after: invocation.deadline }),
     }
 }
 
-fn exit(code: i32) -> ExitStatus {
+fn exit_status(code: i32) -> ExitStatus {
     ExitStatus::from_raw(code << 8)
 }
 
@@ -154,7 +154,7 @@ impl CommandRunner for ScriptedRunner {
     }
 
     /// Reads and discards what is written to the stream's stdin. Ends when both pipes are done.
-    async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError> {
+    async fn stream(&self, invocation: Invocation) -> Result<StreamingCommand, ExecError> {
         let result = match outcome(&invocation, self.answer(&invocation)) {
             Err(error @ ExecError::NotFound { .. }) => return Err(error),
             other => other,
@@ -182,22 +182,22 @@ impl CommandRunner for ScriptedRunner {
             let _ = tokio::join!(reader, writer);
             verdict
         });
-        Ok(Streaming { stdin, stdout, end })
+        Ok(StreamingCommand { stdin, stdout, completion: end })
     }
 
     /// Ends at once, after writing the answer's stdout to the given descriptor.
-    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<Attached, ExecError> {
+    async fn attach(&self, invocation: Invocation, stdio: [OwnedFd; 3]) -> Result<AttachedCommand, ExecError> {
         let status = match outcome(&invocation, self.answer(&invocation)) {
             Ok(bytes) => {
                 let [_, stdout, _] = stdio;
                 let written = std::fs::File::from(stdout).write_all(&bytes);
                 written.map_err(|source| ExecError::Io { program: invocation.program.clone(), source })?;
-                exit(0)
+                exit_status(0)
             }
             Err(ExecError::Failed { status, .. }) => status,
             Err(error) => return Err(error),
         };
-        Ok(Attached { pid: 0, end: task::spawn("scripted attach", async move { Ok(status) }) })
+        Ok(AttachedCommand { pid: 0, completion: task::spawn("scripted attach", async move { Ok(status) }) })
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
         let unknown = runner.run(Invocation::new("rm").arg("x")).await.unwrap_err();
         assert!(unknown.to_string().contains("not in the script"), "{unknown}");
         assert_eq!(runner.argvs().len(), 5);
-        assert_eq!(runner.unused(), [["never"]]);
+        assert_eq!(runner.unused_rules(), [["never"]]);
     }
 
     #[tokio::test]

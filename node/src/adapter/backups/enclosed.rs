@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use basalt_backup::archive;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
-use basalt_port::backups::{BackupFile, Backups, Export, Growth};
+use basalt_port::backups::{BackupFile, Backups, Export, GrowthAllowance};
 use basalt_port::volumes::IncomingVolume;
-use basalt_step::port_error::error;
+use basalt_step::port_error::from_storage_error;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -21,8 +21,11 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 const BUFFER_SIZE: usize = 1 << 20;
 
 /// Streams the files one after the other, as chunks with the number of their file.
-pub(super) fn pieces(backups: Arc<dyn Backups>, files: Vec<Export>) -> BoxStream<'static, io::Result<(usize, Bytes)>> {
-    let begun = stream::iter(files.into_iter().enumerate()).then(move |(number, export)| {
+pub(super) fn stream_chunks(
+    backups: Arc<dyn Backups>,
+    files: Vec<Export>,
+) -> BoxStream<'static, io::Result<(usize, Bytes)>> {
+    let streams = stream::iter(files.into_iter().enumerate()).then(move |(number, export)| {
         let backups = Arc::clone(&backups);
         async move {
             let name = format!("{}/{}", export.pool, export.index.name);
@@ -32,7 +35,7 @@ pub(super) fn pieces(backups: Arc<dyn Backups>, files: Vec<Export>) -> BoxStream
             io::Result::Ok(numbered.map_err(move |why| failed(why.to_string())))
         }
     });
-    begun.try_flatten().boxed()
+    streams.try_flatten().boxed()
 }
 
 /// A file that is being received, from which the enclosed files and the instance are read in turn.
@@ -53,7 +56,7 @@ impl SharedFile {
     async fn unpack(&self, number: usize, mut out: DuplexStream) -> Result<(), PortError> {
         let mut file = self.take()?;
         loop {
-            let (rest, piece) = file.enclosed_piece(number).await.map_err(error)?;
+            let (rest, piece) = file.read_enclosed_piece(number).await.map_err(from_storage_error)?;
             file = rest;
             let Some(piece) = piece else { break };
             if out.write_all(&piece).await.is_err() {
@@ -66,42 +69,47 @@ impl SharedFile {
 }
 
 /// Returns the enclosed files that the `index` of `file` lists.
-pub(super) fn files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
+pub(super) fn list_files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &Index) -> Vec<Box<dyn BackupFile>> {
     let enclosed = |(number, index): (usize, &Index)| -> Box<dyn BackupFile> {
-        Box::new(Enclosed { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
+        Box::new(EnclosedFile { backups: Arc::clone(backups), file: file.clone(), number, index: index.clone() })
     };
     index.enclosed.iter().enumerate().map(enclosed).collect()
 }
 
-struct Enclosed {
+struct EnclosedFile {
     backups: Arc<dyn Backups>,
     file: SharedFile,
     number: usize,
     index: Index,
 }
 
-impl BackupFile for Enclosed {
+impl BackupFile for EnclosedFile {
     fn index(&self) -> &Index {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
-        Box::new(Content { enclosed: *self, id, snapshots, growth })
+    fn restore(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        growth: GrowthAllowance,
+    ) -> Box<dyn IncomingVolume> {
+        Box::new(PendingRestore { enclosed: *self, id, snapshots, growth })
     }
 }
 
-struct Content {
-    enclosed: Enclosed,
+struct PendingRestore {
+    enclosed: EnclosedFile,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
-    growth: Growth,
+    growth: GrowthAllowance,
 }
 
 #[async_trait]
-impl IncomingVolume for Content {
+impl IncomingVolume for PendingRestore {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Content { enclosed, id, snapshots, growth } = *self;
-        let Enclosed { backups, file, number, index } = enclosed;
+        let PendingRestore { enclosed, id, snapshots, growth } = *self;
+        let EnclosedFile { backups, file, number, index } = enclosed;
         let (out, input) = tokio::io::duplex(BUFFER_SIZE);
         let restore = async {
             let opened = backups.open(Box::new(input)).await?;

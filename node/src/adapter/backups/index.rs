@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Type of the backups of storage volumes.
-pub(super) const CUSTOM: &str = "custom";
+pub(super) const CUSTOM_VOLUME_TYPE: &str = "custom";
 
 /// Serializes a value as JSON, which is valid YAML and quotes all strings.
 pub(super) fn write(value: &impl Serialize) -> Result<Vec<u8>, PortError> {
@@ -43,8 +43,8 @@ pub(super) fn read(text: &[u8]) -> Result<(Index, Option<Config>), PortError> {
     if has_subject(&config) {
         return Ok((index, Some(config)));
     }
-    let later: NewLxdIndex = parse(text)?;
-    Ok((index, Some(Config::from(later.config)).filter(has_subject)))
+    let new_format: NewLxdIndex = parse(text)?;
+    Ok((index, Some(Config::from(new_format.config)).filter(has_subject)))
 }
 
 /// Reads a `backup.yaml`.
@@ -54,14 +54,14 @@ pub(super) fn read_config(text: &[u8]) -> Result<Config, PortError> {
     if has_subject(&config) {
         return Ok(config);
     }
-    let later: NewLxdConfig = parse(text)?;
-    Ok(later.into())
+    let new_format: NewLxdConfig = parse(text)?;
+    Ok(new_format.into())
 }
 
 /// Refuses an index whose configuration does not match its declared type.
 pub(super) fn check(index: &Index) -> Result<(), PortError> {
     let why = "the backup index describes something else than its declared type";
-    let is_volume = index.kind == CUSTOM;
+    let is_volume = index.kind == CUSTOM_VOLUME_TYPE;
     if index.config.container.is_some() == is_volume { Err(PortError::Invalid(why.into())) } else { Ok(()) }
 }
 
@@ -110,10 +110,10 @@ struct NewLxdVolume {
 }
 
 impl From<NewLxdConfig> for Config {
-    fn from(later: NewLxdConfig) -> Self {
+    fn from(new_format: NewLxdConfig) -> Self {
         // Volumes that are attached to an instance may be listed, too, but the backup does not contain their files.
-        let is_custom = later.instance.is_none();
-        let found = later.volumes.into_iter().find(|volume| (volume.kind == CUSTOM) == is_custom);
+        let is_custom = new_format.instance.is_none();
+        let found = new_format.volumes.into_iter().find(|volume| (volume.kind == CUSTOM_VOLUME_TYPE) == is_custom);
         let (volume, volume_snapshots) = match found {
             None => (None, Vec::new()),
             Some(NewLxdVolume { name, kind, content_type, description, config, created_at, snapshots }) => {
@@ -122,7 +122,7 @@ impl From<NewLxdConfig> for Config {
                 (Some(volume), snapshots)
             }
         };
-        Config { container: later.instance, snapshots: later.snapshots, pool: None, volume, volume_snapshots }
+        Config { container: new_format.instance, snapshots: new_format.snapshots, pool: None, volume, volume_snapshots }
     }
 }
 
@@ -168,8 +168,8 @@ mod tests {
         for (kind, config, is_right) in [
             ("container", &container, true),
             ("", &container, true),
-            (CUSTOM, &volume, true),
-            (CUSTOM, &container, false),
+            (CUSTOM_VOLUME_TYPE, &volume, true),
+            (CUSTOM_VOLUME_TYPE, &container, false),
             ("container", &volume, false),
         ] {
             let index = Index { kind: kind.into(), config: config.clone(), ..Index::default() };

@@ -13,49 +13,49 @@ const SECTOR_SIZE: u64 = 512;
 pub(super) fn counters() -> Counters {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| fs::exists(Path::new(class).join(name).join("device"));
-    let [read, written] = disks(&text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
+    let [read, written] = disk_bytes(&text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
     let links = text("/proc/net/dev");
-    let [received, sent] = match interfaces(&links, |name| is_hardware("/sys/class/net", name)) {
+    let [received, sent] = match interface_bytes(&links, |name| is_hardware("/sys/class/net", name)) {
         // A member in a container has no hardware of its own: the interface of its default route counts.
         [0, 0] => {
             let routes = text("/proc/net/route");
             let default =
                 routes.lines().find_map(|line| line.split_once('\t').filter(|(_, to)| to.starts_with("00000000")));
-            interfaces(&links, |name| default.is_some_and(|(uplink, _)| uplink == name))
+            interface_bytes(&links, |name| default.is_some_and(|(uplink, _)| uplink == name))
         }
         bytes => bytes,
     };
     Counters { cpu_ns: busy_nanos(&text("/proc/stat")), read, written, received, sent }
 }
 
-fn number(fields: &[&str], at: usize) -> u64 {
+fn parse_field(fields: &[&str], at: usize) -> u64 {
     fields.get(at).and_then(|field| field.parse().ok()).unwrap_or(0)
 }
 
 /// Returns the nanoseconds spent in user, nice, system, irq and softirq. Guest time is included in the first two.
 fn busy_nanos(stat: &str) -> u64 {
     let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
-    [1, 2, 3, 6, 7].iter().map(|at| number(&fields, *at)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
+    [1, 2, 3, 6, 7].iter().map(|at| parse_field(&fields, *at)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
 }
 
-/// Sums two `columns` over the lines whose value in column `name` satisfies `chosen`.
-fn sum(text: &str, name: usize, columns: [usize; 2], chosen: impl Fn(&str) -> bool) -> [u64; 2] {
+/// Sums two `columns` over the lines whose value in column `name` satisfies `is_selected`.
+fn sum_columns(text: &str, name: usize, columns: [usize; 2], is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
     let mut sums = [0; 2];
     for line in text.lines() {
         let fields: Vec<&str> = line.split([' ', ':']).filter(|field| !field.is_empty()).collect();
-        if fields.get(name).is_some_and(|name| chosen(name)) {
-            sums = [0, 1].map(|at| sums[at] + number(&fields, columns[at]));
+        if fields.get(name).is_some_and(|name| is_selected(name)) {
+            sums = [0, 1].map(|at| sums[at] + parse_field(&fields, columns[at]));
         }
     }
     sums
 }
 
-fn disks(diskstats: &str, chosen: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum(diskstats, 2, [5, 9], chosen).map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
+fn disk_bytes(diskstats: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
+    sum_columns(diskstats, 2, [5, 9], is_selected).map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
 }
 
-fn interfaces(dev: &str, chosen: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum(dev, 0, [1, 9], chosen)
+fn interface_bytes(dev: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
+    sum_columns(dev, 0, [1, 9], is_selected)
 }
 
 #[cfg(test)]
@@ -66,8 +66,8 @@ mod tests {
     fn the_files_of_the_kernel_are_read() {
         assert_eq!(busy_nanos("cpu  100 20 30 9000 700 4 6 50 80 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n"), 1_600_000_000);
         let stats = "   8       0 sda 5 0 10 1 6 0 20 2 0 0 0\n   8       1 sda1 5 0 10 1 6 0 20 2 0 0 0\n";
-        assert_eq!(disks(stats, |name| name == "sda"), [5120, 10_240]);
+        assert_eq!(disk_bytes(stats, |name| name == "sda"), [5120, 10_240]);
         let dev = "Inter-|   Receive\n    lo: 9 1 0 0 0 0 0 0 9 1\n  eth0:300 3 0 0 0 0 0 0 400 4\n  eth1: 1 1 0 0 0 0 0 0 2 1\n";
-        assert_eq!(interfaces(dev, |name| name.starts_with("eth")), [301, 402]);
+        assert_eq!(interface_bytes(dev, |name| name.starts_with("eth")), [301, 402]);
     }
 }

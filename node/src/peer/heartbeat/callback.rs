@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::peer::client::{PeerClient, parse};
+use crate::peer::client::{PeerClient, parse_json};
 
 /// Interval between calls, and time limit for an answer.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -27,28 +27,33 @@ pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heart
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 0..=usize::MAX {
         tick.tick().await;
-        let standing = cluster.standing();
+        let standing = cluster.raft_status();
         if standing.leader == Some(standing.me) {
             let view = cluster.view();
             let call = |member| call(member, member.id == standing.me, &view, &peers, &heartbeats);
-            join_all(due(&view, &heartbeats, round).map(call)).await;
+            join_all(members_to_call(&view, &heartbeats, round).map(call)).await;
         }
     }
 }
 
 /// The members to call in this round. Healthy ones take turns; the others are always called, as one failed call must not
 /// count as a lasting failure.
-fn due<'a>(state: &'a ClusterState, heartbeats: &'a Heartbeats, round: usize) -> impl Iterator<Item = &'a Member> {
+fn members_to_call<'a>(
+    state: &'a ClusterState,
+    heartbeats: &'a Heartbeats,
+    round: usize,
+) -> impl Iterator<Item = &'a Member> {
     let rounds = state.members.len().div_ceil(MAX_CALLS);
-    state.members.values().enumerate().filter_map(move |(place, member)| {
-        let fails = |port| heartbeats.unanswered(member.id, port).is_some_and(|time| !time.is_zero());
-        let is_due = place % rounds == round % rounds || !state.online(member.id) || Port::ALL.into_iter().any(fails);
+    state.members.values().enumerate().filter_map(move |(index, member)| {
+        let fails = |port| heartbeats.call_failure_duration(member.id, port).is_some_and(|time| !time.is_zero());
+        let is_due =
+            index % rounds == round % rounds || !state.is_online(member.id) || Port::ALL.into_iter().any(fails);
         is_due.then_some(member)
     })
 }
 
-async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
-    let (level, api) = if myself {
+async fn call(member: &Member, is_local: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
+    let (level, api) = if is_local {
         (Some(FEATURE_LEVEL), true)
     } else {
         tokio::join!(feature_level_of(member.id, peers), api_answers(member, view))
@@ -56,8 +61,8 @@ async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClien
     // Raft refuses an outdated member, so it counts as unreachable.
     let is_outdated = level.is_some_and(|level| level < view.feature_level);
     heartbeats.set_outdated(member.id, is_outdated);
-    heartbeats.called(member.id, Port::Cluster, level.is_some() && !is_outdated);
-    heartbeats.called(member.id, Port::Api, api);
+    heartbeats.record_call(member.id, Port::Cluster, level.is_some() && !is_outdated);
+    heartbeats.record_call(member.id, Port::Api, api);
 }
 
 /// Whether an agent answers as this member.
@@ -74,12 +79,12 @@ async fn feature_level_of(node: NodeId, peers: &PeerClient) -> Option<u32> {
         return Some(LEVEL_10);
     }
     // A member that has just joined does not know the caller yet, and refuses. Its level was checked at admission.
-    Some(parse(&answer).unwrap_or(FEATURE_LEVEL))
+    Some(parse_json(&answer).unwrap_or(FEATURE_LEVEL))
 }
 
 async fn api_answers(member: &Member, view: &StateView) -> bool {
     let pin = basalt_client::pem_fingerprint(&view.secrets.api_certificate);
-    let Ok(tls) = pin.and_then(|pin| basalt_client::pinned(&pin, None)) else { return true };
+    let Ok(tls) = pin.and_then(|pin| basalt_client::pinned_config(&pin, None)) else { return true };
     let name = basalt_raft::pki::node_server_name(member.id);
     match https::open(&member.announced.api_address, name, Arc::new(tls), PERIOD).await {
         Ok(_) => true,
@@ -113,10 +118,10 @@ mod tests {
         for id in (1..=96).map(NodeId) {
             state.members.insert(id, testing::member(id, &format!("node{id}")));
         }
-        heartbeats.called(NodeId(50), Port::Api, false);
+        heartbeats.record_call(NodeId(50), Port::Api, false);
         std::thread::sleep(Duration::from_millis(1));
         let mut calls = std::collections::BTreeMap::<u64, usize>::new();
-        for member in (0..3).flat_map(|round| due(&state, &heartbeats, round)) {
+        for member in (0..3).flat_map(|round| members_to_call(&state, &heartbeats, round)) {
             *calls.entry(member.id.0).or_default() += 1;
         }
         assert_eq!(calls, (1..=96).map(|id| (id, if id == 50 { 3 } else { 1 })).collect());
@@ -137,7 +142,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serving = Shutdown::new();
-        let limits = Limits::within(1024);
+        let limits = Limits::for_open_file_limit(1024);
         let slot = Arc::new(ArcSwapOption::new(Some(tls::server_config(&identity).unwrap())));
         let port = basalt_api::serve_cluster(listener, slot, axum::Router::new(), limits, serving.token());
         let port = basalt_runtime::spawn("ports", port);
@@ -146,17 +151,17 @@ mod tests {
         (member.announced.cluster_address, member.announced.api_address) = (address.clone(), address);
         let cluster = LocalCluster::begun(Init { cluster_id, secrets, member: member.clone(), ..testing::init() });
         let peers = PeerClient::new(cluster.clone(), Supervisor::new(Shutdown::new()));
-        peers.identify(tls::client_config(&identity).unwrap());
+        peers.set_identity(tls::client_config(&identity).unwrap());
         let heartbeats = Heartbeats::default();
         call(&member, false, &cluster.view(), &peers, &heartbeats).await;
         for port in Port::ALL {
-            assert_eq!(heartbeats.unanswered(NODE, port), Some(Duration::ZERO), "{port:?}");
+            assert_eq!(heartbeats.call_failure_duration(NODE, port), Some(Duration::ZERO), "{port:?}");
         }
         serving.cancel();
         port.join().await.unwrap();
         call(&member, false, &cluster.view(), &peers, &heartbeats).await;
         for port in Port::ALL {
-            assert!(heartbeats.unanswered(NODE, port).is_some_and(|time| !time.is_zero()), "{port:?}");
+            assert!(heartbeats.call_failure_duration(NODE, port).is_some_and(|time| !time.is_zero()), "{port:?}");
         }
     }
 }

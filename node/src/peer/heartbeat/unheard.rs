@@ -33,7 +33,7 @@ pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc
             tracing::warn!(
                 "no voter can reach this leader's cluster port: transferring leadership; check this host's firewall"
             );
-            raft.leave_leadership().await;
+            raft.transfer_leadership().await;
         }
     }
 }
@@ -47,7 +47,7 @@ async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool 
         let voters = followers(cluster);
         if asleep.elapsed() > CHECK_INTERVAL * 2
             || voters.is_empty()
-            || voters.iter().any(|id| heartbeats.heard_since(*id, since))
+            || voters.iter().any(|id| heartbeats.has_heartbeat_since(*id, since))
         {
             return false;
         }
@@ -62,7 +62,7 @@ async fn a_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
 
 /// The other voters if this member leads a majority; none otherwise.
 fn followers(cluster: &dyn Cluster) -> Vec<NodeId> {
-    let standing = cluster.standing();
+    let standing = cluster.raft_status();
     let leads = standing.leader == Some(standing.me) && !standing.stale;
     standing.voters.into_iter().filter(|id| leads && *id != standing.me).collect()
 }

@@ -9,21 +9,21 @@ use basalt_model::profile::Profile;
 use basalt_model::project::Project;
 use basalt_model::{Command, Generation, NodeId, ProfileName, ProjectName, keys, quota};
 
-use super::{Chosen, Planner, Step, Verdict};
-use crate::recover::search::Finds;
+use super::{ChosenCopy, Planner, Step, Verdict};
+use crate::recover::search::SearchResult;
 
 impl Planner {
-    pub(super) fn projects(&mut self, projects: BTreeMap<ProjectName, &Project>) {
+    pub(super) fn plan_projects(&mut self, projects: BTreeMap<ProjectName, &Project>) {
         for (name, project) in projects {
             if self.state.projects.contains_key(&name) {
                 continue;
             }
             let what = format!("project {name}");
-            let config = self.valid(&what, keys::project::TABLE, &project.config);
+            let config = self.without_invalid_keys(&what, keys::project::TABLE, &project.config);
             let mut project = Project { config, ..project.clone() };
-            quota::add_missing_counts(&self.state, &mut project);
+            quota::add_count_limits(&self.state, &mut project);
             let command = Command::Project(ProjectCommand::Add(project));
-            match self.propose(command) {
+            match self.try_add_command(command) {
                 Ok(()) => {
                     self.new_projects.insert(name);
                 }
@@ -32,29 +32,29 @@ impl Planner {
         }
     }
 
-    pub(super) fn networks<'a>(&mut self, networks: impl Iterator<Item = &'a Network>) {
+    pub(super) fn plan_networks<'a>(&mut self, networks: impl Iterator<Item = &'a Network>) {
         let mut missing: Vec<&Network> = networks.filter(|n| !self.state.networks.contains_key(&n.id())).collect();
         // Uplinks must exist before their OVN networks.
         missing.sort_by_key(|network| network.kind == NetworkKind::Ovn);
         for network in missing {
             let what = format!("network {}", network.name);
-            let config = self.valid(&what, network.kind.keys(), &network.config);
+            let config = self.without_invalid_keys(&what, network.kind.keys(), &network.config);
             let command = Command::Network(NetworkCommand::Add(Network { config, ..network.clone() }));
-            if let Err(why) = self.propose(command) {
+            if let Err(why) = self.try_add_command(command) {
                 self.plan.notes.push(format!("{what} cannot be restored to its previous state: {why}"));
-                self.note_missing("network", network.name.as_str(), &network.project);
+                self.record_missing("network", network.name.as_str(), &network.project);
             }
         }
     }
 
     /// Defines the pools that members have found and that the cluster lacks.
-    pub(super) fn pools(&mut self, finds: &BTreeMap<NodeId, Finds>, chosen: &[Chosen<'_>]) {
+    pub(super) fn plan_pools(&mut self, finds: &BTreeMap<NodeId, SearchResult>, chosen: &[ChosenCopy<'_>]) {
         let new = finds.iter().flat_map(|(node, finds)| finds.pools.iter().map(move |pool| (*node, pool)));
         let new: Vec<_> = new.collect();
         for (node, pool) in &new {
             let what = format!("storage pool {}", pool.name);
-            let command = match self.state.pools.get(&pool.name).map(|held| held.member_config.get(node)) {
-                Some(held) if held.cloned().unwrap_or_default() == pool.config => continue,
+            let command = match self.state.pools.get(&pool.name).map(|existing| existing.member_config.get(node)) {
+                Some(existing) if existing.cloned().unwrap_or_default() == pool.config => continue,
                 Some(_) => {
                     let name = pool.name.clone();
                     let config = pool.config.clone();
@@ -69,30 +69,33 @@ impl Planner {
                         name: pool.name.clone(),
                         kind: pool.kind,
                         description: known.map(|known| known.description.clone()).unwrap_or_default(),
-                        config: self.valid(&what, keys::pool::TABLE, &config),
+                        config: self.without_invalid_keys(&what, keys::pool::TABLE, &config),
                         member_config: parts.map(|(node, part)| (*node, part.config.clone())).collect(),
                         status: BTreeMap::new(),
                         generation: Generation(1),
                     })
                 }
             };
-            if let Err(why) = self.propose(Command::Pool(command)) {
+            if let Err(why) = self.try_add_command(Command::Pool(command)) {
                 self.plan.notes.push(format!("{what} stays behind: {why}"));
             }
         }
         self.plan.steps.extend(new.into_iter().map(|(node, pool)| Step::Pool(pool.name.clone(), node)));
     }
 
-    pub(super) fn profiles(&mut self, profiles: BTreeMap<(ProjectName, ProfileName), &Profile>) {
+    pub(super) fn plan_profiles(&mut self, profiles: BTreeMap<(ProjectName, ProfileName), &Profile>) {
         for (key, profile) in profiles {
             let (project, name) = &key;
             let what = format!("profile {name} of project {project}");
-            let config = self.valid(&what, keys::instance::TABLE, &profile.config);
+            let config = self.without_invalid_keys(&what, keys::instance::TABLE, &profile.config);
             let command = match self.state.profiles.get(&key) {
                 None => ProfileCommand::Add(Profile { config, ..profile.clone() }),
-                Some(now) if now.config == config && now.devices == profile.devices => continue,
+                Some(existing) if existing.config == config && existing.devices == profile.devices => continue,
                 // The existing profile has not been configured yet, so it can be overwritten.
-                Some(now) if self.new_projects.contains(project) || now.config.is_empty() && now.devices.is_empty() => {
+                Some(existing)
+                    if self.new_projects.contains(project)
+                        || existing.config.is_empty() && existing.devices.is_empty() =>
+                {
                     ProfileCommand::Update {
                         project: project.clone(),
                         name: name.clone(),
@@ -107,8 +110,8 @@ impl Planner {
                     continue;
                 }
             };
-            if self.restore(&what, project, Command::Profile(command)) == Verdict::Waits {
-                self.waiting.insert(name.to_string());
+            if self.plan_object(&what, project, Command::Profile(command)) == Verdict::MissingPrerequisite {
+                self.waiting_profiles.insert(name.to_string());
             }
         }
     }

@@ -78,31 +78,31 @@ fn old() -> ClusterState {
 }
 
 /// What a search finds of a volume.
-fn find(state: &ClusterState, id: VolumeId) -> Find {
-    let due = Record::due(state, A, id).unwrap();
+fn find(state: &ClusterState, id: VolumeId) -> UnknownVolume {
+    let due = Record::expected(state, A, id).unwrap();
     let snapshots = if id == instance().into() { vec![SHOT] } else { Vec::new() };
-    Find {
+    UnknownVolume {
         pool: due.pool,
         id,
         epoch: Epoch(1),
         snapshots,
         running: None,
-        reported: Reported::Record(Box::new(due.record)),
+        reported: RecordStatus::Record(Box::new(due.record)),
     }
 }
 
 /// The pool of that cluster with both volumes, on the first member.
-fn finds() -> Finds {
+fn finds() -> SearchResult {
     let state = old();
     let pool = NewPool { name: PoolName::new("p").unwrap(), kind: PoolKind::Dir, config: BTreeMap::new() };
     let volumes = vec![find(&state, instance().into()), find(&state, data())];
-    Finds { pools: vec![pool], volumes, refusals: Vec::new() }
+    SearchResult { pools: vec![pool], volumes, refusals: Vec::new() }
 }
 
-fn record(find: &mut Find) -> &mut Record {
+fn record(find: &mut UnknownVolume) -> &mut Record {
     match &mut find.reported {
-        Reported::Record(record) => record,
-        Reported::Nothing { why } => panic!("{why}"),
+        RecordStatus::Record(record) => record,
+        RecordStatus::Nothing { why } => panic!("{why}"),
     }
 }
 
@@ -254,7 +254,7 @@ fn an_instance_gets_its_address_back() {
     let span = NetworkCommand::Span { name, expect: None, description: String::new(), config, leased };
     apply(&mut before, &Command::Network(span));
     let volumes = vec![find(&before, instance().into()), find(&before, data())];
-    let plan = plan(&state, &[(A, Finds { volumes, ..finds() })].into(), false);
+    let plan = plan(&state, &[(A, SearchResult { volumes, ..finds() })].into(), false);
     execute(&mut state, &plan).unwrap();
     assert_eq!(state.addresses.values().map(|held| held.ipv4).collect::<Vec<_>>(), [ipv4]);
 }

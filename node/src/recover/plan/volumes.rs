@@ -9,46 +9,51 @@ use basalt_model::volume::{self, CustomVolume};
 use basalt_model::{Command, ProjectName, keys};
 use serde::Serialize;
 
-use super::{Chosen, Planner, Step, what};
+use super::{ChosenCopy, Planner, Step, describe_subject};
 
 /// Size limit, as JSON, of the snapshots in one command. The Raft log accepts commands of up to 1 MiB.
-const MAX_JSON: usize = 600 << 10;
+const MAX_SNAPSHOTS_JSON_SIZE: usize = 600 << 10;
 
 impl Planner {
-    pub(super) fn volume(&mut self, chosen: Chosen<'_>, volume: &CustomVolume, snapshots: &[Snapshot<VolumeSpec>]) {
-        let what = what(&chosen.record.of);
-        let fresh = CustomVolume {
+    pub(super) fn plan_volume(
+        &mut self,
+        chosen: ChosenCopy<'_>,
+        volume: &CustomVolume,
+        snapshots: &[Snapshot<VolumeSpec>],
+    ) {
+        let what = describe_subject(&chosen.record.of);
+        let recovered = CustomVolume {
             pool: chosen.find.pool.clone(),
             owner: chosen.node,
             epoch: chosen.find.epoch,
             origin: volume::Origin::Recovered,
-            config: self.valid(&what, keys::volume::TABLE, &volume.config),
+            config: self.without_invalid_keys(&what, keys::volume::TABLE, &volume.config),
             ..volume.clone()
         };
         let existing = snapshots.iter().filter(|s| s.volume == volume.id && chosen.find.snapshots.contains(&s.id));
         let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
-        let create = VolumeCommand::Create { volume: Box::new(fresh), snapshots: incoming };
-        if !self.bring_back(chosen, Command::Volume(create)) {
+        let create = VolumeCommand::Create { volume: Box::new(recovered), snapshots: incoming };
+        if !self.plan_recovery(chosen, Command::Volume(create)) {
             return;
         }
         let overflow = overflow.into_iter().map(|s| Command::Volume(VolumeCommand::AddSnapshot(Box::new(s))));
         self.plan.steps.extend(overflow.map(|command| Step::Propose(Box::new(command))));
     }
 
-    pub(super) fn instance(&mut self, chosen: Chosen<'_>, instance: &Instance, snapshots: &[Snapshot]) {
-        let what = what(&chosen.record.of);
+    pub(super) fn plan_instance(&mut self, chosen: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
+        let what = describe_subject(&chosen.record.of);
         let find = chosen.find;
-        let runs = find.running.is_some() || self.start && instance.run.intent == Intent::Running;
-        let intent = if runs { Intent::Running } else { Intent::Stopped };
+        let should_run = find.running.is_some() || self.starts_guests && instance.run.intent == Intent::Running;
+        let intent = if should_run { Intent::Running } else { Intent::Stopped };
         let target = match &instance.target {
             Target::Member(name) if self.state.member_named(name).is_none() => Target::Any,
             Target::Group(name) if !self.state.groups.contains_key(name) => Target::Any,
             known => known.clone(),
         };
-        let config = self.valid(&what, keys::instance::TABLE, &instance.spec.config);
+        let config = self.without_invalid_keys(&what, keys::instance::TABLE, &instance.spec.config);
         let mut spec = Spec { origin: Origin::External, config, ..instance.spec.clone() };
-        self.keep_root(chosen, &instance.project, &mut spec);
-        let fresh = Instance {
+        self.pin_root_device(chosen, &instance.project, &mut spec);
+        let recovered = Instance {
             spec,
             target,
             // Use a running guest's own start count: the record may be older, and a different count would restart the
@@ -59,8 +64,8 @@ impl Planner {
         };
         let existing = snapshots.iter().filter(|s| s.instance() == instance.id && find.snapshots.contains(&s.id));
         let (overflow, incoming) = split_by_command_size(existing.cloned().collect());
-        let import = InstanceCommand::Recover { instance: Box::new(fresh), snapshots: incoming };
-        if !self.bring_back(chosen, Command::Instance(import)) {
+        let import = InstanceCommand::Recover { instance: Box::new(recovered), snapshots: incoming };
+        if !self.plan_recovery(chosen, Command::Instance(import)) {
             return;
         }
         self.plan.steps.push(Step::Instance(instance.id));
@@ -76,7 +81,7 @@ impl Planner {
     }
 
     /// Gives the instance its own root disk device if its profiles now have another root disk, or none.
-    fn keep_root(&self, chosen: Chosen<'_>, project: &ProjectName, spec: &mut Spec) {
+    fn pin_root_device(&self, chosen: ChosenCopy<'_>, project: &ProjectName, spec: &mut Spec) {
         if self.state.root_pool(project, spec).as_ref() == Some(&chosen.find.pool) {
             return;
         }
@@ -97,9 +102,9 @@ impl Planner {
 
 /// Splits snapshots, ordered by age, into the oldest, which do not fit in a command, and the rest.
 fn split_by_command_size<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
-    let mut space = MAX_JSON;
+    let mut space = MAX_SNAPSHOTS_JSON_SIZE;
     let fits = |snapshot: &&T| {
-        let size = serde_json::to_vec(snapshot).map_or(MAX_JSON, |text| text.len());
+        let size = serde_json::to_vec(snapshot).map_or(MAX_SNAPSHOTS_JSON_SIZE, |text| text.len());
         space = space.saturating_sub(size);
         space > 0
     };

@@ -25,7 +25,7 @@ use super::keys::Keys;
 /// The port on which a host waits for its guests. It stays the same, as guests outlive the process that listens.
 pub const HOST_PORT: u32 = 8445;
 /// The host's address on vsock(7).
-const HOST: u32 = 2;
+const HOST_CID: u32 = 2;
 /// Time limit for requests that the agent answers immediately.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,10 +41,10 @@ pub struct Access {
 }
 
 impl Access {
-    /// With `offered`, programs in the guest can call the host.
-    pub fn new(keys: &Keys, offered: bool) -> Self {
+    /// With `is_enabled`, programs in the guest can call the host.
+    pub fn new(keys: &Keys, is_enabled: bool) -> Self {
         let certificate = keys.client.certificate.clone();
-        Access { cid: HOST, port: HOST_PORT, certificate, dev_incus: offered, devlxd: offered }
+        Access { cid: HOST_CID, port: HOST_PORT, certificate, dev_incus: is_enabled, devlxd: is_enabled }
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-    use crate::agent::keys::NAME;
+    use crate::agent::keys::HOST_NAME;
 
     fn keys() -> Keys {
         let directory = tempfile::tempdir().unwrap();
@@ -100,7 +100,7 @@ mod tests {
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let own = vec![certificate(&keys.agent).unwrap()];
         let config = config.with_root_certificates(trusted).with_client_auth_cert(own, key).unwrap();
-        let name = NAME.try_into().unwrap();
+        let name = HOST_NAME.try_into().unwrap();
         TlsConnector::from(Arc::new(config)).connect(name, stream).await?.read_u8().await
     }
 

@@ -20,14 +20,14 @@ pub fn check() -> Result<(), String> {
 }
 
 /// The image, in the directory for a VM's state.
-pub fn image(state: &Path) -> PathBuf {
+pub fn image_path(state: &Path) -> PathBuf {
     state.join("agent.iso")
 }
 
 /// Writes the image again, in the same file: the engine may have it open.
 pub async fn write(runner: &dyn CommandRunner, state: &Path) -> Result<(), BoxError> {
     check()?;
-    let image = image(state);
+    let image = image_path(state);
     // It contains the key of the agent.
     let file = block_in_place(|| File::options().write(true).create(true).truncate(false).mode(0o600).open(&image))?;
     let [image, share] = [image, state.join("config")].map(|path| path.to_string_lossy().into_owned());

@@ -34,22 +34,22 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{self, protocol::WebSocketConfig};
 
 use super::error::Error;
-use super::keys::{Identity, Keys, NAME};
+use super::keys::{HOST_NAME, Identity, Keys};
 use super::port::{PORT, connect_through_program, connect_through_socket};
 
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest answer in bytes; the longest is the state of a guest with many interfaces. A hostile guest can make it take many
 /// times as much memory here.
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_SIZE: usize = 1 << 20;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
-const MAX_MESSAGE: usize = 4 << 20;
+const MAX_MESSAGE_SIZE: usize = 4 << 20;
 /// Statuses with which an agent refuses the websocket of an operation that has ended, or that it has removed.
-const EXPIRED: [StatusCode; 2] = [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::NOT_FOUND];
+const EXPIRED_STATUSES: [StatusCode; 2] = [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::NOT_FOUND];
 
 type Stream = TlsStream<UnixStream>;
 /// The sender of requests, and the connection that must be polled for them to make progress.
-type Http = (http1::SendRequest<Full<Bytes>>, http1::Connection<TokioIo<Stream>, Full<Bytes>>);
+type HttpConnection = (http1::SendRequest<Full<Bytes>>, http1::Connection<TokioIo<Stream>, Full<Bytes>>);
 pub(super) type WebSocket = WebSocketStream<Stream>;
 
 /// Transport of vsock(7) between host and guest.
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Client {
 
 /// The envelope of all answers.
 #[derive(Deserialize)]
-struct Answer<T> {
+struct Envelope<T> {
     #[serde(default)]
     error: String,
     metadata: Option<T>,
@@ -105,23 +105,25 @@ impl Client {
 
     /// Sends a request whose reply has no data.
     pub(super) async fn send(&self, method: Method, path: &str, body: &Value, deadline: Duration) -> Result<(), Error> {
-        let sent = async { self.answer::<Value>(method, path, body.to_string().into()).await.map(drop) };
+        let sent = async { self.exchange::<Value>(method, path, body.to_string().into()).await.map(drop) };
         with_deadline(deadline, path, sent).await
     }
 
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
-        self.answer(method, path, body).await?.ok_or_else(|| Error::failed(path, "an empty answer"))
+        self.exchange(method, path, body).await?.ok_or_else(|| Error::failed(path, "an empty answer"))
     }
 
-    async fn answer<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<Option<T>, Error> {
+    async fn exchange<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<Option<T>, Error> {
         let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
-        let (mut sender, connection) = self.http(path).await?;
+        let (mut sender, connection) = self.open_http(path).await?;
         let _connection = spawn("agent call", connection);
-        let request = request.header(HOST, NAME).body(Full::new(body)).map_err(|e| Error::failed(path, e))?;
+        let request = request.header(HOST, HOST_NAME).body(Full::new(body)).map_err(|e| Error::failed(path, e))?;
         let response = sender.send_request(request).await.map_err(|e| Error::failed(path, e))?;
-        let body =
-            Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(|e| Error::failed(path, e))?;
-        let answer: Answer<T> = serde_json::from_slice(&body.to_bytes()).map_err(|e| Error::failed(path, e))?;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_SIZE)
+            .collect()
+            .await
+            .map_err(|e| Error::failed(path, e))?;
+        let answer: Envelope<T> = serde_json::from_slice(&body.to_bytes()).map_err(|e| Error::failed(path, e))?;
         if answer.error.is_empty() { Ok(answer.metadata) } else { Err(Error::Refused(answer.error)) }
     }
 
@@ -133,9 +135,9 @@ impl Client {
         deadline: Duration,
     ) -> Result<TokioIo<Upgraded>, Error> {
         let upgraded = async {
-            let (mut sender, connection) = self.http(path).await?;
+            let (mut sender, connection) = self.open_http(path).await?;
             let _connection = spawn("agent upgrade", connection.with_upgrades());
-            let request = Request::builder().uri(path).header(HOST, NAME);
+            let request = Request::builder().uri(path).header(HOST, HOST_NAME);
             let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, protocol);
             let request = request.body(Full::default()).map_err(|e| Error::failed(path, e))?;
             let response = sender.send_request(request).await.map_err(|e| Error::failed(path, e))?;
@@ -149,20 +151,23 @@ impl Client {
 
     pub(super) async fn websocket(&self, path: &str, deadline: Duration) -> Result<WebSocket, Error> {
         let opened = async {
-            let config =
-                WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE)).max_frame_size(Some(MAX_MESSAGE));
-            let address = format!("ws://{NAME}{path}");
+            let config = WebSocketConfig::default()
+                .max_message_size(Some(MAX_MESSAGE_SIZE))
+                .max_frame_size(Some(MAX_MESSAGE_SIZE));
+            let address = format!("ws://{HOST_NAME}{path}");
             let opened = tokio_tungstenite::client_async_with_config(address, self.open().await?, Some(config));
             match Box::pin(opened).await {
                 Ok((socket, _)) => Ok(socket),
-                Err(tungstenite::Error::Http(response)) if EXPIRED.contains(&response.status()) => Err(Error::Expired),
+                Err(tungstenite::Error::Http(response)) if EXPIRED_STATUSES.contains(&response.status()) => {
+                    Err(Error::Expired)
+                }
                 Err(error) => Err(Error::failed("attach to a process", error)),
             }
         };
         with_deadline(deadline, "attach to a process", opened).await
     }
 
-    async fn http(&self, path: &str) -> Result<Http, Error> {
+    async fn open_http(&self, path: &str) -> Result<HttpConnection, Error> {
         http1::handshake(TokioIo::new(self.open().await?)).await.map_err(|e| Error::failed(path, e))
     }
 
@@ -173,7 +178,7 @@ impl Client {
                 Transport::Socket(path) => connect_through_socket(path).await?,
                 Transport::Program(path) => connect_through_program(path).await?,
             };
-            let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
+            let name = ServerName::try_from(HOST_NAME).map_err(io::Error::other)?;
             self.tls.connect(name, stream).await
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, opened).await {

@@ -30,7 +30,7 @@ const CONTROL_QUEUE_CAPACITY: usize = 64;
 const HOME: &str = "/root";
 /// A shell's exit code for a program that exists and cannot be run.
 const NOT_EXECUTABLE: i32 = 126;
-const KILL: i32 = 9;
+const SIGKILL: i32 = 9;
 /// Status codes from here on mean that the operation has ended.
 const FIRST_FINAL_STATUS: u16 = 200;
 /// Delays between polls of an operation whose process has ended: output may still be in transit.
@@ -44,7 +44,7 @@ const SAFE_ATTACH_TIME: Duration = Duration::from_secs(4);
 const NOT_ATTACHED: &str = "Timed out waiting for websockets";
 
 #[derive(Serialize)]
-struct Post<'a> {
+struct ExecBody<'a> {
     command: &'a [String],
     environment: &'a BTreeMap<String, String>,
     cwd: &'a str,
@@ -98,11 +98,11 @@ struct ExitCode {
 
 impl EndedOperation {
     /// The exit code as a shell reports it. `signal` is the last one sent.
-    fn code(self, signal: Option<i32>) -> Result<i32, Error> {
+    fn exit_code(self, signal: Option<i32>) -> Result<i32, Error> {
         match self.metadata.and_then(|metadata| metadata.code) {
             Some(code) if code >= 0 => Ok(code),
             // Agents do not report which signal ended a process.
-            Some(_) if self.err.is_empty() => Ok(128 + signal.unwrap_or(KILL)),
+            Some(_) if self.err.is_empty() => Ok(128 + signal.unwrap_or(SIGKILL)),
             // Agents have exit codes for the usual failures only.
             Some(_) => Ok(NOT_EXECUTABLE),
             None => Err(Error::Refused(self.err)),
@@ -111,7 +111,7 @@ impl EndedOperation {
 }
 
 /// A process that the agent has started.
-struct Attached {
+struct AttachedProcess {
     operation: Operation,
     io: GuestIo,
     streams: Streams,
@@ -121,9 +121,9 @@ struct Attached {
 }
 
 /// Creates an operation, and opens its websockets. The agent starts the process once it has all of them.
-async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Error> {
+async fn attach(client: &Client, request: &ExecRequest) -> Result<AttachedProcess, Error> {
     let begun = Instant::now();
-    let operation: Operation = client.post("/1.0/exec", post(request)?, CALL_TIMEOUT).await?;
+    let operation: Operation = client.post("/1.0/exec", encode_request(request)?, CALL_TIMEOUT).await?;
     let socket = |name| operation.attach(client, name);
     let (streams, control) = match request.terminal {
         Some(_) => {
@@ -145,7 +145,7 @@ async fn attach(client: &Client, request: &ExecRequest) -> Result<Attached, Erro
     }
     match result {
         Some(ended) if ended.err.starts_with(NOT_ATTACHED) => Err(Error::Expired),
-        result => Ok(Attached { operation, io, streams, control, result }),
+        result => Ok(AttachedProcess { operation, io, streams, control, result }),
     }
 }
 
@@ -155,7 +155,7 @@ pub(super) async fn start(
     request: ExecRequest,
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let Attached { operation, io, streams, control, result } = loop {
+    let AttachedProcess { operation, io, streams, control, result } = loop {
         match attach(client, &request).await {
             // The agent waits only 5 s for the websockets, and a guest that is short of CPU time can take longer to
             // accept them. The process has not started then, so another attempt does not run it twice.
@@ -168,10 +168,10 @@ pub(super) async fn start(
     let client = client.clone();
     let task = spawn("agent exec", async move {
         let end = async {
-            let signal = pump::control(control, receiver).await;
+            let signal = pump::forward_control(control, receiver).await;
             match result {
-                Some(result) => result.code(signal),
-                None => ended(&client, &operation.path()).await?.code(signal),
+                Some(result) => result.exit_code(signal),
+                None => poll_until_ended(&client, &operation.path()).await?.exit_code(signal),
             }
         };
         let code = match Box::pin(streams.run(end)).await {
@@ -187,7 +187,7 @@ pub(super) async fn start(
 }
 
 /// Waits for the operation of a process that has ended. Polls, as not every agent can wait for one.
-async fn ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
+async fn poll_until_ended(client: &Client, path: &str) -> Result<EndedOperation, Error> {
     let mut pause = MIN_POLL_INTERVAL;
     loop {
         let found: EndedOperation = client.get(path, CALL_TIMEOUT).await.map_err(|error| match error {
@@ -208,13 +208,13 @@ fn pipe_error(source: io::Error) -> Error {
     Error::Host { doing: "create pipes for a guest process", source: source.into() }
 }
 
-fn post(request: &ExecRequest) -> Result<Vec<u8>, Error> {
+fn encode_request(request: &ExecRequest) -> Result<Vec<u8>, Error> {
     // An empty command would crash the agent.
     if request.command.first().is_none_or(String::is_empty) {
         return Err(Error::Refused("the command is empty".to_owned()));
     }
     let (width, height) = request.terminal.unwrap_or_default();
-    let post = Post {
+    let post = ExecBody {
         command: &request.command,
         environment: &request.environment,
         cwd: request.cwd.as_deref().unwrap_or(if request.uid == 0 { HOME } else { "/" }),
@@ -244,12 +244,12 @@ impl Process {
             // Without a receiver, the process has ended.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => {
-                Err(self.failed("signal", "the guest is not accepting signals at the moment".into()))
+                Err(self.step_error("signal", "the guest is not accepting signals at the moment".into()))
             }
         }
     }
 
-    fn failed(&self, doing: &'static str, detail: String) -> basalt_driver::Error {
+    fn step_error(&self, doing: &'static str, detail: String) -> basalt_driver::Error {
         basalt_driver::Error::Step { id: self.id, doing, detail, source: None }
     }
 }
@@ -267,7 +267,7 @@ impl GuestProcess for Process {
     async fn wait(&mut self) -> Result<i32, basalt_driver::Error> {
         let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
         let lost = || Err("the task waiting for it was lost".to_owned());
-        code.unwrap_or_else(lost).map_err(|detail| self.failed("wait for a process", detail))
+        code.unwrap_or_else(lost).map_err(|detail| self.step_error("wait for a process", detail))
     }
 }
 
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     fn code(ended: &str, signal: Option<i32>) -> Result<i32, String> {
-        serde_json::from_str::<EndedOperation>(ended).unwrap().code(signal).map_err(|e| e.to_string())
+        serde_json::from_str::<EndedOperation>(ended).unwrap().exit_code(signal).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -297,14 +297,15 @@ mod tests {
     #[test]
     fn requests_are_those_of_the_protocol() {
         let mut request = ExecRequest { command: vec!["id".into()], terminal: Some((80, 24)), ..Default::default() };
-        let wire =
-            |request: &ExecRequest| -> serde_json::Value { serde_json::from_slice(&post(request).unwrap()).unwrap() };
+        let wire = |request: &ExecRequest| -> serde_json::Value {
+            serde_json::from_slice(&encode_request(request).unwrap()).unwrap()
+        };
         let expected = serde_json::json!({"command": ["id"], "environment": {}, "cwd": "/root", "user": 0, "group": 0,
             "interactive": true, "width": 80, "height": 24, "wait-for-websocket": true});
         assert_eq!(wire(&request), expected);
         request.uid = 1000;
         assert_eq!(wire(&request)["cwd"], "/");
         request.command.clear();
-        assert!(post(&request).is_err());
+        assert!(encode_request(&request).is_err());
     }
 }

@@ -46,7 +46,7 @@ pub enum KeysError {
 
 impl Keys {
     /// Like [`Self::load_or_make`], with the error of a driver.
-    pub fn of(id: InstanceId, directory: &Path) -> Result<Self, basalt_driver::Error> {
+    pub fn load_for_driver(id: InstanceId, directory: &Path) -> Result<Self, basalt_driver::Error> {
         Keys::load_or_make(directory).map_err(|error| basalt_driver::Error::Step {
             id,
             doing: "read the keys of the guest's agent",
@@ -72,7 +72,7 @@ impl Keys {
 
 fn generate(common_name: &str) -> Result<Identity, KeysError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut params = CertificateParams::new(vec![NAME.to_owned()])?;
+    let mut params = CertificateParams::new(vec![HOST_NAME.to_owned()])?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -107,7 +107,7 @@ fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> 
 }
 
 /// Host name in both certificates.
-pub(super) const NAME: &str = "unspecified";
+pub(super) const HOST_NAME: &str = "unspecified";
 
 #[cfg(test)]
 mod tests {

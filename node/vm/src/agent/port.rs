@@ -10,16 +10,16 @@ use tokio::net::UnixStream;
 /// The port that agents listen on.
 pub(super) const PORT: u32 = 8443;
 /// Maximum length in bytes of the vsock program's reply line.
-const MAX_LINE: usize = 64;
+const MAX_LINE_LENGTH: usize = 64;
 /// Delay between attempts to connect to the program.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an abandoned connection attempt is kept open. The vsock device of a running guest that does not answer is
 /// replaced much earlier.
-const LINGER: Duration = Duration::from_secs(300);
+const ABANDONED_CONNECT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// State of the agent's port in a guest, as seen through vhost-device-vsock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Port {
+pub enum PortState {
     /// The agent listens.
     Open,
     /// The guest refuses: its agent has not started yet, or it has none.
@@ -32,21 +32,21 @@ pub enum Port {
 
 /// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for at most
 /// `time_limit`.
-pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
+pub async fn probe_port(socket: &Path, time_limit: Duration) -> PortState {
     let answered = async {
         loop {
-            let Err(error) = connect_through_program(socket).await else { break Port::Open };
+            let Err(error) = connect_through_program(socket).await else { break PortState::Open };
             match error.kind() {
                 // Without a guest driver, the program closes the connection unread. It reports a refusal only after
                 // reading the line.
-                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break Port::NoDriver,
-                ErrorKind::UnexpectedEof | ErrorKind::Other => break Port::Closed,
+                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break PortState::NoDriver,
+                ErrorKind::UnexpectedEof | ErrorKind::Other => break PortState::Closed,
                 // The program recreates its socket after QEMU disconnects.
                 _ => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     };
-    tokio::time::timeout(time_limit, answered).await.unwrap_or(Port::Silent)
+    tokio::time::timeout(time_limit, answered).await.unwrap_or(PortState::Silent)
 }
 
 /// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
@@ -54,7 +54,10 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
 pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStream> {
     let socket = socket.to_owned();
     #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and terminates on its own")]
-    let connected = tokio::spawn(async move { tokio::time::timeout(LINGER, connect_through_socket(&socket)).await? });
+    let connected =
+        tokio::spawn(
+            async move { tokio::time::timeout(ABANDONED_CONNECT_TIMEOUT, connect_through_socket(&socket)).await? },
+        );
     connected.await?
 }
 
@@ -63,7 +66,7 @@ pub(super) async fn connect_through_socket(socket: &Path) -> io::Result<UnixStre
     let mut stream = UnixStream::connect(socket).await?;
     stream.write_all(format!("CONNECT {PORT}\n").as_bytes()).await?;
     let mut line = Vec::new();
-    while line.last() != Some(&b'\n') && line.len() < MAX_LINE {
+    while line.last() != Some(&b'\n') && line.len() < MAX_LINE_LENGTH {
         line.push(stream.read_u8().await?);
     }
     if line.starts_with(b"OK ") {
@@ -88,23 +91,23 @@ mod tests {
     async fn silence_differs_from_a_refusal() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("guest");
-        assert_eq!(probe_port(&path, SHORT).await, Port::Silent, "there is no program");
+        assert_eq!(probe_port(&path, SHORT).await, PortState::Silent, "there is no program");
 
         let listener = UnixListener::bind(&path).unwrap();
-        assert_eq!(probe_port(&path, SHORT).await, Port::Silent, "the program accepts nothing any more");
+        assert_eq!(probe_port(&path, SHORT).await, PortState::Silent, "the program accepts nothing any more");
         drop(listener.accept().await);
 
         let close = async { drop(listener.accept().await) };
-        assert_eq!(tokio::join!(probe_port(&path, LONG), close).0, Port::NoDriver);
+        assert_eq!(tokio::join!(probe_port(&path, LONG), close).0, PortState::NoDriver);
 
         let refuse = async { listener.accept().await.unwrap().0.read_exact(&mut [0; 13]).await.unwrap() };
-        assert_eq!(tokio::join!(probe_port(&path, LONG), refuse).0, Port::Closed);
+        assert_eq!(tokio::join!(probe_port(&path, LONG), refuse).0, PortState::Closed);
 
         let accept = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_exact(&mut [0; 13]).await.unwrap();
             stream.write_all(b"OK 1073741824\n").await.unwrap();
         };
-        assert_eq!(tokio::join!(probe_port(&path, LONG), accept).0, Port::Open);
+        assert_eq!(tokio::join!(probe_port(&path, LONG), accept).0, PortState::Open);
     }
 }

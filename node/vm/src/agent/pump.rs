@@ -79,7 +79,7 @@ impl Streams {
                 let (input, output) = local.into_split();
                 let (mut sink, source) = socket.split();
                 // The agent reports the end only after this socket is closed.
-                let moved = async move { while_running(receive(source, output), send(input, &mut sink)).await };
+                let moved = async move { run_with_side_task(receive(source, output), send(input, &mut sink)).await };
                 (tokio::join!(end, moved).0, true)
             }
             Streams::Pipes { stdin: (input, mut sink), outputs: [(output, stdout), (errors, stderr)] } => {
@@ -87,14 +87,14 @@ impl Streams {
                     let (ended, output, errors) = tokio::join!(end, receive(stdout, output), receive(stderr, errors));
                     (ended, output && errors)
                 };
-                while_running(ended, send(input, &mut sink)).await
+                run_with_side_task(ended, send(input, &mut sink)).await
             }
         }
     }
 }
 
 /// Runs `main` to its end, and `side` no longer than that.
-async fn while_running<T>(main: impl Future<Output = T>, side: impl Future<Output = ()>) -> T {
+async fn run_with_side_task<T>(main: impl Future<Output = T>, side: impl Future<Output = ()>) -> T {
     tokio::pin!(main);
     tokio::select! {
         done = &mut main => return done,
@@ -142,7 +142,7 @@ async fn receive(
 
 /// Forwards requests until the agent closes the socket, which says that the process has ended. (If we close it, the
 /// agent kills the process.) Returns the last signal sent.
-pub(super) async fn control(socket: WebSocket, mut requests: mpsc::Receiver<Control>) -> Option<i32> {
+pub(super) async fn forward_control(socket: WebSocket, mut requests: mpsc::Receiver<Control>) -> Option<i32> {
     let (mut sink, mut source) = socket.split();
     let mut signal = None;
     loop {

@@ -52,7 +52,7 @@ struct FreezeScript {
 
 #[async_trait]
 impl Quiesced for FreezeScript {
-    async fn end(self: Box<Self>) -> bool {
+    async fn thaw(self: Box<Self>) -> bool {
         let FreezeScript { stdin, mut process } = *self;
         drop(stdin);
         matches!(timeout(TIMEOUT, process.wait()).await, Ok(Ok(0)))
@@ -71,7 +71,7 @@ impl Agent {
             return Some(script);
         }
         // The script may only be slow: end it, so that it does not leave the file systems frozen.
-        script.end().await;
+        script.thaw().await;
         None
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_driver::{DiskUsage, FileSystemUsage, Link, Links, Measured, Traffic};
+use basalt_driver::{DiskUsage, FileSystemUsage, GuestMetrics, Link, Links, Traffic};
 
 use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 
@@ -11,11 +11,11 @@ use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on the number of items of each kind that a guest may report, and on name length: it is not trusted.
 const MAX_ITEMS: usize = 64;
-const LONGEST_NAME: usize = 256;
+const MAX_NAME_LENGTH: usize = 256;
 /// CPU modes that a guest's kernel accounts for.
-const MODES: [&str; 8] = ["idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user"];
+const CPU_MODES: [&str; 8] = ["idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user"];
 /// Memory statistics: the agent's name for each, and its name in cgroups.
-const MEMORY: [(&str, &str); 10] = [
+const MEMORY_STATISTICS: [(&str, &str); 10] = [
     ("active_anon", "active_anon"),
     ("active_file", "active_file"),
     ("inactive_anon", "inactive_anon"),
@@ -36,8 +36,8 @@ impl Agent {
         match tokio::time::timeout(TIMEOUT, asked).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
                 processes: u64::try_from(state.processes).unwrap_or(0),
-                links: state.network.into_iter().map(link).collect(),
-                measured: metrics.map(measured),
+                links: state.network.into_iter().map(to_link).collect(),
+                measured: metrics.map(to_measurements),
             })),
             Ok(Err(Error::Absent)) | Err(_) => Ok(None),
             Ok(Err(error)) => Err(error.into_driver_error(self.id)),
@@ -45,7 +45,7 @@ impl Agent {
     }
 }
 
-fn link((name, interface): (String, Interface)) -> Link {
+fn to_link((name, interface): (String, Interface)) -> Link {
     let number = |count: i64| u64::try_from(count).unwrap_or(0);
     let counters = interface.counters;
     let address = |of: &Address| Some((of.address.parse().ok()?, of.netmask.parse().ok()?));
@@ -70,13 +70,13 @@ fn link((name, interface): (String, Interface)) -> Link {
     }
 }
 
-fn measured(reported: Metrics) -> Measured {
-    let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(LONGEST_NAME).collect() };
+fn to_measurements(reported: Metrics) -> GuestMetrics {
+    let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(MAX_NAME_LENGTH).collect() };
     let bytes = |of: &str| reported.memory.get(&format!("memory_{of}_bytes")).copied();
     let mut cpu_ns = BTreeMap::new();
     for cpu in reported.cpus.iter().take(MAX_ITEMS) {
         let Some(number) = cpu.cpu.strip_prefix("cpu").and_then(|number| number.parse().ok()) else { continue };
-        for mode in MODES {
+        for mode in CPU_MODES {
             if let Some(seconds) = cpu.seconds.get(&format!("cpu_seconds_{mode}")) {
                 cpu_ns.insert((number, mode), (seconds * 1e9) as u64);
             }
@@ -104,8 +104,8 @@ fn measured(reported: Metrics) -> Measured {
     };
     // A file system that is mounted twice at one path counts once.
     let file_systems: BTreeMap<_, _> = reported.filesystem.iter().take(MAX_ITEMS).map(file_system).collect();
-    let parts = MEMORY.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
-    Measured {
+    let parts = MEMORY_STATISTICS.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
+    GuestMetrics {
         cpu_ns,
         memory_parts: parts.collect(),
         memory_free: bytes("mem_free").zip(bytes("mem_available")),
@@ -125,17 +125,17 @@ mod tests {
             "disk_writes_completed":4}],"filesystem":[{"device":"/dev/sda1","mountpoint":"/","fstype":"ext4",
             "filesystem_avail_bytes":7,"filesystem_free_bytes":8,"filesystem_size_bytes":9}],"network":null,
             "memory":{"memory_cached_bytes":5,"memory_mem_free_bytes":6,"memory_mem_available_bytes":7},"procs_total":3}"#;
-        let found = measured(serde_json::from_str(reported).unwrap());
+        let found = to_measurements(serde_json::from_str(reported).unwrap());
         assert_eq!(found.cpu_ns, [((1, "steal"), 250_000_000), ((1, "user"), 1_500_000_000)].into());
         assert_eq!((found.memory_parts["file"], found.memory_free), (5, Some((6, 7))));
         assert_eq!(found.disks["sda"], DiskUsage { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 });
         assert_eq!((found.file_systems[0].path.as_str(), found.file_systems[0].available), ("/", 7));
-        assert_eq!(measured(serde_json::from_str(r#"{"disk":null}"#).unwrap()), Measured::default());
+        assert_eq!(to_measurements(serde_json::from_str(r#"{"disk":null}"#).unwrap()), GuestMetrics::default());
     }
 
     #[test]
     fn the_agent_of_lxd_reports_the_same_in_maps() {
-        let measured = |reported| measured(serde_json::from_str(reported).unwrap());
+        let measured = |reported| to_measurements(serde_json::from_str(reported).unwrap());
         let maps = r#"{"cpu_seconds_total":{"cpu1":{"cpu_seconds_user":1.5}},"disk":{"sda":{"disk_read_bytes":1}},
             "filesystem":{"/dev/sda1":{"mountpoint":"/","filesystem_size_bytes":9}}}"#;
         let lists = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5}],"disk":[{"device":"sda","disk_read_bytes":1}],

@@ -26,13 +26,13 @@ use super::keys::Keys;
 /// Where packages install the agent, the newer package first.
 const PROGRAMS: &[&str] = &["/usr/libexec/incus/incus-agent", "/usr/bin/lxd-agent"];
 /// The share has the agent under both names, as images for Incus and LXD look for different ones.
-const NAMES: [&str; 2] = ["incus-agent", "lxd-agent"];
+const PROGRAM_NAMES: [&str; 2] = ["incus-agent", "lxd-agent"];
 
 /// Name of the file, among the templates, that says where each one goes.
 pub const METADATA: &str = "metadata.yaml";
 
 /// Name of the file with the guest API settings.
-const ACCESS: &str = "agent.conf";
+const ACCESS_FILE: &str = "agent.conf";
 
 /// Where cloud-init looks for new data.
 const CLOUD_INIT: &str = "/var/lib/cloud/";
@@ -62,7 +62,7 @@ pub enum ShareError {
 }
 
 /// Returns the path of the guest agent that is installed on the host.
-pub fn program() -> Result<&'static Path, ShareError> {
+pub fn find_agent_program() -> Result<&'static Path, ShareError> {
     PROGRAMS.iter().map(Path::new).find(|path| fs::is_file(path)).ok_or(ShareError::NoProgram)
 }
 
@@ -120,31 +120,31 @@ impl Share<'_> {
         let owner = self.owner;
         let root = Directory { path: directory.to_owned(), owner };
         root.make()?;
-        root.program(self.program)?;
-        root.file("agent.crt", MODE_READ_ONLY, self.keys.agent.certificate.as_bytes())?;
-        root.file("agent.key", MODE_READ_ONLY, self.keys.agent.key.as_bytes())?;
-        root.file("server.crt", MODE_READ_ONLY, self.keys.client.certificate.as_bytes())?;
-        root.access(&Access::new(self.keys, self.has_api))?;
-        root.mounts(self.mounts)?;
+        root.copy_program(self.program)?;
+        root.write_file("agent.crt", MODE_READ_ONLY, self.keys.agent.certificate.as_bytes())?;
+        root.write_file("agent.key", MODE_READ_ONLY, self.keys.agent.key.as_bytes())?;
+        root.write_file("server.crt", MODE_READ_ONLY, self.keys.client.certificate.as_bytes())?;
+        root.write_access(&Access::new(self.keys, self.has_api))?;
+        root.write_mounts(self.mounts)?;
         for (path, mode, text) in INSTALLER {
             let path = Path::new(path);
-            let within = root.below(path.parent().unwrap_or(Path::new("")))?;
-            within.file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
+            let within = root.make_subdirectory(path.parent().unwrap_or(Path::new("")))?;
+            within.write_file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
         }
-        self.interfaces(&root.below(Path::new("nics"))?)?;
-        self.templates(&root.below(Path::new("files"))?)
+        self.write_interfaces(&root.make_subdirectory(Path::new("nics"))?)?;
+        self.write_templates(&root.make_subdirectory(Path::new("files"))?)
     }
 
-    fn interfaces(&self, directory: &Directory) -> Result<(), ShareError> {
+    fn write_interfaces(&self, directory: &Directory) -> Result<(), ShareError> {
         let file_name = |interface: &NamedInterface| format!("{}.json", interface.device_name.replace('/', "%2F"));
         let wanted: BTreeMap<String, &NamedInterface> =
             self.interfaces.iter().map(|interface| (file_name(interface), interface)).collect();
         directory.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, interface)| directory.json(name, interface))
+        wanted.iter().try_for_each(|(name, interface)| directory.write_json(name, interface))
     }
 
     /// Replaces the templates of the last start by those due at this one.
-    fn templates(&self, files: &Directory) -> Result<(), ShareError> {
+    fn write_templates(&self, files: &Directory) -> Result<(), ShareError> {
         let mut wanted = BTreeMap::new();
         if let Some(templates) = self.templates {
             wanted.insert(METADATA.to_owned(), templates.metadata);
@@ -157,20 +157,20 @@ impl Share<'_> {
             }
         }
         files.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, content)| files.file(name, MODE_READ_ONLY, content))
+        wanted.iter().try_for_each(|(name, content)| files.write_file(name, MODE_READ_ONLY, content))
     }
 }
 
 /// Properties of an image are text as written: the release `22.10` is not the number 22.1.
 #[derive(Deserialize)]
-struct Texts {
+struct TextProperties {
     properties: Option<BTreeMap<String, Option<String>>>,
 }
 
 /// Updates the share when the guest reboots from inside, because its agent then finds this start's templates again. If
-/// the agent had started serving (`began`), it has written them, and must now write only missing files. That always
+/// the agent had started serving (`has_started_serving`), it has written them, and must now write only missing files. That always
 /// applies to cloud-init's files: after writing them, the agent reboots the guest before it starts serving.
-pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareError> {
+pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result<(), ShareError> {
     let path = share.join("files");
     let failed = |source| ShareError::File { path: path.join(METADATA), source };
     let text = match fs::read_text(&path.join(METADATA)) {
@@ -179,34 +179,34 @@ pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareErro
     };
     let invalid = |error: serde_saphyr::Error| failed(io::Error::other(error));
     let mut metadata: Value = serde_saphyr::from_str(&text).map_err(invalid)?;
-    let texts: Texts = serde_saphyr::from_str(&text).map_err(invalid)?;
+    let texts: TextProperties = serde_saphyr::from_str(&text).map_err(invalid)?;
     if let Some(properties) = texts.properties {
         metadata["properties"] = properties.into_iter().collect();
     }
     for (path, template) in metadata["templates"].as_object_mut().into_iter().flatten() {
-        if began || path.starts_with(CLOUD_INIT) {
+        if has_started_serving || path.starts_with(CLOUD_INIT) {
             template["create_only"] = true.into();
         }
     }
     let owner = path.metadata().map_err(failed)?;
     // JSON is valid YAML.
     let files = Directory { path: path.clone(), owner: (owner.uid(), owner.gid()) };
-    files.file(METADATA, MODE_READ_ONLY, metadata.to_string().as_bytes())
+    files.write_file(METADATA, MODE_READ_ONLY, metadata.to_string().as_bytes())
 }
 
 /// Replaces the list of directories that the agent mounts when it starts.
 pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
-    Directory::of(share)?.mounts(mounts)
+    Directory::open(share)?.write_mounts(mounts)
 }
 
 /// Returns the guest API settings that the agent reads at its start. `None` if the host has no agent.
 pub fn read_access(share: &Path) -> Option<Access> {
-    serde_json::from_slice(&fs::read(share.join(ACCESS)).ok()?).ok()
+    serde_json::from_slice(&fs::read(share.join(ACCESS_FILE)).ok()?).ok()
 }
 
 /// Replaces the guest API settings that the agent reads at its next start.
 pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
-    Directory::of(share)?.access(access)
+    Directory::open(share)?.write_access(access)
 }
 
 /// A directory that only the engine's user can enter.
@@ -217,18 +217,18 @@ struct Directory {
 
 impl Directory {
     /// A share that exists.
-    fn of(share: &Path) -> Result<Self, ShareError> {
+    fn open(share: &Path) -> Result<Self, ShareError> {
         let failed = |source| ShareError::File { path: share.to_owned(), source };
         let owner = fs::metadata(share).map_err(failed)?;
         Ok(Directory { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
     }
 
-    fn failed(&self, name: &str) -> impl Fn(io::Error) -> ShareError + use<> {
+    fn error_for(&self, name: &str) -> impl Fn(io::Error) -> ShareError + use<> {
         let path = self.path.join(name);
         move |source| ShareError::File { path: path.clone(), source }
     }
 
-    fn own(&self, path: &Path, mode: u32) -> io::Result<()> {
+    fn set_owner_and_mode(&self, path: &Path, mode: u32) -> io::Result<()> {
         block_in_place(|| {
             std::fs::set_permissions(path, Permissions::from_mode(mode))?;
             chown(path, Some(self.owner.0), Some(self.owner.1))
@@ -236,46 +236,50 @@ impl Directory {
     }
 
     fn make(&self) -> Result<(), ShareError> {
-        let made = fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, MODE_DIRECTORY));
-        made.map_err(self.failed(""))
+        let made = fs::create_dir_all(&self.path).and_then(|()| self.set_owner_and_mode(&self.path, MODE_DIRECTORY));
+        made.map_err(self.error_for(""))
     }
 
-    fn below(&self, name: &Path) -> Result<Directory, ShareError> {
+    fn make_subdirectory(&self, name: &Path) -> Result<Directory, ShareError> {
         let directory = Directory { path: self.path.join(name), owner: self.owner };
         directory.make()?;
         Ok(directory)
     }
 
-    fn file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {
+    fn write_file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {
         let path = self.path.join(name);
         let write = || {
             if fs::read(&path).is_ok_and(|old| old == content) {
-                return self.own(&path, mode);
+                return self.set_owner_and_mode(&path, mode);
             }
             remove(&path)?;
             fs::write(&path, content)?;
-            self.own(&path, mode)
+            self.set_owner_and_mode(&path, mode)
         };
-        write().map_err(self.failed(name))
+        write().map_err(self.error_for(name))
     }
 
-    fn mounts(&self, mounts: &[Mount]) -> Result<(), ShareError> {
-        self.json("agent-mounts.json", mounts)
+    fn write_mounts(&self, mounts: &[Mount]) -> Result<(), ShareError> {
+        self.write_json("agent-mounts.json", mounts)
     }
 
-    fn access(&self, access: &Access) -> Result<(), ShareError> {
-        self.json(ACCESS, access)
+    fn write_access(&self, access: &Access) -> Result<(), ShareError> {
+        self.write_json(ACCESS_FILE, access)
     }
 
-    fn json<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<(), ShareError> {
-        let text = serde_json::to_vec(value).map_err(|error| self.failed(name)(error.into()))?;
-        self.file(name, MODE_READ_ONLY, &text)
+    fn write_json<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<(), ShareError> {
+        let text = serde_json::to_vec(value).map_err(|error| self.error_for(name)(error.into()))?;
+        self.write_file(name, MODE_READ_ONLY, &text)
     }
 
     /// Copies the agent if it has changed, by size and time: it is too large to compare.
-    fn program(&self, from: &Path) -> Result<(), ShareError> {
-        let own = from.file_name().and_then(|name| name.to_str()).unwrap_or(NAMES[0]);
-        let (name, link) = if own == NAMES[1] { (NAMES[1], NAMES[0]) } else { (NAMES[0], NAMES[1]) };
+    fn copy_program(&self, from: &Path) -> Result<(), ShareError> {
+        let own = from.file_name().and_then(|name| name.to_str()).unwrap_or(PROGRAM_NAMES[0]);
+        let (name, link) = if own == PROGRAM_NAMES[1] {
+            (PROGRAM_NAMES[1], PROGRAM_NAMES[0])
+        } else {
+            (PROGRAM_NAMES[0], PROGRAM_NAMES[1])
+        };
         let path = self.path.join(name);
         let copy = || {
             let new = from.metadata()?;
@@ -290,7 +294,7 @@ impl Directory {
                 // Set last, so that an incomplete copy counts as changed.
                 File::options().write(true).open(&path)?.set_modified(modified)?;
             }
-            self.own(&path, MODE_EXECUTABLE)?;
+            self.set_owner_and_mode(&path, MODE_EXECUTABLE)?;
             let link = self.path.join(link);
             if !fs::read_link(&link).is_ok_and(|target| target == Path::new(name)) {
                 remove(&link)?;
@@ -298,7 +302,7 @@ impl Directory {
             }
             Ok(())
         };
-        copy().map_err(self.failed(name))
+        copy().map_err(self.error_for(name))
     }
 
     fn keep_only(&self, names: &BTreeSet<&str>) -> Result<(), ShareError> {
@@ -311,7 +315,7 @@ impl Directory {
             }
             Ok(())
         };
-        clean().map_err(self.failed(""))
+        clean().map_err(self.error_for(""))
     }
 }
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use ext4_view::{Ext4, Ext4Read};
 
-use super::Content;
+use super::ReadSeek;
 
-const SECTOR: u64 = 512;
-const SUPERBLOCK: u64 = 1024;
+const SECTOR_BYTES: u64 = 512;
+const SUPERBLOCK_OFFSET: u64 = 1024;
 const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
 const MAX_PARTITIONS: usize = 128;
 /// Limits on the reads of one disk per boot, and on the names in one directory: a damaged file system may contain
@@ -76,7 +76,7 @@ struct WithoutJournal(Partition);
 impl Ext4Read for WithoutJournal {
     fn read(&mut self, start: u64, buffer: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ext4Read::read(&mut self.0, start, buffer)?;
-        if (start, buffer.len()) == (SUPERBLOCK, 1024) {
+        if (start, buffer.len()) == (SUPERBLOCK_OFFSET, 1024) {
             // Clear the superblock's "needs recovery" flag, and update its checksum.
             buffer[0x60] &= !4;
             let checksum = !crc32c::crc32c(&buffer[..0x3fc]);
@@ -88,34 +88,36 @@ impl Ext4Read for WithoutJournal {
 
 /// Returns the number, the first sector and the length in sectors of each partition, by the GPT or the MBR (UEFI 2.10,
 /// chapter 5). Number 0 is the whole disk.
-fn partitions(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
-    let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    let mut found = vec![(0, 0, u64::MAX / SECTOR)];
-    let mut start = [0; 2 * SECTOR as usize];
-    disk.read_at(&mut start, 0)?;
-    let (mbr, gpt) = start.split_at(SECTOR as usize);
+fn read_partition_table(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
+    let little_endian =
+        |bytes: &[u8]| bytes.iter().rev().fold(0, |little_endian, byte| little_endian << 8 | u64::from(*byte));
+    let mut partitions = vec![(0, 0, u64::MAX / SECTOR_BYTES)];
+    let mut first_sectors = [0; 2 * SECTOR_BYTES as usize];
+    disk.read_at(&mut first_sectors, 0)?;
+    let (mbr, gpt) = first_sectors.split_at(SECTOR_BYTES as usize);
     if gpt.starts_with(b"EFI PART") {
-        let table = number(&gpt[72..80]);
-        let count = number(&gpt[80..84]);
-        let size = number(&gpt[84..88]);
+        let table = little_endian(&gpt[72..80]);
+        let count = little_endian(&gpt[80..84]);
+        let size = little_endian(&gpt[84..88]);
         for index in 0..count.min(MAX_PARTITIONS as u64) {
             let mut entry = [0; 48];
             let is_read =
-                disk.read_exact_at(&mut entry, table.saturating_mul(SECTOR).saturating_add(index * size)).is_ok();
-            let first = number(&entry[32..40]);
-            let last = number(&entry[40..48]);
+                disk.read_exact_at(&mut entry, table.saturating_mul(SECTOR_BYTES).saturating_add(index * size)).is_ok();
+            let first = little_endian(&entry[32..40]);
+            let last = little_endian(&entry[40..48]);
             if is_read && entry[..16] != [0; 16] {
-                found.push((index as usize + 1, first, last.saturating_sub(first).saturating_add(1)));
+                partitions.push((index as usize + 1, first, last.saturating_sub(first).saturating_add(1)));
             }
         }
     } else if mbr.ends_with(&[0x55, 0xaa]) {
         let entries = (1..).zip(mbr[446..510].chunks(16)).filter(|(_, entry)| entry[4] != 0);
-        found.extend(entries.map(|(index, entry)| (index, number(&entry[8..12]), number(&entry[12..16]))));
+        partitions
+            .extend(entries.map(|(index, entry)| (index, little_endian(&entry[8..12]), little_endian(&entry[12..16]))));
     }
-    Ok(found)
+    Ok(partitions)
 }
 
-enum Kind {
+enum Reader {
     Ext(Ext4),
     Fat(Box<fatfs::FileSystem<Partition>>),
 }
@@ -123,61 +125,61 @@ enum Kind {
 /// A file system that can be read.
 pub(super) struct FileSystem {
     partition: usize,
-    kind: Kind,
+    reader: Reader,
 }
 
-pub(super) fn file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
+pub(super) fn open_file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
     let reads_left = Rc::new(Cell::new(MAX_READS));
     let open = |(partition, first, sectors): (usize, u64, u64)| {
-        let start = first.checked_mul(SECTOR)?;
-        let length = sectors.checked_mul(SECTOR)?;
+        let start = first.checked_mul(SECTOR_BYTES)?;
+        let length = sectors.checked_mul(SECTOR_BYTES)?;
         let part = Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
         let mut magic = [0; 2];
-        disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK + 0x38)?).ok()?;
+        disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK_OFFSET + 0x38)?).ok()?;
         let kind = match magic {
             // Only the newest journal format can be replayed here. With another, the guest must still boot after a
             // crash.
             EXT_MAGIC => {
                 let loaded = Ext4::load(Box::new(part.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(part))));
-                Kind::Ext(
+                Reader::Ext(
                     loaded
                         .inspect_err(|error| eprintln!("cannot read partition {partition} of the root disk: {error}"))
                         .ok()?,
                 )
             }
-            _ => Kind::Fat(Box::new(fatfs::FileSystem::new(part, fatfs::FsOptions::new()).ok()?)),
+            _ => Reader::Fat(Box::new(fatfs::FileSystem::new(part, fatfs::FsOptions::new()).ok()?)),
         };
-        Some(FileSystem { partition, kind })
+        Some(FileSystem { partition, reader: kind })
     };
-    Ok(partitions(disk)?.into_iter().filter_map(open).collect())
+    Ok(read_partition_table(disk)?.into_iter().filter_map(open).collect())
 }
 
 impl FileSystem {
     /// What Linux in the guest calls it.
-    pub(super) fn device(&self) -> String {
+    pub(super) fn guest_device_path(&self) -> String {
         if self.partition == 0 { "/dev/vda".to_owned() } else { format!("/dev/vda{}", self.partition) }
     }
 
     pub(super) fn has_init(&self) -> bool {
-        matches!(&self.kind, Kind::Ext(system) if system.symlink_metadata("/sbin/init").is_ok())
+        matches!(&self.reader, Reader::Ext(system) if system.symlink_metadata("/sbin/init").is_ok())
     }
 
     /// Opens the file at an absolute path.
-    pub(super) fn open(&self, path: &str) -> Option<Box<dyn Content + '_>> {
-        Some(match &self.kind {
-            Kind::Ext(system) => Box::new(system.open(path).ok()?),
-            Kind::Fat(system) => Box::new(system.root_dir().open_file(path).ok()?),
+    pub(super) fn open(&self, path: &str) -> Option<Box<dyn ReadSeek + '_>> {
+        Some(match &self.reader {
+            Reader::Ext(system) => Box::new(system.open(path).ok()?),
+            Reader::Fat(system) => Box::new(system.root_dir().open_file(path).ok()?),
         })
     }
 
     /// The names in a directory; none if it is missing.
     pub(super) fn list(&self, path: &str) -> Vec<String> {
-        match &self.kind {
-            Kind::Ext(system) => {
+        match &self.reader {
+            Reader::Ext(system) => {
                 let entries = system.read_dir(path).into_iter().flatten().map_while(Result::ok).take(MAX_NAMES);
                 entries.map(|entry| entry.file_name().display().to_string()).collect()
             }
-            Kind::Fat(system) => {
+            Reader::Fat(system) => {
                 let entries = system.root_dir().open_dir(path).into_iter().flat_map(|directory| directory.iter());
                 entries.map_while(Result::ok).take(MAX_NAMES).map(|entry| entry.file_name()).collect()
             }

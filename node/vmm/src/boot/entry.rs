@@ -5,28 +5,29 @@ use std::cmp::Reverse;
 use std::io::Read;
 
 use super::disk::FileSystem;
-use super::linux::Linux;
+use super::linux::LinuxBoot;
 
 /// Paths of GRUB's configuration, on the root file system and on a separate `/boot`.
-const GRUB: [&str; 4] = ["/boot/grub/grub.cfg", "/grub/grub.cfg", "/boot/grub2/grub.cfg", "/grub2/grub.cfg"];
-const ENTRIES: [&str; 2] = ["/boot/loader/entries", "/loader/entries"];
+const GRUB_CONFIG_PATHS: [&str; 4] =
+    ["/boot/grub/grub.cfg", "/grub/grub.cfg", "/boot/grub2/grub.cfg", "/grub2/grub.cfg"];
+const LOADER_ENTRY_DIRECTORIES: [&str; 2] = ["/boot/loader/entries", "/loader/entries"];
 /// Bytes that are read of a configuration.
-const MAX_TEXT: u64 = 1 << 20;
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, PartialEq, Eq, Default)]
-struct Entry {
+struct BootEntry {
     kernel: String,
     initrds: Vec<String>,
     arguments: Vec<String>,
 }
 
 /// Reads the first entry of either format. Words with variables are left out: only GRUB knows their values.
-fn parse(text: &str) -> Option<Entry> {
+fn parse_first_entry(text: &str) -> Option<BootEntry> {
     // As in `($root)/vmlinuz`.
     let path = |word: &str| word.rsplit(')').next().unwrap_or(word).trim_matches(['"', '\'']).to_owned();
     // The root disk is not on SCSI here.
     let argument = |word: &str| (!word.contains('$')).then(|| word.replace("root=/dev/sda", "root=/dev/vda"));
-    let mut entry = Entry::default();
+    let mut entry = BootEntry::default();
     for line in text.lines() {
         let mut words = line.split_whitespace();
         match words.next() {
@@ -36,7 +37,7 @@ fn parse(text: &str) -> Option<Entry> {
                 entry.arguments.extend(words.filter_map(argument));
             }
             Some("initrd" | "initrdefi" | "initrd16") => {
-                entry.initrds.extend(words.map(path).filter(|it| !it.contains('$')))
+                entry.initrds.extend(words.map(path).filter(|initrd_path| !initrd_path.contains('$')))
             }
             Some("options") => entry.arguments.extend(words.filter_map(argument)),
             _ => {}
@@ -46,7 +47,7 @@ fn parse(text: &str) -> Option<Entry> {
 }
 
 /// Sorts names with versions, the newest first. Those for a rescue come last.
-fn newest_first(mut names: Vec<String>) -> Vec<String> {
+fn sort_newest_first(mut names: Vec<String>) -> Vec<String> {
     let numbers =
         |name: &str| -> Vec<u64> { name.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok()).collect() };
     names.sort_by_key(|name| (name.contains("rescue") || name.contains("fallback"), Reverse(numbers(name))));
@@ -54,25 +55,29 @@ fn newest_first(mut names: Vec<String>) -> Vec<String> {
 }
 
 /// The paths of the configurations that a file system may have, the likeliest first.
-fn configurations(system: &FileSystem) -> Vec<String> {
-    let entries = ENTRIES.into_iter().flat_map(|directory| {
-        let names = newest_first(system.list(directory)).into_iter().filter(|name| name.ends_with(".conf"));
+fn config_paths(file_system: &FileSystem) -> Vec<String> {
+    let entries = LOADER_ENTRY_DIRECTORIES.into_iter().flat_map(|directory| {
+        let names = sort_newest_first(file_system.list(directory)).into_iter().filter(|name| name.ends_with(".conf"));
         names.map(move |name| format!("{directory}/{name}"))
     });
-    let vendors = system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
-    GRUB.map(str::to_owned).into_iter().chain(entries).chain(vendors).collect()
+    let vendors = file_system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
+    GRUB_CONFIG_PATHS.map(str::to_owned).into_iter().chain(entries).chain(vendors).collect()
 }
 
-pub(super) fn find(systems: &[FileSystem]) -> Option<Linux<'_>> {
-    systems.iter().find_map(|system| {
-        configurations(system).iter().find_map(|path| {
+pub(super) fn find_default_kernel(file_systems: &[FileSystem]) -> Option<LinuxBoot<'_>> {
+    file_systems.iter().find_map(|file_system| {
+        config_paths(file_system).iter().find_map(|path| {
             let mut text = Vec::new();
-            system.open(path)?.take(MAX_TEXT).read_to_end(&mut text).ok()?;
-            let entry = parse(&String::from_utf8_lossy(&text))?;
+            file_system.open(path)?.take(MAX_CONFIG_BYTES).read_to_end(&mut text).ok()?;
+            let entry = parse_first_entry(&String::from_utf8_lossy(&text))?;
             // The kernel may be on another file system than the configuration.
-            std::iter::once(system).chain(systems).find_map(|system| {
-                let initrds = entry.initrds.iter().map(|path| system.open(path)).collect::<Option<_>>()?;
-                Some(Linux { kernel: system.open(&entry.kernel)?, initrds, arguments: entry.arguments.join(" ") })
+            std::iter::once(file_system).chain(file_systems).find_map(|file_system| {
+                let initrds = entry.initrds.iter().map(|path| file_system.open(path)).collect::<Option<_>>()?;
+                Some(LinuxBoot {
+                    kernel: file_system.open(&entry.kernel)?,
+                    initrds,
+                    arguments: entry.arguments.join(" "),
+                })
             })
         })
     })
@@ -83,7 +88,7 @@ mod tests {
     use super::*;
 
     fn reported(text: &str) -> String {
-        let entry = parse(text).unwrap();
+        let entry = parse_first_entry(text).unwrap();
         format!("{} | {} | {}", entry.kernel, entry.initrds.join(" "), entry.arguments.join(" "))
     }
 
@@ -95,12 +100,12 @@ mod tests {
         assert_eq!(reported(grub), "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro");
         let fedora = "title Fedora\noptions root=UUID=1 ro\nlinux /vmlinuz\ninitrd /initramfs.img $tuned_initrd\n";
         assert_eq!(reported(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
-        assert_eq!(parse("search.fs_uuid 1 root\nconfigfile $prefix/grub.cfg"), None);
+        assert_eq!(parse_first_entry("search.fs_uuid 1 root\nconfigfile $prefix/grub.cfg"), None);
     }
 
     #[test]
     fn versions_are_numbers() {
         let names = ["a-6.9.1.conf", "a-0-rescue.conf", "a-6.10.0.conf"].map(str::to_owned).to_vec();
-        assert_eq!(newest_first(names), ["a-6.10.0.conf", "a-6.9.1.conf", "a-0-rescue.conf"]);
+        assert_eq!(sort_newest_first(names), ["a-6.10.0.conf", "a-6.9.1.conf", "a-0-rescue.conf"]);
     }
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use proptest::prelude::*;
 
 use super::*;
-use crate::layout::{ACPI_TABLES, BOOT_PARAMETERS, COMMAND_LINE, KERNEL};
+use crate::layout::{ACPI_TABLES, BOOT_PARAMETERS, COMMAND_LINE, KERNEL_START};
 use crate::memory;
 
 const MEMORY: u64 = 8 << 20;
@@ -28,7 +28,7 @@ fn bz_image(needs: u8) -> Vec<u8> {
 }
 
 fn elf() -> Vec<u8> {
-    let at = KERNEL.to_le_bytes();
+    let at = KERNEL_START.to_le_bytes();
     let header: [(usize, &[u8]); 5] =
         [(0, b"\x7fELF\x02\x01\x01"), (18, &[62]), (24, &at), (32, &[64]), (54, &[56, 0, 1])];
     patched(
@@ -46,7 +46,13 @@ fn file(content: &[u8]) -> File {
 /// Returns the first bytes of the kernel, its command line and its RAM disk.
 fn boot(kernel: Option<&[u8]>, disk: Option<File>) -> Result<[String; 3], String> {
     let own = kernel.map(|kernel| (file(kernel), Some(file(b"own ram disk"))));
-    let loader = Loader { own, root_disk: disk.map(Arc::new), arguments: "more".into(), processors: 2, interfaces: 1 };
+    let loader = Loader {
+        host_kernel: own,
+        root_disk: disk.map(Arc::new),
+        arguments: "more".into(),
+        processor_count: 2,
+        interface_count: 1,
+    };
     let memory = memory::reserve(MEMORY).unwrap();
     let entry = loader.load(memory).map_err(|error| format!("{error:#}"))?;
     let text = |address: u64, length: u32| {
@@ -78,7 +84,10 @@ fn a_file_that_is_no_kernel_is_refused_with_the_reason() {
     assert!(boot(Some(&elf()[..0x402]), None).unwrap_err().starts_with("the kernel is damaged"));
     assert!(boot(Some(&bz_image(9)), None).unwrap_err().ends_with("alone take 11 MiB: raise limits.memory"));
     assert!(boot(None, Some(file(&[0; 9000]))).unwrap_err().ends_with("set vm.kernel, or use vm.engine=qemu"));
-    assert!(format!("{:#}", open("kernel", Path::new("/dev/null")).unwrap_err()).ends_with("not a regular file"));
+    assert!(
+        format!("{:#}", open_regular_file("kernel", Path::new("/dev/null")).unwrap_err())
+            .ends_with("not a regular file")
+    );
 }
 
 /// An ext4 file system with these features and a kernel, as Debian has it. It was not unmounted.

@@ -10,144 +10,163 @@ use anyhow::{Context, Result};
 use vm_memory::Bytes;
 
 use super::queue::{Chain, Queues};
-use super::virtio::{Device, Kind, Wait, number};
+use super::virtio::{Device, DeviceKind, Wait, little_endian_number};
 use crate::jail::Role;
-use crate::layout::PAGE;
+use crate::layout::PAGE_BYTES;
 pub(crate) use disk::Disk;
-use disk::{Direction, Shrunk};
+use disk::{Direction, DiskShrunkError};
 
-const SIZE_MAX: u64 = 1 << 1;
-const SEG_MAX: u64 = 1 << 2;
+const HAS_SIZE_MAX: u64 = 1 << 1;
+const HAS_SEG_MAX: u64 = 1 << 2;
 const READ_ONLY: u64 = 1 << 5;
 const HAS_FLUSH: u64 = 1 << 9;
 const HAS_DISCARD: u64 = 1 << 13;
 
-const READ: u64 = 0;
-const WRITE: u64 = 1;
-const FLUSH: u64 = 4;
-const GET_ID: u64 = 8;
-const DISCARD: u64 = 11;
+const REQUEST_READ: u64 = 0;
+const REQUEST_WRITE: u64 = 1;
+const REQUEST_FLUSH: u64 = 4;
+const REQUEST_GET_ID: u64 = 8;
+const REQUEST_DISCARD: u64 = 11;
 
-const OK: u8 = 0;
-const FAILED: u8 = 1;
-const UNSUPPORTED: u8 = 2;
+const STATUS_OK: u8 = 0;
+const STATUS_FAILED: u8 = 1;
+const STATUS_UNSUPPORTED: u8 = 2;
 
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 const QUEUE_SIZE: u16 = 256;
 /// The largest buffer in bytes, and the most of them in a request.
-const SEGMENT: usize = 128 << 10;
-const SEGMENTS: usize = QUEUE_SIZE as usize - 2;
+const MAX_SEGMENT_BYTES: usize = 128 << 10;
+const MAX_SEGMENTS: usize = QUEUE_SIZE as usize - 2;
 const MAX_DISCARD_SECTORS: u32 = 1 << 21;
 /// Time for which unused I/O allowance accumulates, and can be spent in a burst.
-const BURST: Duration = Duration::from_millis(100);
+const BURST_WINDOW: Duration = Duration::from_millis(100);
 
 pub(crate) struct Block {
     disk: Arc<Disk>,
     buffer: Vec<u8>,
     /// When the limits allow the next request of each direction.
-    next: [Instant; 2],
+    next_allowed_at: [Instant; 2],
 }
 
 impl Block {
     pub(crate) fn new(disk: Arc<Disk>) -> Self {
-        Block { disk, buffer: vec![0; SEGMENT + PAGE as usize], next: [Instant::now(); 2] }
+        Block { disk, buffer: vec![0; MAX_SEGMENT_BYTES + PAGE_BYTES as usize], next_allowed_at: [Instant::now(); 2] }
     }
 
     /// Returns how long a request has to wait. If it may run now, charges it to the limits and returns `None`.
-    fn throttle(&mut self, direction: Direction, bytes: usize) -> Option<Duration> {
+    fn delay_or_charge(&mut self, direction: Direction, bytes: usize) -> Option<Duration> {
         let limits = self.disk.limits();
         let index = direction as usize;
         let now = Instant::now();
-        let share = |amount: usize, limit: Option<u64>| limit.map_or(0.0, |limit| amount as f64 / limit.max(1) as f64);
-        let cost = Duration::from_secs_f64(share(bytes, limits.bytes[index]).max(share(1, limits.requests[index])));
-        if cost > Duration::ZERO && self.next[index] > now {
+        let seconds_at_limit =
+            |amount: usize, limit: Option<u64>| limit.map_or(0.0, |limit| amount as f64 / limit.max(1) as f64);
+        let cost = Duration::from_secs_f64(
+            seconds_at_limit(bytes, limits.bytes[index]).max(seconds_at_limit(1, limits.requests[index])),
+        );
+        if cost > Duration::ZERO && self.next_allowed_at[index] > now {
             // Wait at most a second, because the limits may change.
-            return Some((self.next[index] - now).min(Duration::from_secs(1)));
+            return Some((self.next_allowed_at[index] - now).min(Duration::from_secs(1)));
         }
-        let earliest = now.checked_sub(BURST).unwrap_or(now);
-        self.next[index] = if cost.is_zero() { earliest } else { self.next[index].max(earliest) + cost };
+        let earliest = now.checked_sub(BURST_WINDOW).unwrap_or(now);
+        self.next_allowed_at[index] =
+            if cost.is_zero() { earliest } else { self.next_allowed_at[index].max(earliest) + cost };
         None
     }
 
     fn transfer(&mut self, direction: Direction, sector: u64, chain: &mut Chain<'_>) -> io::Result<()> {
-        let length = direction.buffers(chain).len();
-        if length > SEGMENT * SEGMENTS || !length.is_multiple_of(SECTOR as usize) {
+        let length = direction.data_buffers(chain).len();
+        if length > MAX_SEGMENT_BYTES * MAX_SEGMENTS || !length.is_multiple_of(SECTOR_BYTES as usize) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        let start = self.disk.check(direction, sector.saturating_mul(SECTOR), length as u64)?;
-        let aligned = self.buffer.as_ptr().align_offset(PAGE as usize);
-        for done in (0..length).step_by(SEGMENT) {
-            let part = &mut self.buffer[aligned..][..SEGMENT.min(length - done)];
+        let start = self.disk.check_access(direction, sector.saturating_mul(SECTOR_BYTES), length as u64)?;
+        let aligned = self.buffer.as_ptr().align_offset(PAGE_BYTES as usize);
+        for done in (0..length).step_by(MAX_SEGMENT_BYTES) {
+            let part = &mut self.buffer[aligned..][..MAX_SEGMENT_BYTES.min(length - done)];
             let offset = start + done as u64;
             match direction {
                 Direction::Read => self.disk.read(part, offset).and_then(|()| chain.writable.write_all(part))?,
                 Direction::Write => chain.readable.read_exact(part).and_then(|()| self.disk.write(part, offset))?,
             }
         }
-        self.disk.count(direction, length as u64);
+        self.disk.count_request(direction, length as u64);
         Ok(())
     }
 
     fn discard(&self, chain: &mut Chain<'_>) -> io::Result<()> {
-        let range: [u8; 16] = chain.readable.header().map_err(|_| io::ErrorKind::InvalidInput)?;
-        let length = number(&range[8..12]).min(MAX_DISCARD_SECTORS.into()) * SECTOR;
-        self.disk
-            .discard(self.disk.check(Direction::Write, number(&range[..8]).saturating_mul(SECTOR), length)?, length)
+        let range: [u8; 16] = chain.readable.read_header().map_err(|_| io::ErrorKind::InvalidInput)?;
+        let length = little_endian_number(&range[8..12]).min(MAX_DISCARD_SECTORS.into()) * SECTOR_BYTES;
+        self.disk.discard(
+            self.disk.check_access(
+                Direction::Write,
+                little_endian_number(&range[..8]).saturating_mul(SECTOR_BYTES),
+                length,
+            )?,
+            length,
+        )
     }
 }
 
 impl Device for Block {
-    fn kind(&self) -> Kind {
-        Kind { name: "disk", id: 2, class: 0x0180, queues: 1, queue_size: QUEUE_SIZE, role: Role::Disk }
+    fn kind(&self) -> DeviceKind {
+        DeviceKind {
+            name: "disk",
+            id: 2,
+            class: 0x0180,
+            queue_count: 1,
+            queue_size: QUEUE_SIZE,
+            thread_role: Role::Disk,
+        }
     }
 
     fn features(&self) -> u64 {
-        SIZE_MAX | SEG_MAX | HAS_FLUSH | if self.disk.is_readonly() { READ_ONLY } else { HAS_DISCARD }
+        HAS_SIZE_MAX | HAS_SEG_MAX | HAS_FLUSH | if self.disk.is_readonly() { READ_ONLY } else { HAS_DISCARD }
     }
 
     fn config(&self) -> Vec<u8> {
         // Geometry, block size, topology and the number of queues are not offered. Discards are one range of whole pages.
-        let words = [SEGMENT as u32, SEGMENTS as u32, 0, 0, 0, 0, 0, MAX_DISCARD_SECTORS, 1, 8];
-        (self.disk.size() / SECTOR)
+        let words = [MAX_SEGMENT_BYTES as u32, MAX_SEGMENTS as u32, 0, 0, 0, 0, 0, MAX_DISCARD_SECTORS, 1, 8];
+        (self.disk.size() / SECTOR_BYTES)
             .to_le_bytes()
             .into_iter()
             .chain(words.into_iter().flat_map(u32::to_le_bytes))
             .collect()
     }
 
-    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+    fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
-            let header: [u8; 16] = chain.readable.header()?;
-            let status = chain.writable.split_last().context("a request has no space for its status")?;
-            let done = match number(&header[..4]) {
-                kind @ (READ | WRITE) => {
-                    let direction = if kind == READ { Direction::Read } else { Direction::Write };
-                    if let timeout @ Some(_) = self.throttle(direction, direction.buffers(&chain).len()) {
+            let header: [u8; 16] = chain.readable.read_header()?;
+            let status = chain.writable.take_last_byte().context("a request has no space for its status")?;
+            let result = match little_endian_number(&header[..4]) {
+                kind @ (REQUEST_READ | REQUEST_WRITE) => {
+                    let direction = if kind == REQUEST_READ { Direction::Read } else { Direction::Write };
+                    if let timeout @ Some(_) = self.delay_or_charge(direction, direction.data_buffers(&chain).len()) {
                         queues.put_back(0);
                         return Ok(Wait { timeout, ..Wait::default() });
                     }
-                    self.transfer(direction, number(&header[8..]), &mut chain)
+                    self.transfer(direction, little_endian_number(&header[8..]), &mut chain)
                 }
-                FLUSH => self.disk.sync(),
-                GET_ID => chain.writable.write_all(&self.disk.serial()),
-                DISCARD => self.discard(&mut chain),
+                REQUEST_FLUSH => self.disk.sync(),
+                REQUEST_GET_ID => chain.writable.write_all(&self.disk.serial()),
+                REQUEST_DISCARD => self.discard(&mut chain),
                 _ => Err(io::ErrorKind::Unsupported.into()),
             };
-            let code = match done {
-                Ok(()) => OK,
-                Err(error) if error.get_ref().is_some_and(|cause| cause.is::<Shrunk>()) => return Err(error.into()),
+            let code = match result {
+                Ok(()) => STATUS_OK,
+                Err(error) if error.get_ref().is_some_and(|cause| cause.is::<DiskShrunkError>()) => {
+                    return Err(error.into());
+                }
                 // A flush never gets here: the host has dropped the pages by then, so a retry would only seem to
                 // succeed.
-                Err(error) if is_full(&error) => {
+                Err(error) if is_storage_full(&error) => {
                     queues.put_back(0);
                     let why = format!(
                         "the host has no room for its disk {}: free some space, then resume it",
                         self.disk.name()
                     );
-                    return Ok(Wait { full: Some(why), ..Wait::default() });
+                    return Ok(Wait { storage_full_reason: Some(why), ..Wait::default() });
                 }
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => UNSUPPORTED,
-                Err(_) => FAILED,
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => STATUS_UNSUPPORTED,
+                Err(_) => STATUS_FAILED,
             };
             queues.memory.write_obj(code, status)?;
             queues.finish(0, &chain)?;
@@ -156,7 +175,7 @@ impl Device for Block {
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn is_storage_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

@@ -7,9 +7,9 @@ use std::sync::mpsc::Sender;
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::pci::{Function, FunctionState};
+use super::pci::{FunctionState, PciFunction};
 use super::serial::{Serial, SerialState};
-use super::virtio::{Event, number};
+use super::virtio::{Event, little_endian_number};
 use crate::layout::*;
 use crate::sys;
 
@@ -25,9 +25,9 @@ const HOST_BRIDGE: [u8; 12] = [0x36, 0x1b, 0x08, 0x00, 0, 0, 0, 0, 0, 0, 0, 0x06
 
 pub(crate) struct Bus {
     serial: Arc<Serial>,
-    functions: Vec<Arc<Function>>,
+    functions: Vec<Arc<PciFunction>>,
     /// What the guest has last written to [`PCI_ADDRESS_PORT`].
-    selected: AtomicU32,
+    pci_config_address: AtomicU32,
     /// Whether the guest has reported a panic since it booted.
     pub(crate) has_panicked: AtomicBool,
 }
@@ -42,8 +42,8 @@ pub(crate) struct BusState {
 }
 
 impl Bus {
-    pub(crate) fn new(serial: Serial, functions: Vec<Arc<Function>>) -> Self {
-        Bus { serial: Arc::new(serial), functions, selected: AtomicU32::new(0), has_panicked: false.into() }
+    pub(crate) fn new(serial: Serial, functions: Vec<Arc<PciFunction>>) -> Self {
+        Bus { serial: Arc::new(serial), functions, pci_config_address: AtomicU32::new(0), has_panicked: false.into() }
     }
 
     pub(crate) fn spawn_threads(&self, events: &Sender<Event>) -> Result<()> {
@@ -52,14 +52,14 @@ impl Bus {
     }
 
     /// Returns the slot, and the offset in its configuration space, that an access to a PCI data port addresses.
-    fn configured(&self, port: u16) -> Option<(Slot, u64)> {
-        let [register, device, bus, flags] = self.selected.load(SeqCst).to_le_bytes();
+    fn selected_config_register(&self, port: u16) -> Option<(Slot, u64)> {
+        let [register, device, bus, flags] = self.pci_config_address.load(SeqCst).to_le_bytes();
         let offset = u64::from(register & 0xfc) + u64::from(port - PCI_DATA_PORT);
         // Each device has only its first function.
         (flags == 0x80 && device & 7 == 0).then_some((Slot { bus, device: device >> 3 }, offset))
     }
 
-    fn in_slot(&self, slot: Slot) -> Option<&Arc<Function>> {
+    fn function_in_slot(&self, slot: Slot) -> Option<&Arc<PciFunction>> {
         self.functions.iter().find(|function| function.slot == slot)
     }
 
@@ -69,15 +69,17 @@ impl Bus {
             (SERIAL_PORT..=LAST_SERIAL_PORT, [byte]) => *byte = self.serial.read((port - SERIAL_PORT) as u8),
             (PANIC_PORT, [byte]) => *byte = PANICKED,
             (SLEEP_STATUS_PORT, [byte]) => *byte = 0,
-            (PCI_ADDRESS_PORT, [_, _, _, _]) => data.copy_from_slice(&self.selected.load(SeqCst).to_le_bytes()),
-            (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => match self.configured(port) {
+            (PCI_ADDRESS_PORT, [_, _, _, _]) => {
+                data.copy_from_slice(&self.pci_config_address.load(SeqCst).to_le_bytes())
+            }
+            (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => match self.selected_config_register(port) {
                 Some((Slot { bus: 0, device: 0 }, offset)) => {
                     (offset as usize..)
                         .zip(data)
                         .for_each(|(at, byte)| *byte = HOST_BRIDGE.get(at).copied().unwrap_or(0));
                 }
                 Some((slot, offset)) => {
-                    self.in_slot(slot).into_iter().for_each(|function| function.read_config(offset, data))
+                    self.function_in_slot(slot).into_iter().for_each(|function| function.read_config(offset, data))
                 }
                 None => {}
             },
@@ -91,14 +93,18 @@ impl Bus {
             (SERIAL_PORT..=LAST_SERIAL_PORT, _) => {
                 data.iter().for_each(|byte| self.serial.write((port - SERIAL_PORT) as u8, *byte))
             }
-            (SLEEP_CONTROL_PORT, [byte]) if *byte == POWER_OFF << 2 | SLEEP_ENABLE => return Some(Event::PowerOff),
+            (SLEEP_CONTROL_PORT, [byte]) if *byte == SLEEP_TYPE_POWER_OFF << 2 | SLEEP_ENABLE => {
+                return Some(Event::PowerOff);
+            }
             (RESET_PORT, [1]) | (KEYBOARD_PORT, [KEYBOARD_RESET]) => return Some(Event::Reset),
             // Only once: a guest must not fill the queue of events.
             (PANIC_PORT, [PANICKED]) if !self.has_panicked.swap(true, SeqCst) => return Some(Event::Panic),
-            (PCI_ADDRESS_PORT, [_, _, _, _]) => self.selected.store(number(data) as u32, SeqCst),
+            (PCI_ADDRESS_PORT, [_, _, _, _]) => {
+                self.pci_config_address.store(little_endian_number(data) as u32, SeqCst)
+            }
             (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => {
-                let (slot, offset) = self.configured(port)?;
-                self.in_slot(slot)?.write_config(offset, data);
+                let (slot, offset) = self.selected_config_register(port)?;
+                self.function_in_slot(slot)?.write_config(offset, data);
             }
             _ => {}
         }
@@ -106,29 +112,31 @@ impl Bus {
     }
 
     /// The function that has an address, and the offset there.
-    fn at(&self, address: u64) -> Option<(&Arc<Function>, u64)> {
+    fn function_at_address(&self, address: u64) -> Option<(&Arc<PciFunction>, u64)> {
         self.functions.iter().find_map(|function| {
-            let offset = address.checked_sub(function.slot.address().into())?;
+            let offset = address.checked_sub(function.slot.bar_address().into())?;
             (offset < DEVICE_WINDOW.into()).then_some((function, offset))
         })
     }
 
     pub(crate) fn read(&self, address: u64, data: &mut [u8]) {
-        match self.at(address) {
+        match self.function_at_address(address) {
             Some((function, offset)) => function.read(offset, data),
             None => data.fill(0xff),
         }
     }
 
     pub(crate) fn write(&self, address: u64, data: &[u8]) {
-        if let Some(Err(error)) = self.at(address).map(|(function, offset)| function.write(offset, data)) {
-            sys::fail(format_args!("{error:#}"));
+        if let Some(Err(error)) =
+            self.function_at_address(address).map(|(function, offset)| function.write(offset, data))
+        {
+            sys::exit_with_error(format_args!("{error:#}"));
         }
     }
 
-    pub(crate) fn run(&self) {
-        self.serial.run();
-        self.functions.iter().for_each(|function| function.run());
+    pub(crate) fn resume(&self) {
+        self.serial.resume();
+        self.functions.iter().for_each(|function| function.resume());
     }
 
     /// Returns once no device writes to the guest's memory, or interrupts it.
@@ -143,20 +151,20 @@ impl Bus {
         self.functions.iter().for_each(|function| function.reset());
     }
 
-    pub(crate) fn notify_change(&self) {
-        self.functions.iter().for_each(|function| function.notify_change());
+    pub(crate) fn notify_config_change(&self) {
+        self.functions.iter().for_each(|function| function.notify_config_change());
     }
 
     pub(crate) fn save(&self) -> Result<BusState> {
         let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
-        let selected = self.selected.load(SeqCst);
+        let selected = self.pci_config_address.load(SeqCst);
         let has_panicked = self.has_panicked.load(SeqCst);
         Ok(BusState { serial: self.serial.save(), functions, selected, has_panicked })
     }
 
     pub(crate) fn restore(&self, saved: BusState) -> Result<()> {
         ensure!(saved.functions.len() == self.functions.len(), "it had a different number of devices");
-        self.selected.store(saved.selected, SeqCst);
+        self.pci_config_address.store(saved.selected, SeqCst);
         self.has_panicked.store(saved.has_panicked, SeqCst);
         self.serial.restore(saved.serial)?;
         self.functions.iter().zip(saved.functions).try_for_each(|(function, saved)| function.restore(saved))

@@ -8,56 +8,63 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use anyhow::{Result, ensure};
 
 use super::queue::Queues;
-use super::virtio::{Device, Kind, Wait, number};
+use super::virtio::{Device, DeviceKind, Wait, little_endian_number};
 use crate::jail::Role;
 
-const NAMES: [&str; 2] = ["org.linuxcontainers.incus", "org.linuxcontainers.lxd"];
+const PORT_NAMES: [&str; 2] = ["org.linuxcontainers.incus", "org.linuxcontainers.lxd"];
 const MULTIPORT: u64 = 1 << 1;
-const TO_GUEST: usize = 2;
-const FROM_GUEST: usize = 3;
+const CONTROL_TO_GUEST_QUEUE: usize = 2;
+const CONTROL_FROM_GUEST_QUEUE: usize = 3;
 /// The queues on which the guest writes to the ports.
-const OUTPUT: [usize; 2] = [1, 5];
+const OUTPUT_QUEUES: [usize; 2] = [1, 5];
 const DEVICE_READY: u16 = 0;
 const DEVICE_ADD: u16 = 1;
 const PORT_READY: u16 = 3;
 const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
 /// The most messages that wait for the guest. A driver causes six.
-const MAX_WAITING: usize = 64;
+const MAX_PENDING_MESSAGES: usize = 64;
 
 /// Whether the guest has written to a port.
 #[derive(Debug, Default)]
-pub(crate) struct AgentPorts(AtomicBool);
+pub(crate) struct AgentStartedFlag(AtomicBool);
 
-impl AgentPorts {
-    pub(crate) fn began(&self) -> bool {
+impl AgentStartedFlag {
+    pub(crate) fn has_started(&self) -> bool {
         self.0.load(SeqCst)
     }
 
-    pub(crate) fn set_began(&self, began: bool) {
-        self.0.store(began, SeqCst);
+    pub(crate) fn set_started(&self, has_started: bool) {
+        self.0.store(has_started, SeqCst);
     }
 
-    pub(crate) fn take_began(&self) -> bool {
+    pub(crate) fn take_started(&self) -> bool {
         self.0.swap(false, SeqCst)
     }
 }
 
 pub(crate) struct Console {
-    ports: Arc<AgentPorts>,
+    agent_started: Arc<AgentStartedFlag>,
     /// Messages for the guest: a port and an event.
-    waiting: VecDeque<(u32, u16)>,
+    pending_messages: VecDeque<(u32, u16)>,
 }
 
 impl Console {
-    pub(crate) fn new(ports: Arc<AgentPorts>) -> Self {
-        Console { ports, waiting: VecDeque::new() }
+    pub(crate) fn new(agent_started: Arc<AgentStartedFlag>) -> Self {
+        Console { agent_started, pending_messages: VecDeque::new() }
     }
 }
 
 impl Device for Console {
-    fn kind(&self) -> Kind {
-        Kind { name: "console", id: 3, class: 0x0780, queues: 6, queue_size: 16, role: Role::Plain }
+    fn kind(&self) -> DeviceKind {
+        DeviceKind {
+            name: "console",
+            id: 3,
+            class: 0x0780,
+            queue_count: 6,
+            queue_size: 16,
+            thread_role: Role::SelfContained,
+        }
     }
 
     fn features(&self) -> u64 {
@@ -65,37 +72,42 @@ impl Device for Console {
     }
 
     fn config(&self) -> Vec<u8> {
-        [0, NAMES.len() as u32].into_iter().flat_map(u32::to_le_bytes).collect()
+        [0, PORT_NAMES.len() as u32].into_iter().flat_map(u32::to_le_bytes).collect()
     }
 
     fn reset(&mut self) {
-        self.waiting.clear();
+        self.pending_messages.clear();
     }
 
-    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
-        while let Some(mut chain) = queues.pop(FROM_GUEST)? {
-            let message: [u8; 8] = chain.readable.header()?;
-            match (number(&message[..4]) as u32, number(&message[4..6]) as u16) {
-                (_, DEVICE_READY) => self.waiting.extend((0..NAMES.len() as u32).map(|port| (port, DEVICE_ADD))),
-                (port, PORT_READY) => self.waiting.extend([(port, PORT_NAME), (port, PORT_OPEN)]),
+    fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+        while let Some(mut chain) = queues.pop(CONTROL_FROM_GUEST_QUEUE)? {
+            let message: [u8; 8] = chain.readable.read_header()?;
+            match (little_endian_number(&message[..4]) as u32, little_endian_number(&message[4..6]) as u16) {
+                (_, DEVICE_READY) => {
+                    self.pending_messages.extend((0..PORT_NAMES.len() as u32).map(|port| (port, DEVICE_ADD)))
+                }
+                (port, PORT_READY) => self.pending_messages.extend([(port, PORT_NAME), (port, PORT_OPEN)]),
                 _ => {}
             }
-            ensure!(self.waiting.len() <= MAX_WAITING, "the driver does not read the replies to its messages");
-            queues.finish(FROM_GUEST, &chain)?;
+            ensure!(
+                self.pending_messages.len() <= MAX_PENDING_MESSAGES,
+                "the driver does not read the replies to its messages"
+            );
+            queues.finish(CONTROL_FROM_GUEST_QUEUE, &chain)?;
         }
-        while let Some(&(port, event)) = self.waiting.front()
-            && let Some(mut chain) = queues.pop(TO_GUEST)?
+        while let Some(&(port, event)) = self.pending_messages.front()
+            && let Some(mut chain) = queues.pop(CONTROL_TO_GUEST_QUEUE)?
         {
-            let name = if event == PORT_NAME { NAMES.get(port as usize) } else { None };
+            let name = if event == PORT_NAME { PORT_NAMES.get(port as usize) } else { None };
             let name = name.map_or(&[][..], |name| name.as_bytes());
             let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &1u16.to_le_bytes(), name].concat();
             ensure!(chain.writable.write_all(&message).is_ok(), "a buffer is too small for a message");
-            queues.finish(TO_GUEST, &chain)?;
-            self.waiting.pop_front();
+            queues.finish(CONTROL_TO_GUEST_QUEUE, &chain)?;
+            self.pending_messages.pop_front();
         }
-        for output in OUTPUT {
+        for output in OUTPUT_QUEUES {
             while let Some(chain) = queues.pop(output)? {
-                self.ports.set_began(true);
+                self.agent_started.set_started(true);
                 queues.finish(output, &chain)?;
             }
         }
@@ -103,11 +115,11 @@ impl Device for Console {
     }
 
     fn save(&self) -> Result<Vec<u8>> {
-        Ok(rmp_serde::to_vec(&self.waiting)?)
+        Ok(rmp_serde::to_vec(&self.pending_messages)?)
     }
 
     fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        self.waiting = rmp_serde::from_slice(saved)?;
+        self.pending_messages = rmp_serde::from_slice(saved)?;
         Ok(())
     }
 }

@@ -9,26 +9,26 @@ use anyhow::{Context, Result, ensure};
 use nix::libc::{POLLIN, TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6};
 
 use super::queue::Queues;
-use super::virtio::{Device, Kind, Wait};
+use super::virtio::{Device, DeviceKind, Wait};
 use crate::jail::Role;
 use crate::protocol::Interface;
 use crate::sys;
 
-const CHECKSUM: u64 = 1 << 0;
+const HOST_CHECKSUM: u64 = 1 << 0;
 const GUEST_CHECKSUM: u64 = 1 << 1;
-const MTU: u64 = 1 << 3;
-const MAC: u64 = 1 << 5;
+const HAS_MTU: u64 = 1 << 3;
+const HAS_MAC: u64 = 1 << 5;
 const GUEST_TSO4: u64 = 1 << 7;
 const GUEST_TSO6: u64 = 1 << 8;
 const HOST_TSO: u64 = 1 << 11 | 1 << 12;
-const STATUS: u64 = 1 << 16;
+const HAS_STATUS: u64 = 1 << 16;
 
-const RECEIVE: usize = 0;
-const TRANSMIT: usize = 1;
+const RECEIVE_QUEUE: usize = 0;
+const TRANSMIT_QUEUE: usize = 1;
 /// In bytes.
-const HEADER: usize = 12;
+const HEADER_BYTES: usize = 12;
 /// The largest packet with its header and two VLAN tags.
-const MAX_FRAME: usize = HEADER + 22 + 65_535;
+const MAX_FRAME_BYTES: usize = HEADER_BYTES + 22 + 65_535;
 
 /// The host's side of a card.
 pub(crate) struct Tap {
@@ -38,7 +38,8 @@ pub(crate) struct Tap {
 
 impl Tap {
     pub(crate) fn open(config: &Interface) -> Result<Self> {
-        let file = sys::open_tap(&config.tap, HEADER as i32).with_context(|| format!("create tap {}", config.tap))?;
+        let file =
+            sys::open_tap(&config.tap, HEADER_BYTES as i32).with_context(|| format!("create tap {}", config.tap))?;
         Ok(Tap { file, config: config.clone() })
     }
 
@@ -46,7 +47,7 @@ impl Tap {
     pub(crate) fn announce(&self) {
         let mac = &self.config.mac[..];
         let request = [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3];
-        let frame = [&[0; HEADER][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
+        let frame = [&[0; HEADER_BYTES][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
         // It fails while the tap is down.
         let _ = (&self.file).write(&frame);
     }
@@ -59,12 +60,12 @@ pub(crate) struct Net {
     offloads: u32,
     /// The MAC address that the driver has read, if it differs from the card's. The guest is then a resumed copy that
     /// still uses the address of its original, so its link stays down until the driver restarts.
-    former_mac: Option<[u8; 6]>,
+    stale_mac: Option<[u8; 6]>,
 }
 
 impl Net {
     pub(crate) fn new(tap: Arc<Tap>) -> Self {
-        Net { tap, buffer: vec![0; MAX_FRAME], offloads: 0, former_mac: None }
+        Net { tap, buffer: vec![0; MAX_FRAME_BYTES], offloads: 0, stale_mac: None }
     }
 
     fn apply_offloads(&mut self, features: u64) -> Result<()> {
@@ -78,82 +79,92 @@ impl Net {
     }
 
     fn transmit(&mut self, queues: &mut Queues<'_>) -> Result<()> {
-        while let Some(mut chain) = queues.pop(TRANSMIT)? {
+        while let Some(mut chain) = queues.pop(TRANSMIT_QUEUE)? {
             let length = chain.readable.len();
-            ensure!(length >= HEADER, "a packet is shorter than its header");
-            if self.former_mac.is_none()
+            ensure!(length >= HEADER_BYTES, "a packet is shorter than its header");
+            if self.stale_mac.is_none()
                 && let Some(frame) = self.buffer.get_mut(..length)
             {
                 chain.readable.read_exact(frame)?;
                 // The host drops what is invalid, and everything while the tap is down.
                 let _ = (&self.tap.file).write(frame);
             }
-            queues.finish(TRANSMIT, &chain)?;
+            queues.finish(TRANSMIT_QUEUE, &chain)?;
         }
         Ok(())
     }
 
     /// Returns whether the guest has buffer space for more. Otherwise, packets wait in the tap.
     fn receive(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
-        while self.former_mac.is_none()
-            && let Some(mut chain) = queues.pop(RECEIVE)?
+        while self.stale_mac.is_none()
+            && let Some(mut chain) = queues.pop(RECEIVE_QUEUE)?
         {
             let length = match (&self.tap.file).read(&mut self.buffer) {
-                Ok(length) if length >= HEADER => length,
+                Ok(length) if length >= HEADER_BYTES => length,
                 other => {
-                    queues.put_back(RECEIVE);
+                    queues.put_back(RECEIVE_QUEUE);
                     // Poll only after `WouldBlock`: a deleted tap is always readable, and the thread would spin.
                     return Ok(other.is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
                 }
             };
-            if length > chain.writable.len().min(MAX_FRAME) {
+            if length > chain.writable.len().min(MAX_FRAME_BYTES) {
                 // Drop the packet and return, so that a flood of oversized packets cannot keep the VM from halting.
-                queues.put_back(RECEIVE);
+                queues.put_back(RECEIVE_QUEUE);
                 return Ok(true);
             }
             // Set `num_buffers`: the packet is in one chain.
-            self.buffer[HEADER - 2..HEADER].copy_from_slice(&1u16.to_le_bytes());
+            self.buffer[HEADER_BYTES - 2..HEADER_BYTES].copy_from_slice(&1u16.to_le_bytes());
             chain.writable.write_all(&self.buffer[..length])?;
-            queues.finish(RECEIVE, &chain)?;
+            queues.finish(RECEIVE_QUEUE, &chain)?;
         }
         Ok(false)
     }
 }
 
 impl Device for Net {
-    fn kind(&self) -> Kind {
+    fn kind(&self) -> DeviceKind {
         // Linux sets 68 KiB aside for each descriptor of the queue on which it receives.
-        Kind { name: "network card", id: 1, class: 0x0200, queues: 2, queue_size: 128, role: Role::Network }
+        DeviceKind {
+            name: "network card",
+            id: 1,
+            class: 0x0200,
+            queue_count: 2,
+            queue_size: 128,
+            thread_role: Role::Network,
+        }
     }
 
     fn features(&self) -> u64 {
-        let offloads =
-            if self.tap.config.offloads { CHECKSUM | GUEST_CHECKSUM | GUEST_TSO4 | GUEST_TSO6 | HOST_TSO } else { 0 };
-        MAC | STATUS | offloads | self.tap.config.mtu.map_or(0, |_| MTU)
+        let offloads = if self.tap.config.offloads {
+            HOST_CHECKSUM | GUEST_CHECKSUM | GUEST_TSO4 | GUEST_TSO6 | HOST_TSO
+        } else {
+            0
+        };
+        HAS_MAC | HAS_STATUS | offloads | self.tap.config.mtu.map_or(0, |_| HAS_MTU)
     }
 
     fn config(&self) -> Vec<u8> {
-        let shorts = [self.former_mac.is_none().into(), 1, self.tap.config.mtu.unwrap_or(0)];
-        self.tap.config.mac.into_iter().chain(shorts.into_iter().flat_map(u16::to_le_bytes)).collect()
+        let u16_fields = [self.stale_mac.is_none().into(), 1, self.tap.config.mtu.unwrap_or(0)];
+        self.tap.config.mac.into_iter().chain(u16_fields.into_iter().flat_map(u16::to_le_bytes)).collect()
     }
 
     fn reset(&mut self) {
-        self.former_mac = None;
+        self.stale_mac = None;
     }
 
-    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+    fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         self.apply_offloads(queues.features.unwrap_or(0))?;
         self.transmit(queues)?;
         let files = self.receive(queues)?.then(|| (self.tap.file.as_raw_fd(), POLLIN)).into_iter().collect();
-        Ok(Wait { files, ..Wait::default() })
+        Ok(Wait { poll_fds: files, ..Wait::default() })
     }
 
     fn save(&self) -> Result<Vec<u8>> {
-        Ok(self.former_mac.unwrap_or(self.tap.config.mac).to_vec())
+        Ok(self.stale_mac.unwrap_or(self.tap.config.mac).to_vec())
     }
 
     fn restore(&mut self, saved: &[u8]) -> Result<()> {
-        self.former_mac = Some(saved.try_into()?).filter(|known| *known != self.tap.config.mac);
+        self.stale_mac = Some(saved.try_into()?).filter(|saved_mac| *saved_mac != self.tap.config.mac);
         Ok(())
     }
 }

@@ -17,13 +17,15 @@ use virtio_queue::{Queue, QueueT};
 use vmm_sys_util::eventfd::EventFd;
 
 use super::queue::Queues;
-use super::virtio::{Device, Event, Interrupts, Kind, Wait, lock, number};
+use super::virtio::{Device, DeviceKind, Event, Interrupts, Wait, little_endian_number, lock};
 use crate::layout::Slot;
 use crate::memory::Memory;
 use crate::{jail, sys};
-use common::{Change, Common};
+use common::{CommonConfig, WriteEffect};
 use msix::Msix;
-use space::{COMMON, DEVICE, ISR, MSIX_PENDING, MSIX_TABLE, NOTIFY, Space};
+use space::{
+    COMMON_CONFIG_OFFSET, ConfigSpace, DEVICE_CONFIG_OFFSET, ISR_OFFSET, MSIX_PENDING, MSIX_TABLE, NOTIFY_OFFSET,
+};
 
 /// Indirect descriptors, event indices, and version 1.
 const TRANSPORT_FEATURES: u64 = 1 << 28 | common::EVENT_INDEX | 1 << 32;
@@ -31,9 +33,9 @@ const TRANSPORT_FEATURES: u64 = 1 << 28 | common::EVENT_INDEX | 1 << 32;
 /// What the guest has written to a function.
 #[derive(Clone, Serialize, Deserialize)]
 struct Registers {
-    space: Space,
+    space: ConfigSpace,
     msix: Msix,
-    common: Common,
+    common: CommonConfig,
 }
 
 /// A function of a paused VM.
@@ -46,36 +48,36 @@ pub(crate) struct FunctionState {
     device: Vec<u8>,
 }
 
-struct Inner {
+struct LockedState {
     registers: Registers,
     /// The queues that the guest has enabled.
     queues: Vec<Option<Queue>>,
     device: Box<dyn Device>,
 }
 
-pub(crate) struct Function {
+pub(crate) struct PciFunction {
     pub(super) slot: Slot,
-    kind: Kind,
+    kind: DeviceKind,
     features: u64,
     memory: &'static Memory,
     interrupts: Arc<dyn Interrupts>,
     /// Wakes its thread.
-    notified: EventFd,
-    halts: AtomicBool,
-    inner: Mutex<Inner>,
+    wake_event: EventFd,
+    is_halted: AtomicBool,
+    inner: Mutex<LockedState>,
 }
 
-fn initial(kind: Kind) -> Registers {
-    Registers { space: Space::default(), msix: Msix::new(kind.queues + 1), common: Common::new(kind) }
+fn initial_registers(kind: DeviceKind) -> Registers {
+    Registers { space: ConfigSpace::default(), msix: Msix::new(kind.queue_count + 1), common: CommonConfig::new(kind) }
 }
 
 /// Copies what there is of `bytes` from this offset on; the rest is zero.
-fn copy(bytes: &[u8], offset: u64, data: &mut [u8]) {
+fn copy_zero_padded(bytes: &[u8], offset: u64, data: &mut [u8]) {
     data.fill(0);
     data.iter_mut().zip(bytes.iter().skip(offset as usize)).for_each(|(to, from)| *to = *from);
 }
 
-impl Function {
+impl PciFunction {
     pub(crate) fn new(
         slot: Slot,
         device: Box<dyn Device>,
@@ -84,36 +86,43 @@ impl Function {
     ) -> Result<Self> {
         let kind = device.kind();
         let features = device.features() | TRANSPORT_FEATURES;
-        let inner =
-            Mutex::new(Inner { registers: initial(kind), queues: (0..kind.queues).map(|_| None).collect(), device });
-        Ok(Function {
+        let inner = Mutex::new(LockedState {
+            registers: initial_registers(kind),
+            queues: (0..kind.queue_count).map(|_| None).collect(),
+            device,
+        });
+        Ok(PciFunction {
             slot,
             kind,
             features,
             memory,
             interrupts,
-            notified: EventFd::new(EFD_NONBLOCK)?,
-            halts: true.into(),
+            wake_event: EventFd::new(EFD_NONBLOCK)?,
+            is_halted: true.into(),
             inner,
         })
     }
 
     /// The address to which the guest writes when any queue has new chains.
     pub(crate) fn notify_address(&self) -> u64 {
-        u64::from(self.slot.address()) + NOTIFY
+        u64::from(self.slot.bar_address()) + NOTIFY_OFFSET
     }
 
-    pub(crate) fn notified(&self) -> &EventFd {
-        &self.notified
+    pub(crate) fn wake_event(&self) -> &EventFd {
+        &self.wake_event
     }
 
     fn wake(&self) {
-        let _ = self.notified.write(1);
+        let _ = self.wake_event.write(1);
     }
 
     pub(super) fn read_config(&self, offset: u64, data: &mut [u8]) {
         let registers = &lock(&self.inner).registers;
-        copy(&registers.space.bytes(self.kind, self.slot, registers.msix.control()), offset, data);
+        copy_zero_padded(
+            &registers.space.to_bytes(self.kind, self.slot, registers.msix.message_control()),
+            offset,
+            data,
+        );
     }
 
     pub(super) fn write_config(&self, offset: u64, data: &[u8]) {
@@ -127,12 +136,18 @@ impl Function {
     pub(super) fn read(&self, offset: u64, data: &mut [u8]) {
         let inner = lock(&self.inner);
         match offset {
-            COMMON..ISR => copy(&inner.registers.common.bytes(self.features), offset - COMMON, data),
-            DEVICE..NOTIFY => copy(&inner.device.config(), offset - DEVICE, data),
-            MSIX_TABLE..MSIX_PENDING => copy(&inner.registers.msix.table(), offset - MSIX_TABLE, data),
-            MSIX_PENDING.. => copy(&inner.registers.msix.pending(), offset - MSIX_PENDING, data),
+            COMMON_CONFIG_OFFSET..ISR_OFFSET => {
+                copy_zero_padded(&inner.registers.common.to_bytes(self.features), offset - COMMON_CONFIG_OFFSET, data)
+            }
+            DEVICE_CONFIG_OFFSET..NOTIFY_OFFSET => {
+                copy_zero_padded(&inner.device.config(), offset - DEVICE_CONFIG_OFFSET, data)
+            }
+            MSIX_TABLE..MSIX_PENDING => {
+                copy_zero_padded(&inner.registers.msix.table_bytes(), offset - MSIX_TABLE, data)
+            }
+            MSIX_PENDING.. => copy_zero_padded(&inner.registers.msix.pending_bits(), offset - MSIX_PENDING, data),
             // The interrupt status is unused with MSI-X, the only supported kind of interrupt.
-            ISR..DEVICE | NOTIFY..MSIX_TABLE => data.fill(0),
+            ISR_OFFSET..DEVICE_CONFIG_OFFSET | NOTIFY_OFFSET..MSIX_TABLE => data.fill(0),
         }
     }
 
@@ -141,17 +156,21 @@ impl Function {
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<()> {
         let inner = &mut *lock(&self.inner);
         match offset {
-            COMMON..ISR => match inner.registers.common.write(offset - COMMON, data, self.features) {
-                Some(Change::Reset) => self.reset_device(inner),
-                Some(Change::Enabled(index)) => {
-                    let queue = inner.registers.common.queue(index, 0, 0, self.kind, self.memory);
-                    inner.queues[index] = Some(queue.map_err(|error| self.with_device_context(error))?);
+            COMMON_CONFIG_OFFSET..ISR_OFFSET => {
+                match inner.registers.common.write(offset - COMMON_CONFIG_OFFSET, data, self.features) {
+                    Some(WriteEffect::Reset) => self.reset_device(inner),
+                    Some(WriteEffect::QueueEnabled(index)) => {
+                        let queue = inner.registers.common.build_queue(index, 0, 0, self.kind, self.memory);
+                        inner.queues[index] = Some(queue.map_err(|error| self.with_device_context(error))?);
+                    }
+                    None => {}
                 }
-                None => {}
-            },
-            DEVICE..NOTIFY => inner.device.configure(offset - DEVICE, number(data)),
+            }
+            DEVICE_CONFIG_OFFSET..NOTIFY_OFFSET => {
+                inner.device.write_config(offset - DEVICE_CONFIG_OFFSET, little_endian_number(data))
+            }
             MSIX_TABLE..MSIX_PENDING => inner.registers.msix.write(offset - MSIX_TABLE, data, &*self.interrupts),
-            ISR..DEVICE | NOTIFY..MSIX_TABLE | MSIX_PENDING.. => {}
+            ISR_OFFSET..DEVICE_CONFIG_OFFSET | NOTIFY_OFFSET..MSIX_TABLE | MSIX_PENDING.. => {}
         }
         self.wake();
         Ok(())
@@ -164,8 +183,8 @@ impl Function {
         ))
     }
 
-    fn reset_device(&self, inner: &mut Inner) {
-        inner.registers.common = Common::new(self.kind);
+    fn reset_device(&self, inner: &mut LockedState) {
+        inner.registers.common = CommonConfig::new(self.kind);
         inner.queues.fill_with(|| None);
         inner.device.reset();
     }
@@ -173,44 +192,44 @@ impl Function {
     pub(super) fn reset(&self) {
         let inner = &mut *lock(&self.inner);
         self.reset_device(inner);
-        inner.registers = initial(self.kind);
+        inner.registers = initial_registers(self.kind);
     }
 
-    pub(super) fn notify_change(&self) {
+    pub(super) fn notify_config_change(&self) {
         let Registers { common, msix, .. } = &mut lock(&self.inner).registers;
-        if let Some(vector) = common.config_changed() {
+        if let Some(vector) = common.bump_config_generation() {
             msix.send(vector, &*self.interrupts);
         }
     }
 
-    pub(super) fn run(&self) {
-        self.halts.store(false, SeqCst);
+    pub(super) fn resume(&self) {
+        self.is_halted.store(false, SeqCst);
         self.wake();
     }
 
     /// Halts the device. Returns once it has finished its current request.
     pub(super) fn halt(&self) {
-        self.halts.store(true, SeqCst);
+        self.is_halted.store(true, SeqCst);
         drop(lock(&self.inner));
     }
 
     /// Lets the device work, and interrupts the guest for what it has finished.
-    pub(super) fn work(&self) -> Result<Wait> {
-        let Inner { registers, queues, device } = &mut *lock(&self.inner);
-        if self.halts.load(SeqCst) {
+    pub(super) fn process_queues(&self) -> Result<Wait> {
+        let LockedState { registers, queues, device } = &mut *lock(&self.inner);
+        if self.is_halted.load(SeqCst) {
             return Ok(Wait::default());
         }
-        let mut open = Queues::new(self.memory, registers.common.accepted(), queues, &self.halts);
-        let mut wait = device.work(&mut open).map_err(|error| self.with_device_context(error))?;
-        if open.is_cut_short() {
+        let mut active_queues = Queues::new(self.memory, registers.common.accepted_features(), queues, &self.is_halted);
+        let mut wait = device.process_queues(&mut active_queues).map_err(|error| self.with_device_context(error))?;
+        if active_queues.has_hit_batch_limit() {
             wait.timeout = Some(Duration::ZERO);
         }
-        for (index, is_used) in open.used.into_iter().enumerate() {
+        for (index, is_used) in active_queues.has_used_chains.into_iter().enumerate() {
             if let Some(queue) = &mut queues[index]
                 && is_used
                 && queue.needs_notification(self.memory)?
             {
-                registers.msix.send(registers.common.vector(index), &*self.interrupts);
+                registers.msix.send(registers.common.queue_vector(index), &*self.interrupts);
             }
         }
         Ok(wait)
@@ -220,17 +239,18 @@ impl Function {
         let function = Arc::clone(self);
         let events = events.clone();
         let serve = move || loop {
-            let _ = function.notified.read();
-            let mut wait = function.work().unwrap_or_else(|error| sys::fail(format_args!("{error:#}")));
-            if let Some(problem) = wait.full {
+            let _ = function.wake_event.read();
+            let mut wait =
+                function.process_queues().unwrap_or_else(|error| sys::exit_with_error(format_args!("{error:#}")));
+            if let Some(problem) = wait.storage_full_reason {
                 // The device retries the request when the VM resumes.
-                function.halts.store(true, SeqCst);
-                let _ = events.send(Event::Full(problem));
+                function.is_halted.store(true, SeqCst);
+                let _ = events.send(Event::StorageFull(problem));
             }
-            wait.files.push((function.notified.as_raw_fd(), POLLIN));
-            sys::poll(&wait.files, wait.timeout);
+            wait.poll_fds.push((function.wake_event.as_raw_fd(), POLLIN));
+            sys::poll(&wait.poll_fds, wait.timeout);
         };
-        jail::spawn(self.kind.name.to_owned(), self.kind.role, serve).map(drop)
+        jail::spawn(self.kind.name.to_owned(), self.kind.thread_role, serve).map(drop)
     }
 
     pub(super) fn save(&self) -> Result<FunctionState> {
@@ -250,13 +270,18 @@ impl Function {
         let inner = &mut *lock(&self.inner);
         let name = self.kind.name;
         let common = &saved.registers.common;
-        let fits = saved.id == self.kind.id && [saved.positions.len(), common.queues()] == [self.kind.queues; 2];
-        ensure!(fits, "it had another device in place of a {name}");
-        let missing = common.accepted().unwrap_or(0) & !self.features;
-        ensure!(missing == 0, "its {name} had features that are unsupported here ({missing:#x})");
+        let is_same_device =
+            saved.id == self.kind.id && [saved.positions.len(), common.queue_count()] == [self.kind.queue_count; 2];
+        ensure!(is_same_device, "it had another device in place of a {name}");
+        let unsupported_features = common.accepted_features().unwrap_or(0) & !self.features;
+        ensure!(
+            unsupported_features == 0,
+            "its {name} had features that are unsupported here ({unsupported_features:#x})"
+        );
         for (index, (next_avail, next_used)) in saved.positions.into_iter().enumerate() {
-            let queue =
-                common.is_enabled(index).then(|| common.queue(index, next_avail, next_used, self.kind, self.memory));
+            let queue = common
+                .is_queue_enabled(index)
+                .then(|| common.build_queue(index, next_avail, next_used, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;
         }
         inner.registers = saved.registers;

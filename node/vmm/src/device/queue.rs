@@ -1,4 +1,4 @@
-//! Requests of the guest, from split virtqueues (VIRTIO 1.2, section 2.7). Devices see only chains that have passed [`check`].
+//! Requests of the guest, from split virtqueues (VIRTIO 1.2, section 2.7). Devices see only chains that have passed [`validate_chain`].
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend};
 use crate::memory::Memory;
 
 /// Chains that a device takes from one queue before it serves its other queues and interrupts the guest.
-const BATCH: usize = 64;
+const MAX_CHAINS_PER_BATCH: usize = 64;
 /// The most buffers in one chain: four times the largest queue, as Linux ignores that limit in indirect tables.
 const MAX_BUFFERS: usize = 1024;
 
@@ -21,12 +21,12 @@ pub(crate) struct Buffers<'a> {
     memory: &'a Memory,
     /// The address and the length of what is left of each.
     parts: VecDeque<(u64, usize)>,
-    done: usize,
+    transferred_bytes: usize,
 }
 
 impl<'a> Buffers<'a> {
     fn new(memory: &'a Memory) -> Self {
-        Buffers { memory, parts: VecDeque::new(), done: 0 }
+        Buffers { memory, parts: VecDeque::new(), transferred_bytes: 0 }
     }
 
     /// How many bytes are left.
@@ -39,28 +39,28 @@ impl<'a> Buffers<'a> {
     }
 
     /// Reads a header of this size.
-    pub(super) fn header<const SIZE: usize>(&mut self) -> Result<[u8; SIZE]> {
+    pub(super) fn read_header<const SIZE: usize>(&mut self) -> Result<[u8; SIZE]> {
         let mut bytes = [0; SIZE];
         self.read_exact(&mut bytes).ok().context("a request is shorter than its header")?;
         Ok(bytes)
     }
 
     /// Takes the last byte off, and counts it as written. Returns its address.
-    pub(super) fn split_last(&mut self) -> Option<GuestAddress> {
+    pub(super) fn take_last_byte(&mut self) -> Option<GuestAddress> {
         let (address, length) = self.parts.pop_back()?;
         self.parts.extend((length > 1).then_some((address, length - 1)));
-        self.done += 1;
+        self.transferred_bytes += 1;
         Some(GuestAddress(address + length as u64 - 1))
     }
 
     /// Takes at most this many bytes off the first buffer.
-    fn advance(&mut self, most: usize) -> Option<(GuestAddress, usize)> {
+    fn advance(&mut self, max_bytes: usize) -> Option<(GuestAddress, usize)> {
         let (address, length) = self.parts.pop_front()?;
-        let count = length.min(most);
+        let count = length.min(max_bytes);
         if count < length {
             self.parts.push_front((address + count as u64, length - count));
         }
-        self.done += count;
+        self.transferred_bytes += count;
         Some((GuestAddress(address), count))
     }
 }
@@ -93,7 +93,7 @@ pub(crate) struct Chain<'a> {
 }
 
 /// The addresses of a queue's descriptor table and of its two rings.
-fn structures(queue: &Queue) -> [Range<u64>; 3] {
+fn queue_memory_ranges(queue: &Queue) -> [Range<u64>; 3] {
     let size = u64::from(queue.size());
     let range = |start: u64, length| start..start.saturating_add(length);
     [
@@ -106,7 +106,7 @@ fn structures(queue: &Queue) -> [Range<u64>; 3] {
 /// Reads a chain once, so that the guest cannot change it after it was checked.
 ///
 /// Its buffers may overlap each other: any program in the guest can ask for that with readv(2).
-fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
+fn validate_chain<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
     let mut checked =
         Chain { head: chain.head_index(), readable: Buffers::new(memory), writable: Buffers::new(memory) };
     let mut has_ended = false;
@@ -126,7 +126,7 @@ fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>)
         };
         let end =
             end.with_context(|| format!("a buffer of {length} bytes at {address:#x} is outside of the memory"))?;
-        let overlaps = structures(queue).iter().any(|range| address < range.end && range.start < end);
+        let overlaps = queue_memory_ranges(queue).iter().any(|range| address < range.end && range.start < end);
         ensure!(!(is_writing && overlaps), "a buffer at {address:#x} overlaps its own queue");
         let buffers = if is_writing { &mut checked.writable } else { &mut checked.readable };
         buffers.parts.push_back((address, length));
@@ -135,16 +135,16 @@ fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>)
     Ok(checked)
 }
 
-/// The queues of a device, for one call of [`Device::work`](super::Device::work).
+/// The queues of a device, for one call of [`Device::process_queues`](super::Device::process_queues).
 pub(crate) struct Queues<'a> {
     pub(super) memory: &'a Memory,
     /// The features that the driver has accepted; `None` while the device has no driver.
     pub(super) features: Option<u64>,
     queues: &'a mut [Option<Queue>],
-    halts: &'a AtomicBool,
-    taken: Vec<usize>,
+    is_halted: &'a AtomicBool,
+    popped_counts: Vec<usize>,
     /// For each queue, whether chains were finished.
-    pub(super) used: Vec<bool>,
+    pub(super) has_used_chains: Vec<bool>,
 }
 
 impl<'a> Queues<'a> {
@@ -152,21 +152,22 @@ impl<'a> Queues<'a> {
         memory: &'a Memory,
         features: Option<u64>,
         queues: &'a mut [Option<Queue>],
-        halts: &'a AtomicBool,
+        is_halted: &'a AtomicBool,
     ) -> Self {
         let taken = vec![0; queues.len()];
         let used = vec![false; queues.len()];
-        Queues { memory, features, queues, halts, taken, used }
+        Queues { memory, features, queues, is_halted, popped_counts: taken, has_used_chains: used }
     }
 
     /// Whether a queue may have more chains than it has handed out.
-    pub(super) fn is_cut_short(&self) -> bool {
-        self.taken.contains(&BATCH)
+    pub(super) fn has_hit_batch_limit(&self) -> bool {
+        self.popped_counts.contains(&MAX_CHAINS_PER_BATCH)
     }
 
     /// Takes the next chain. It must be passed to [`Self::finish`], or be [put back](Self::put_back).
     pub(super) fn pop(&mut self, index: usize) -> Result<Option<Chain<'a>>> {
-        let may_take = self.features.is_some() && self.taken[index] < BATCH && !self.halts.load(SeqCst);
+        let may_take =
+            self.features.is_some() && self.popped_counts[index] < MAX_CHAINS_PER_BATCH && !self.is_halted.load(SeqCst);
         if !may_take {
             return Ok(None);
         }
@@ -178,20 +179,20 @@ impl<'a> Queues<'a> {
         if chain.is_none() && queue.enable_notification(self.memory)? {
             chain = next(queue)?;
         }
-        self.taken[index] += usize::from(chain.is_some());
-        chain.map(|chain| check(self.memory, queue, chain)).transpose()
+        self.popped_counts[index] += usize::from(chain.is_some());
+        chain.map(|chain| validate_chain(self.memory, queue, chain)).transpose()
     }
 
     /// Leaves the last chain for later.
     pub(super) fn put_back(&mut self, index: usize) {
         self.queues[index].iter_mut().for_each(QueueOwnedT::go_to_previous_position);
-        self.taken[index] -= 1;
+        self.popped_counts[index] -= 1;
     }
 
     pub(super) fn finish(&mut self, index: usize, chain: &Chain<'_>) -> Result<()> {
         let queue = self.queues[index].as_mut().context("the queue is not set up")?;
-        self.used[index] = true;
-        Ok(queue.add_used(self.memory, chain.head, u32::try_from(chain.writable.done)?)?)
+        self.has_used_chains[index] = true;
+        Ok(queue.add_used(self.memory, chain.head, u32::try_from(chain.writable.transferred_bytes)?)?)
     }
 }
 

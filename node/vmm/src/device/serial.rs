@@ -29,36 +29,36 @@ use crate::layout::SERIAL_LINE;
 use crate::sys;
 
 /// Bytes that may wait for the log, and for a client.
-const MAX_WAITING: usize = 256 << 10;
+const MAX_PENDING_BYTES: usize = 256 << 10;
 /// Size in bytes above which the log is rotated.
-const MAX_LOG: u64 = 1 << 20;
+const MAX_LOG_BYTES: u64 = 1 << 20;
 /// How long output is collected, and how long input waits while the guest's FIFO is full.
 const BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
-struct Line(Arc<dyn Interrupts>);
+struct InterruptLine(Arc<dyn Interrupts>);
 
-impl Trigger for Line {
+impl Trigger for InterruptLine {
     type E = Infallible;
 
     fn trigger(&self) -> Result<(), Infallible> {
-        self.0.pulse(SERIAL_LINE);
+        self.0.pulse_line(SERIAL_LINE);
         Ok(())
     }
 }
 
 /// What the guest has written, and is not in the log yet.
-struct Output {
+struct PendingOutput {
     bytes: Vec<u8>,
     wake: Arc<EventFd>,
 }
 
-impl Write for Output {
+impl Write for PendingOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.bytes.is_empty() {
             self.wake.write(1)?;
         }
-        self.bytes.extend(bytes.iter().take(MAX_WAITING.saturating_sub(self.bytes.len())));
+        self.bytes.extend(bytes.iter().take(MAX_PENDING_BYTES.saturating_sub(self.bytes.len())));
         Ok(bytes.len())
     }
 
@@ -68,23 +68,23 @@ impl Write for Output {
 }
 
 /// The destinations of the output.
-struct Outlets {
+struct OutputSinks {
     log: File,
     old_log: File,
     /// The connected client, and the output that it has not read yet.
     client: Option<(UnixStream, VecDeque<u8>)>,
 }
 
-impl Outlets {
+impl OutputSinks {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if let Some((client, waiting)) = &mut self.client {
-            waiting.extend(bytes.iter().take(MAX_WAITING - waiting.len()));
-            while let Ok(count @ 1..) = client.write(waiting.as_slices().0) {
-                waiting.drain(..count);
+        if let Some((client, unsent)) = &mut self.client {
+            unsent.extend(bytes.iter().take(MAX_PENDING_BYTES - unsent.len()));
+            while let Ok(count @ 1..) = client.write(unsent.as_slices().0) {
+                unsent.drain(..count);
             }
         }
         self.log.write_all(bytes)?;
-        if self.log.seek(SeekFrom::End(0))? > MAX_LOG {
+        if self.log.seek(SeekFrom::End(0))? > MAX_LOG_BYTES {
             // In the jail, files cannot be renamed. On a full disk, the log is emptied all the same.
             let mut part = vec![0; 64 << 10];
             let mut offset = 0;
@@ -120,11 +120,11 @@ struct Registers {
 pub(super) struct SerialState(#[serde(with = "Registers")] vm_superio::SerialState);
 
 pub(crate) struct Serial {
-    port: Mutex<vm_superio::Serial<Line, NoEvents, Output>>,
-    outlets: Mutex<Outlets>,
+    port: Mutex<vm_superio::Serial<InterruptLine, NoEvents, PendingOutput>>,
+    sinks: Mutex<OutputSinks>,
     listener: UnixListener,
     wake: Arc<EventFd>,
-    halts: AtomicBool,
+    is_halted: AtomicBool,
 }
 
 impl Serial {
@@ -132,10 +132,13 @@ impl Serial {
         let open = |name| {
             File::options().read(true).append(true).create(true).open(directory.join(name)).context("open the log")
         };
-        let outlets = Mutex::new(Outlets { log: open("console.log")?, old_log: open("console.old")?, client: None });
+        let sinks = Mutex::new(OutputSinks { log: open("console.log")?, old_log: open("console.old")?, client: None });
         let wake = Arc::new(EventFd::new(EFD_NONBLOCK)?);
-        let port = vm_superio::Serial::new(Line(interrupts), Output { bytes: Vec::new(), wake: Arc::clone(&wake) });
-        Ok(Serial { port: Mutex::new(port), outlets, listener, wake, halts: true.into() })
+        let port = vm_superio::Serial::new(
+            InterruptLine(interrupts),
+            PendingOutput { bytes: Vec::new(), wake: Arc::clone(&wake) },
+        );
+        Ok(Serial { port: Mutex::new(port), sinks, listener, wake, is_halted: true.into() })
     }
 
     pub(super) fn read(&self, register: u8) -> u8 {
@@ -146,15 +149,15 @@ impl Serial {
         let _ = lock(&self.port).write(register, value);
     }
 
-    pub(super) fn run(&self) {
-        self.halts.store(false, SeqCst);
+    pub(super) fn resume(&self) {
+        self.is_halted.store(false, SeqCst);
         let _ = self.wake.write(1);
     }
 
     /// Also completes the log, as the process may be about to end.
     pub(super) fn halt(&self) {
-        self.halts.store(true, SeqCst);
-        self.pass_output(&mut lock(&self.outlets));
+        self.is_halted.store(true, SeqCst);
+        self.flush_output(&mut lock(&self.sinks));
     }
 
     pub(super) fn reset(&self) {
@@ -168,31 +171,31 @@ impl Serial {
 
     pub(super) fn restore(&self, saved: SerialState) -> Result<()> {
         let mut port = lock(&self.port);
-        let output = Output { bytes: Vec::new(), wake: Arc::clone(&self.wake) };
+        let output = PendingOutput { bytes: Vec::new(), wake: Arc::clone(&self.wake) };
         let restored = vm_superio::Serial::from_state(&saved.0, port.interrupt_evt().clone(), NoEvents, output);
         *port = restored.map_err(|_| anyhow!("the state of its serial port is damaged"))?;
         Ok(())
     }
 
-    fn pass_output(&self, outlets: &mut Outlets) {
+    fn flush_output(&self, sinks: &mut OutputSinks) {
         let bytes = std::mem::take(&mut lock(&self.port).writer_mut().bytes);
         // The guest runs on without a log.
-        let _ = outlets.append(&bytes);
+        let _ = sinks.append(&bytes);
     }
 
     /// Passes on output and input. Returns what to wait for, and for how long.
-    fn work(&self) -> ((i32, i16), Option<Duration>) {
-        let outlets = &mut *lock(&self.outlets);
-        if outlets.client.is_none() {
+    fn transfer_io(&self) -> ((i32, i16), Option<Duration>) {
+        let sinks = &mut *lock(&self.sinks);
+        if sinks.client.is_none() {
             let accepted = accept_with(&self.listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
-            outlets.client = accepted.ok().map(|client| (client.into(), VecDeque::new()));
+            sinks.client = accepted.ok().map(|client| (client.into(), VecDeque::new()));
         }
-        self.pass_output(outlets);
-        let Some((client, waiting)) = &mut outlets.client else { return ((self.listener.as_raw_fd(), POLLIN), None) };
-        let events = if waiting.is_empty() { 0 } else { POLLOUT };
+        self.flush_output(sinks);
+        let Some((client, unsent)) = &mut sinks.client else { return ((self.listener.as_raw_fd(), POLLIN), None) };
+        let events = if unsent.is_empty() { 0 } else { POLLOUT };
         let mut port = lock(&self.port);
-        let mut input = vec![0; if self.halts.load(SeqCst) { 0 } else { port.fifo_capacity() }];
-        let (wait, has_left) = if input.is_empty() {
+        let mut input = vec![0; if self.is_halted.load(SeqCst) { 0 } else { port.fifo_capacity() }];
+        let (wait, has_disconnected) = if input.is_empty() {
             (
                 ((client.as_raw_fd(), events), Some(10 * BATCH_INTERVAL)),
                 sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
@@ -200,11 +203,11 @@ impl Serial {
         } else {
             let read = client.read(&mut input);
             let _ = port.enqueue_raw_bytes(&input[..*read.as_ref().unwrap_or(&0)]);
-            let has_left = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
-            (((client.as_raw_fd(), events | POLLIN), None), has_left)
+            let has_disconnected = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
+            (((client.as_raw_fd(), events | POLLIN), None), has_disconnected)
         };
-        if has_left {
-            outlets.client = None;
+        if has_disconnected {
+            sinks.client = None;
             return ((self.listener.as_raw_fd(), POLLIN), None);
         }
         wait
@@ -214,7 +217,7 @@ impl Serial {
         let serial = Arc::clone(self);
         let serve = move || loop {
             let _ = serial.wake.read();
-            let (file, timeout) = serial.work();
+            let (file, timeout) = serial.transfer_io();
             std::thread::sleep(BATCH_INTERVAL);
             sys::poll(&[file, (serial.wake.as_raw_fd(), POLLIN)], timeout);
         };

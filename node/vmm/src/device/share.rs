@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 
 use super::queue::Queues;
-use super::virtio::{Device, Kind, Wait};
+use super::virtio::{Device, DeviceKind, Wait};
 use crate::jail::Role;
 use server::Server;
 
 const HAS_TAG: u64 = 1;
-const TAG: &str = "config";
+const MOUNT_TAG: &str = "config";
 /// Bytes that are read of a request. Only those that write are longer, and they are refused.
-const MAX_REQUEST: usize = 8192;
+const MAX_REQUEST_BYTES: usize = 8192;
 
 pub(crate) struct Share(Server);
 
@@ -26,8 +26,15 @@ impl Share {
 }
 
 impl Device for Share {
-    fn kind(&self) -> Kind {
-        Kind { name: "shared directory", id: 9, class: 0x0002, queues: 1, queue_size: 128, role: Role::Share }
+    fn kind(&self) -> DeviceKind {
+        DeviceKind {
+            name: "shared directory",
+            id: 9,
+            class: 0x0002,
+            queue_count: 1,
+            queue_size: 128,
+            thread_role: Role::Share,
+        }
     }
 
     fn features(&self) -> u64 {
@@ -35,20 +42,20 @@ impl Device for Share {
     }
 
     fn config(&self) -> Vec<u8> {
-        [&(TAG.len() as u16).to_le_bytes(), TAG.as_bytes()].concat()
+        [&(MOUNT_TAG.len() as u16).to_le_bytes(), MOUNT_TAG.as_bytes()].concat()
     }
 
     fn reset(&mut self) {
         self.0.fids.clear();
     }
 
-    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+    fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
-            let [_, _, _, _, kind, low, high] = chain.readable.header()?;
-            let mut body = vec![0; chain.readable.len().min(MAX_REQUEST)];
+            let [_, _, _, _, kind, tag_low, tag_high] = chain.readable.read_header()?;
+            let mut body = vec![0; chain.readable.len().min(MAX_REQUEST_BYTES)];
             chain.readable.read_exact(&mut body)?;
-            let (kind, body) = self.0.answer(kind, &body);
-            let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[kind, low, high]].concat();
+            let (kind, body) = self.0.respond(kind, &body);
+            let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[kind, tag_low, tag_high]].concat();
             let written = chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&body));
             ensure!(written.is_ok(), "a request has no space for its answer");
             queues.finish(0, &chain)?;

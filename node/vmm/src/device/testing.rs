@@ -15,10 +15,10 @@ use super::balloon::Balloon;
 use super::block::{Block, Disk};
 use super::console::Console;
 use super::net::{Net, Tap};
-use super::pci::Function;
+use super::pci::PciFunction;
 use super::rng::Rng;
 use super::share::Share;
-use super::virtio::{Device, Interrupts, Wait, lock, number};
+use super::virtio::{Device, Interrupts, Wait, little_endian_number, lock};
 use super::vsock::Vsock;
 use crate::layout::Slot;
 use crate::memory::{self, Memory};
@@ -42,11 +42,11 @@ thread_local! {
 pub(super) struct Sent(pub(super) Mutex<Vec<u32>>);
 
 impl Interrupts for Sent {
-    fn pulse(&self, line: u32) {
+    fn pulse_line(&self, line: u32) {
         lock(&self.0).push(line);
     }
 
-    fn message(&self, _address: u64, data: u32) {
+    fn send_msi(&self, _address: u64, data: u32) {
         lock(&self.0).push(data);
     }
 }
@@ -108,7 +108,7 @@ impl Host {
 }
 
 pub(super) struct Driver {
-    pub(super) function: Function,
+    pub(super) function: PciFunction,
     pub(super) memory: &'static Memory,
     pub(super) sent: Arc<Sent>,
     queues: usize,
@@ -127,9 +127,9 @@ impl Driver {
     pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
         let memory = SHARED.with(|memory| *memory);
         let sent = Arc::<Sent>::default();
-        let queues = device.kind().queues;
-        let function = Function::new(Slot { bus: 0, device: 1 }, device, memory, sent.clone())?;
-        function.run();
+        let queues = device.kind().queue_count;
+        let function = PciFunction::new(Slot { bus: 0, device: 1 }, device, memory, sent.clone())?;
+        function.resume();
         Ok(Driver { function, memory, sent, queues, descriptors: [0; 6], buffers: 0 })
     }
 
@@ -195,7 +195,7 @@ impl Driver {
     }
 
     pub(super) fn work(&self) -> Result<Wait> {
-        self.function.work()
+        self.function.process_queues()
     }
 }
 
@@ -229,7 +229,7 @@ fn take(input: &mut &[u8], count: usize) -> Vec<u8> {
 }
 
 fn take_number(input: &mut &[u8], size: usize) -> u64 {
-    number(&take(input, size))
+    little_endian_number(&take(input, size))
 }
 
 /// Interprets the input as arbitrary actions of a guest and a host on the device that its first byte selects. The

@@ -15,16 +15,16 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The little-endian number in up to eight bytes.
-pub(super) fn number(bytes: &[u8]) -> u64 {
+pub(super) fn little_endian_number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 /// Ways to interrupt the guest.
 pub(crate) trait Interrupts: Send + Sync {
     /// Raises and lowers a line of the I/O APIC.
-    fn pulse(&self, line: u32);
+    fn pulse_line(&self, line: u32);
     /// Sends a message-signalled interrupt.
-    fn message(&self, address: u64, data: u32);
+    fn send_msi(&self, address: u64, data: u32);
 }
 
 /// A request to the VM from the guest or a device.
@@ -35,36 +35,36 @@ pub(crate) enum Event {
     /// The kernel of the guest has crashed. Whether it reboots is up to it.
     Panic,
     /// A disk of the host is full: the guest has to be paused, for this reason.
-    Full(String),
+    StorageFull(String),
 }
 
 /// The constant properties of a device type.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kind {
+pub(crate) struct DeviceKind {
     pub(super) name: &'static str,
     /// Its number in section 5 of the specification.
     pub(super) id: u16,
     /// Its class and subclass on PCI.
     pub(super) class: u16,
-    pub(super) queues: usize,
+    pub(super) queue_count: usize,
     /// The most descriptors in each queue.
     pub(super) queue_size: u16,
-    pub(super) role: Role,
+    pub(super) thread_role: Role,
 }
 
 /// What a device waits for, besides the guest.
 #[derive(Debug, Default)]
 pub(crate) struct Wait {
     /// Descriptors, with events as for poll(2).
-    pub(super) files: Vec<(RawFd, i16)>,
+    pub(super) poll_fds: Vec<(RawFd, i16)>,
     pub(super) timeout: Option<Duration>,
     /// The guest must be paused, for this reason, until the host has free space again.
-    pub(super) full: Option<String>,
+    pub(super) storage_full_reason: Option<String>,
 }
 
 /// A virtio device, without its transport.
 pub(crate) trait Device: Send {
-    fn kind(&self) -> Kind;
+    fn kind(&self) -> DeviceKind;
 
     /// The features of its type that it offers.
     fn features(&self) -> u64 {
@@ -77,7 +77,7 @@ pub(crate) trait Device: Send {
     }
 
     /// The guest writes to its configuration.
-    fn configure(&mut self, _offset: u64, _value: u64) {}
+    fn write_config(&mut self, _offset: u64, _value: u64) {}
 
     /// Forgets everything about its driver.
     fn reset(&mut self) {}
@@ -87,7 +87,7 @@ pub(crate) trait Device: Send {
     ///
     /// # Errors
     /// The guest has to be stopped.
-    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
+    fn process_queues(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
 
     /// The state that another monitor needs to resume it.
     fn save(&self) -> Result<Vec<u8>> {

@@ -21,7 +21,7 @@ pub(crate) enum Role {
     Vsock,
     Share,
     /// A device that needs nothing of the host.
-    Plain,
+    SelfContained,
 }
 
 /// Memory, locks, time, and descriptors that are open already.
@@ -45,16 +45,16 @@ const COMMON_CALLS: &[c_long] = &[
     SYS_rt_sigprocmask,
     SYS_exit_group,
 ];
-const STREAMS: &[c_long] = &[SYS_accept4, SYS_recvfrom, SYS_sendto];
-const FILES: &[c_long] = &[SYS_lseek, SYS_pread64, SYS_pwrite64, SYS_fdatasync, SYS_ftruncate];
+const SOCKET_CALLS: &[c_long] = &[SYS_accept4, SYS_recvfrom, SYS_sendto];
+const FILE_CALLS: &[c_long] = &[SYS_lseek, SYS_pread64, SYS_pwrite64, SYS_fdatasync, SYS_ftruncate];
 /// To interrupt the threads of processors, and to return from `main`.
-const CONTROL: &[c_long] = &[SYS_recvmsg, SYS_setsockopt, SYS_getpid, SYS_tgkill, SYS_sigaltstack];
-const DIRECTORIES: &[c_long] =
+const CONTROL_CALLS: &[c_long] = &[SYS_recvmsg, SYS_setsockopt, SYS_getpid, SYS_tgkill, SYS_sigaltstack];
+const DIRECTORY_CALLS: &[c_long] =
     &[SYS_openat, SYS_statx, SYS_newfstatat, SYS_fstat, SYS_getdents64, SYS_readlink, SYS_pread64];
 
 /// Requests of ioctl(2), without the size and direction of their argument: see `linux/kvm.h`, `linux/if_tun.h`
 /// and `linux/fs.h`.
-const REQUEST: u64 = 0xffff;
+const IOCTL_NUMBER_MASK: u64 = 0xffff;
 const KVM_RUN: u64 = 0xae80;
 const KVM_IRQ_LINE: u64 = 0xae61;
 const KVM_SIGNAL_MSI: u64 = 0xaea5;
@@ -62,53 +62,54 @@ const TUN_SET_OFFLOAD: u64 = 0x54d0;
 const BLKDISCARD: u64 = 0x1277;
 /// They get and set the dirty log, memory slots, interrupt chips, the clock, registers, MSRs, the local APIC, CPUID,
 /// the run state, events, debug registers, the TSC frequency, XSAVE and XCRs, and notify the guest that it was paused.
-const KVM_STATE: &[u64] = &[
+const KVM_STATE_IOCTLS: &[u64] = &[
     0xae42, 0xae46, 0xae62, 0xae63, 0xae7b, 0xae7c, 0xae81, 0xae82, 0xae83, 0xae84, 0xae88, 0xae89, 0xae8e, 0xae8f,
     0xae90, 0xae98, 0xae99, 0xae9f, 0xaea0, 0xaea1, 0xaea2, 0xaea3, 0xaea4, 0xaea5, 0xaea6, 0xaea7, 0xaead,
 ];
 
 impl Role {
-    fn calls(self) -> Vec<c_long> {
+    fn allowed_calls(self) -> Vec<c_long> {
         match self {
-            Role::Control => [STREAMS, FILES, CONTROL].concat(),
-            Role::Serial => [STREAMS, FILES].concat(),
-            Role::Disk => [FILES, &[SYS_fallocate]].concat(),
-            Role::Vsock => [STREAMS, &[SYS_connect, SYS_shutdown]].concat(),
-            Role::Share => DIRECTORIES.to_vec(),
-            Role::Processor | Role::Network | Role::Plain => Vec::new(),
+            Role::Control => [SOCKET_CALLS, FILE_CALLS, CONTROL_CALLS].concat(),
+            Role::Serial => [SOCKET_CALLS, FILE_CALLS].concat(),
+            Role::Disk => [FILE_CALLS, &[SYS_fallocate]].concat(),
+            Role::Vsock => [SOCKET_CALLS, &[SYS_connect, SYS_shutdown]].concat(),
+            Role::Share => DIRECTORY_CALLS.to_vec(),
+            Role::Processor | Role::Network | Role::SelfContained => Vec::new(),
         }
     }
 
-    fn requests(self) -> Vec<u64> {
+    fn allowed_ioctls(self) -> Vec<u64> {
         match self {
-            Role::Control => [KVM_STATE, &[KVM_IRQ_LINE]].concat(),
+            Role::Control => [KVM_STATE_IOCTLS, &[KVM_IRQ_LINE]].concat(),
             Role::Processor => vec![KVM_RUN, KVM_IRQ_LINE, KVM_SIGNAL_MSI],
             Role::Serial => vec![KVM_IRQ_LINE],
             Role::Network => vec![KVM_SIGNAL_MSI, TUN_SET_OFFLOAD],
             Role::Disk => vec![KVM_SIGNAL_MSI, BLKDISCARD],
-            Role::Vsock | Role::Share | Role::Plain => vec![KVM_SIGNAL_MSI],
+            Role::Vsock | Role::Share | Role::SelfContained => vec![KVM_SIGNAL_MSI],
         }
     }
 }
 
-fn filter(role: Role) -> Result<BpfProgram> {
-    let only = |argument, operator, value| -> Result<SeccompRule> {
+fn build_filter(role: Role) -> Result<BpfProgram> {
+    let argument_rule = |argument, operator, value| -> Result<SeccompRule> {
         Ok(SeccompRule::new(vec![SeccompCondition::new(argument, SeccompCmpArgLen::Dword, operator, value)?])?)
     };
     let mut rules: BTreeMap<_, _> =
-        COMMON_CALLS.iter().copied().chain(role.calls()).map(|call| (call, Vec::new())).collect();
-    let requests = role.requests().into_iter().map(|request| only(1, MaskedEq(REQUEST), request));
+        COMMON_CALLS.iter().copied().chain(role.allowed_calls()).map(|call| (call, Vec::new())).collect();
+    let requests =
+        role.allowed_ioctls().into_iter().map(|request| argument_rule(1, MaskedEq(IOCTL_NUMBER_MASK), request));
     rules.insert(SYS_ioctl, requests.collect::<Result<_>>()?);
-    rules.insert(SYS_mmap, vec![only(2, MaskedEq(PROT_EXEC as u64), 0)?]);
+    rules.insert(SYS_mmap, vec![argument_rule(2, MaskedEq(PROT_EXEC as u64), 0)?]);
     // A debug build checks each descriptor that it closes.
-    rules.insert(SYS_fcntl, vec![only(1, Eq, F_GETFD as u64)?]);
+    rules.insert(SYS_fcntl, vec![argument_rule(1, Eq, F_GETFD as u64)?]);
     if role == Role::Vsock {
-        rules.insert(SYS_socket, vec![only(0, Eq, AF_UNIX as u64)?]);
+        rules.insert(SYS_socket, vec![argument_rule(0, Eq, AF_UNIX as u64)?]);
     }
     Ok(SeccompFilter::new(rules, SeccompAction::Trap, SeccompAction::Allow, TargetArch::x86_64)?.try_into()?)
 }
 
 /// Restricts the calling thread for good.
-pub(crate) fn restrict(role: Role) -> Result<()> {
-    filter(role).and_then(|filter| Ok(seccompiler::apply_filter(&filter)?)).context("set up seccomp")
+pub(crate) fn restrict_thread(role: Role) -> Result<()> {
+    build_filter(role).and_then(|filter| Ok(seccompiler::apply_filter(&filter)?)).context("set up seccomp")
 }

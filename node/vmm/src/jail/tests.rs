@@ -22,11 +22,11 @@ fn a_thread_cannot_leave_its_role() {
             Role::Network,
             Role::Vsock,
             Role::Share,
-            Role::Plain,
+            Role::SelfContained,
         ];
         let role = roles.into_iter().find(|role| attempt.starts_with(&format!("{role:?} "))).unwrap();
         let (socket, _) = std::os::unix::net::UnixStream::pair().unwrap();
-        restrict(role).unwrap();
+        restrict_thread(role).unwrap();
         match attempt.split(' ').nth(1).unwrap() {
             "open" => drop(std::fs::File::open("/")),
             "network" => drop(std::net::UdpSocket::bind("127.0.0.1:0")),
@@ -35,11 +35,11 @@ fn a_thread_cannot_leave_its_role() {
             "random" => {
                 // As later versions of glibc do in it.
                 nix::sys::signal::SigSet::thread_get_mask().unwrap();
-                assert_eq!(sys::random(&mut [0; 16]), 16);
+                assert_eq!(sys::fill_random(&mut [0; 16]), 16);
             }
             _ => drop(nix::unistd::execv(c"/bin/true", &[c"true"])),
         }
-        sys::fail("it was allowed");
+        sys::exit_with_error("it was allowed");
     }
     let reported = |attempt: &str| {
         let mut again = Command::new(std::env::current_exe().unwrap());

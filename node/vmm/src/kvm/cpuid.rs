@@ -27,10 +27,10 @@ const AMX_STATE: u32 = 1 << 17 | 1 << 18;
 /// A model-specific register that continues CPUID: it says which defences against speculation a guest can leave out.
 pub(super) const ARCH_CAPABILITIES: u32 = 0x10a;
 /// Its bits RSBA and RRSBA, which say the opposite: that a defence is needed.
-const WEAKNESSES: u64 = 1 << 2 | 1 << 19;
+const VULNERABILITY_BITS: u64 = 1 << 2 | 1 << 19;
 
 /// Registers with a bit for each feature: leaf, subleaf, and 0 to 3 for eax to edx.
-const FEATURES: [(u32, u32, usize); 16] = [
+const FEATURE_REGISTERS: [(u32, u32, usize); 16] = [
     (1, 0, 2),
     (1, 0, 3),
     (7, 0, 1),
@@ -50,19 +50,19 @@ const FEATURES: [(u32, u32, usize); 16] = [
 ];
 
 /// Returns the CPUID entries that all processors share in a guest that boots on this host.
-pub(crate) fn of_host(kvm: &Kvm) -> Result<Vec<kvm_cpuid_entry2>> {
+pub(crate) fn entries_for_host(kvm: &Kvm) -> Result<Vec<kvm_cpuid_entry2>> {
     let supported = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?.as_slice().to_vec();
-    Ok(offered(supported, kvm.check_extension(Cap::TscDeadlineTimer)))
+    Ok(filter_for_guest(supported, kvm.check_extension(Cap::TscDeadlineTimer)))
 }
 
 /// What guests of this host read in [`ARCH_CAPABILITIES`]; 0 if KVM has no such register.
-pub(crate) fn capabilities(kvm: &Kvm) -> Result<u64> {
+pub(crate) fn read_arch_capabilities(kvm: &Kvm) -> Result<u64> {
     let mut msrs = Msrs::from_entries(&[kvm_msr_entry { index: ARCH_CAPABILITIES, ..kvm_msr_entry::default() }])?;
     Ok(if kvm.get_msrs(&mut msrs) == Ok(1) { msrs.as_slice()[0].data } else { 0 })
 }
 
-fn offered(mut entries: Vec<kvm_cpuid_entry2>, has_timer: bool) -> Vec<kvm_cpuid_entry2> {
-    let timer = if has_timer { TSC_DEADLINE } else { 0 };
+fn filter_for_guest(mut entries: Vec<kvm_cpuid_entry2>, has_tsc_deadline: bool) -> Vec<kvm_cpuid_entry2> {
+    let timer = if has_tsc_deadline { TSC_DEADLINE } else { 0 };
     for entry in &mut entries {
         match (entry.function, entry.index) {
             (1, _) => {
@@ -93,31 +93,34 @@ fn offered(mut entries: Vec<kvm_cpuid_entry2>, has_timer: bool) -> Vec<kvm_cpuid
 }
 
 /// Returns the `common` entries with the APIC ID of one processor.
-pub(super) fn of_vcpu(common: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
-    let own = |entry: &kvm_cpuid_entry2| match entry.function {
+pub(super) fn entries_for_vcpu(common: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_entry2> {
+    let with_apic_id = |entry: &kvm_cpuid_entry2| match entry.function {
         1 => kvm_cpuid_entry2 { ebx: entry.ebx & 0xffff | 1 << 16 | id << 24, ..*entry },
         0xb | 0x1f => kvm_cpuid_entry2 { edx: id, ..*entry },
         _ => *entry,
     };
-    common.iter().map(own).collect()
+    common.iter().map(with_apic_id).collect()
 }
 
 pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Processor {
     let read = |leaf, subleaf| {
-        let found = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
-        found.map_or([0; 4], |entry| [entry.eax, entry.ebx, entry.ecx, entry.edx])
+        let matching = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
+        matching.map_or([0; 4], |entry| [entry.eax, entry.ebx, entry.ecx, entry.edx])
     };
     let [_, first, last, middle] = read(0, 0);
     let vendor = String::from_utf8_lossy([first, middle, last].map(u32::to_le_bytes).as_flattened()).into_owned();
-    let named = |(leaf, subleaf, register): (u32, u32, usize)| {
+    let named_register = |(leaf, subleaf, register): (u32, u32, usize)| {
         (format!("CPUID {leaf:x}.{subleaf}:{}", ["eax", "ebx", "ecx", "edx"][register]), read(leaf, subleaf)[register])
     };
     // One bit for each physical address bit beyond 32: the guest may rely on all that it has seen.
     let width = ("address bits".to_owned(), !(u32::MAX << (read(0x8000_0008, 0)[0] & 0xff).saturating_sub(32).min(31)));
-    let safe = capabilities ^ WEAKNESSES;
-    let halves = [("eax", safe as u32), ("edx", (safe >> 32) as u32)];
-    let safe = halves.map(|(half, bits)| (format!("IA32_ARCH_CAPABILITIES:{half}"), bits));
-    Processor { vendor, features: FEATURES.map(named).into_iter().chain([width]).chain(safe).collect() }
+    let safety_bits = capabilities ^ VULNERABILITY_BITS;
+    let halves = [("eax", safety_bits as u32), ("edx", (safety_bits >> 32) as u32)];
+    let safety_bits = halves.map(|(half, bits)| (format!("IA32_ARCH_CAPABILITIES:{half}"), bits));
+    Processor {
+        vendor,
+        features: FEATURE_REGISTERS.map(named_register).into_iter().chain([width]).chain(safety_bits).collect(),
+    }
 }
 
 #[cfg(test)]
@@ -131,7 +134,7 @@ mod tests {
     #[test]
     fn features_whose_state_is_not_saved_are_not_offered() {
         let all = [(1, 0), (7, 0), (0xd, 0), (0xd, 18), (0x8000_0001, 0)].map(|(leaf, subleaf)| full(leaf, subleaf));
-        let [basic, more, state, tiles, amd] = offered(all.into(), true).try_into().unwrap();
+        let [basic, more, state, tiles, amd] = filter_for_guest(all.into(), true).try_into().unwrap();
         assert_eq!([basic.ecx & VMX, more.edx & AMX, more.ecx & SHADOW_STACK, amd.ecx & SVM], [0; 4]);
         assert_eq!([state.eax & AMX_STATE, tiles.eax], [0; 2]);
         assert_eq!(more.ebx, !0, "the rest is");
@@ -139,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_guest_does_not_go_where_it_would_need_defences_that_it_has_left_out() {
-        let missing = |guest, host| describe(&[], guest).missing(&describe(&[], host));
+        let missing = |guest, host| describe(&[], guest).describe_missing_features(&describe(&[], host));
         let no_meltdown = 1;
         let rsba = 1 << 2;
         assert_eq!([missing(0, no_meltdown), missing(rsba, 0), missing(rsba, rsba)], [None, None, None]);
@@ -150,7 +153,7 @@ mod tests {
     #[test]
     fn nor_where_addresses_are_shorter() {
         let with = |bits| describe(&[kvm_cpuid_entry2 { eax: bits, ..full(0x8000_0008, 0) }], 0);
-        assert_eq!(with(39).missing(&with(46)), None);
-        assert!(with(46).missing(&with(39)).unwrap().contains("address bits"));
+        assert_eq!(with(39).describe_missing_features(&with(46)), None);
+        assert!(with(46).describe_missing_features(&with(39)).unwrap().contains("address bits"));
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use vm_memory::{Bytes, GuestAddress};
 
 use super::cpuid::ARCH_CAPABILITIES;
-use crate::layout::{BOOT_PARAMETERS, GDT, PAGE, PAGE_TABLES, STACK};
+use crate::layout::{BOOT_PARAMETERS, BOOT_STACK, GDT, PAGE_BYTES, PAGE_TABLES};
 use crate::memory::Memory;
 use crate::sys;
 
@@ -18,10 +18,10 @@ const MISC_ENABLE: u32 = 0x1a0;
 const MTRR_DEFAULT: u32 = 0x2ff;
 const TSC_DEADLINE: u32 = 0x6e0;
 /// The byte of the local APIC whose lowest bit masks the line of the PICs.
-const LINT0_MASK: usize = 0x352;
+const LINT0_MASK_OFFSET: usize = 0x352;
 
 /// The model-specific registers to save, in the order in which they are restored.
-pub(super) fn msrs(kvm: &Kvm) -> Result<Vec<u32>> {
+pub(super) fn msrs_to_save(kvm: &Kvm) -> Result<Vec<u32>> {
     // Skip the MSRs of VMX, Hyper-V, SVM and performance counters: the guest does not have these features.
     let is_used = |index: &u32| !matches!(index, 0x480..=0x491 | 0x4000_0000..=0x4000_01ff | 0xc000_0104 | 0xc001_0117 | 0x345 | 0x38d..=0x390);
     let mut all: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
@@ -32,19 +32,19 @@ pub(super) fn msrs(kvm: &Kvm) -> Result<Vec<u32>> {
     Ok(all)
 }
 
-fn list(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
+fn to_kvm_msrs(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
     let entries = values.take(KVM_MAX_MSR_ENTRIES).map(|(index, data)| kvm_msr_entry { index, data, reserved: 0 });
     Ok(Msrs::from_entries(&entries.collect::<Vec<_>>())?)
 }
 
 /// Reads those of the given registers that the processor has. KVM stops at each unsupported one.
-fn read_msrs(vcpu: &VcpuFd, mut wanted: &[u32]) -> Result<Vec<(u32, u64)>> {
+fn read_msrs(vcpu: &VcpuFd, mut indexes: &[u32]) -> Result<Vec<(u32, u64)>> {
     let mut values = Vec::new();
-    while !wanted.is_empty() {
-        let mut batch = list(wanted.iter().take(KVM_MAX_MSR_ENTRIES - 1).map(|index| (*index, 0)))?;
+    while !indexes.is_empty() {
+        let mut batch = to_kvm_msrs(indexes.iter().take(KVM_MAX_MSR_ENTRIES - 1).map(|index| (*index, 0)))?;
         let count = vcpu.get_msrs(&mut batch)?;
         values.extend(batch.as_slice()[..count].iter().map(|entry| (entry.index, entry.data)));
-        wanted = &wanted[batch.as_slice().len().min(count + 1)..];
+        indexes = &indexes[batch.as_slice().len().min(count + 1)..];
     }
     Ok(values)
 }
@@ -52,7 +52,7 @@ fn read_msrs(vcpu: &VcpuFd, mut wanted: &[u32]) -> Result<Vec<(u32, u64)>> {
 fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
     while !values.is_empty() {
         let batch = &values[..values.len().min(KVM_MAX_MSR_ENTRIES - 1)];
-        let count = vcpu.set_msrs(&list(batch.iter().copied())?)?;
+        let count = vcpu.set_msrs(&to_kvm_msrs(batch.iter().copied())?)?;
         if let Some(&(index, value)) = batch.get(count) {
             // A rejected MSR is harmless if the guest never set it, or if it already has this value.
             let is_harmless = value == 0 || read_msrs(vcpu, &[index])? == [(index, value)];
@@ -65,24 +65,24 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
 
 /// Does what firmware would: turns on caches and fast string instructions, and cuts off the PICs, which ACPI does not list.
 /// The guest's `capabilities` replace those of this host: KVM refuses to change them once the processor has run.
-pub(super) fn set_up(vcpu: &VcpuFd, capabilities: u64) -> Result<()> {
-    let own = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
+pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Result<()> {
+    let capability_msrs = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
     let misc = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
-    write_msrs(vcpu, &misc.chain(own).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>())?;
+    write_msrs(vcpu, &misc.chain(capability_msrs).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>())?;
     let mut apic = vcpu.get_lapic()?;
-    apic.regs[LINT0_MASK] |= 1;
+    apic.regs[LINT0_MASK_OFFSET] |= 1;
     Ok(vcpu.set_lapic(&apic)?)
 }
 
 /// Sets a processor up as the 64-bit boot protocol of Linux wants it (`Documentation/arch/x86/boot.rst`).
-pub(super) fn enter(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
+pub(super) fn set_up_long_mode_entry(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
     const WRITABLE: u64 = 0b11;
     const LARGE: u64 = 1 << 7;
     let write = |address: u64, entries: &mut dyn Iterator<Item = u64>| {
         memory.write_slice(&entries.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), GuestAddress(address))
     };
     // The first 4 GiB are mapped to themselves, in pages of 2 MiB.
-    let table = |number: u64| PAGE_TABLES + number * PAGE;
+    let table = |number: u64| PAGE_TABLES + number * PAGE_BYTES;
     write(table(0), &mut (0..512).map(|index| if index == 0 { table(1) | WRITABLE } else { 0 }))?;
     write(table(1), &mut (0..512).map(|index| if index < 4 { table(2 + index) | WRITABLE } else { 0 }))?;
     write(table(2), &mut (0..2048).map(|index| index << 21 | LARGE | WRITABLE))?;
@@ -106,7 +106,13 @@ pub(super) fn enter(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
     special.cr4 = 0x20;
     special.efer = 0x500;
     vcpu.set_sregs(&special)?;
-    Ok(vcpu.set_regs(&kvm_regs { rip: entry, rsp: STACK, rsi: BOOT_PARAMETERS, rflags: 2, ..kvm_regs::default() })?)
+    Ok(vcpu.set_regs(&kvm_regs {
+        rip: entry,
+        rsp: BOOT_STACK,
+        rsi: BOOT_PARAMETERS,
+        rflags: 2,
+        ..kvm_regs::default()
+    })?)
 }
 
 /// All registers of a halted processor.
@@ -159,7 +165,7 @@ impl Registers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kvm::{Model, Vm};
+    use crate::kvm::{ProcessorModel, Vm};
 
     /// No guest runs, so any KVM will do.
     #[test]
@@ -169,7 +175,7 @@ mod tests {
         let vm = Vm::new(crate::memory::reserve(2 << 20).unwrap(), 2).unwrap();
         // That of the worst processor: it has the weaknesses RSBA and RRSBA, and needs every defence.
         let capabilities = 1 << 2 | 1 << 19;
-        let reset = vm.set_model(&Model { capabilities, ..vm.model.clone() }).unwrap();
+        let reset = vm.apply_model(&ProcessorModel { capabilities, ..vm.host_model.clone() }).unwrap();
         let found = reset.registers.iter().map(|each| each.msrs.contains(&(ARCH_CAPABILITIES, capabilities)));
         assert_eq!(found.collect::<Vec<_>>(), [true; 2]);
     }

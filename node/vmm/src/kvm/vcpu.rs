@@ -23,12 +23,12 @@ pub(crate) struct Vcpus {
     /// Each is locked by its thread while that runs the guest.
     fds: Vec<Mutex<VcpuFd>>,
     threads: OnceLock<Vec<JoinHandle<()>>>,
-    halts: AtomicBool,
+    should_halt: AtomicBool,
     /// Whether the guest has requested a reset or power-off that has not happened yet.
     pub(crate) has_requested_stop: AtomicBool,
     /// How many threads run the guest.
-    running: Mutex<usize>,
-    changed: Condvar,
+    running_count: Mutex<usize>,
+    state_changed: Condvar,
 }
 
 /// The signal only has to interrupt `KVM_RUN`.
@@ -40,15 +40,15 @@ impl Vcpus {
         Vcpus {
             fds,
             threads: OnceLock::new(),
-            halts: true.into(),
+            should_halt: true.into(),
             has_requested_stop: false.into(),
-            running: Mutex::new(0),
-            changed: Condvar::new(),
+            running_count: Mutex::new(0),
+            state_changed: Condvar::new(),
         }
     }
 
     /// The processors, which must be halted.
-    pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, VcpuFd>> {
+    pub(super) fn lock_each(&self) -> impl Iterator<Item = MutexGuard<'_, VcpuFd>> {
         self.fds.iter().map(lock)
     }
 
@@ -59,57 +59,60 @@ impl Vcpus {
             let bus = Arc::clone(bus);
             let events = events.clone();
             // Use QEMU's thread names, by which the agent finds the vCPU threads.
-            jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.serve(id, &bus, &events))
+            jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.run_thread(id, &bus, &events))
         };
         let threads = (0..self.fds.len()).map(spawn).collect::<Result<_>>()?;
         self.threads.get_or_init(|| threads);
         Ok(())
     }
 
-    pub(crate) fn run(&self) {
-        let _running = lock(&self.running);
-        self.halts.store(false, SeqCst);
-        self.changed.notify_all();
+    pub(crate) fn resume(&self) {
+        let _running = lock(&self.running_count);
+        self.should_halt.store(false, SeqCst);
+        self.state_changed.notify_all();
     }
 
     /// Returns once no processor runs.
     pub(crate) fn halt(&self) {
-        let mut running = lock(&self.running);
-        self.halts.store(true, SeqCst);
+        let mut running = lock(&self.running_count);
+        self.should_halt.store(true, SeqCst);
         while *running > 0 {
             for thread in self.threads.get().into_iter().flatten() {
                 let _ = thread.kill(SIGRTMIN());
             }
-            running =
-                self.changed.wait_timeout(running, SIGNAL_RETRY_INTERVAL).expect("a panic terminates the process").0;
+            running = self
+                .state_changed
+                .wait_timeout(running, SIGNAL_RETRY_INTERVAL)
+                .expect("a panic terminates the process")
+                .0;
         }
     }
 
     /// Tells the guest that it was paused, so that it does not report a soft lockup.
     pub(crate) fn notify_pause(&self) {
         // It fails until the guest uses KVM's clock.
-        for vcpu in self.each() {
+        for vcpu in self.lock_each() {
             let _ = vcpu.kvmclock_ctrl();
         }
     }
 
-    fn serve(&self, id: usize, bus: &Bus, events: &Sender<Event>) {
+    fn run_thread(&self, id: usize, bus: &Bus, events: &Sender<Event>) {
         loop {
             *self
-                .changed
-                .wait_while(lock(&self.running), |_| self.halts.load(SeqCst))
+                .state_changed
+                .wait_while(lock(&self.running_count), |_| self.should_halt.load(SeqCst))
                 .expect("a panic terminates the process") += 1;
             self.run_until_halted(&mut lock(&self.fds[id]), bus, events);
-            *lock(&self.running) -= 1;
-            self.changed.notify_all();
+            *lock(&self.running_count) -= 1;
+            self.state_changed.notify_all();
         }
     }
 
     fn run_until_halted(&self, vcpu: &mut VcpuFd, bus: &Bus, events: &Sender<Event>) {
         loop {
             // Enter KVM once more even when halting, because only that completes the last device access.
-            let halts = self.halts.load(SeqCst);
-            vcpu.set_kvm_immediate_exit(halts.into());
+            let is_halting = self.should_halt.load(SeqCst);
+            vcpu.set_kvm_immediate_exit(is_halting.into());
             let mut event = None;
             match vcpu.run() {
                 Ok(VcpuExit::IoIn(port, data)) => bus.read_port(port, data),
@@ -118,18 +121,18 @@ impl Vcpus {
                 Ok(VcpuExit::MmioWrite(address, data)) => bus.write(address, data),
                 // A triple fault.
                 Ok(VcpuExit::Shutdown) => event = Some(Event::Reset),
-                Ok(exit) => sys::fail(format_args!("the guest did something that KVM cannot run: {exit:?}")),
-                Err(error) if error.errno() == EINTR && halts => return,
+                Ok(exit) => sys::exit_with_error(format_args!("the guest did something that KVM cannot run: {exit:?}")),
+                Err(error) if error.errno() == EINTR && is_halting => return,
                 // Some kernels return `ENOMEM` if a signal interrupts the very first run.
-                Err(error) if error.errno() == ENOMEM && self.halts.load(SeqCst) => return,
+                Err(error) if error.errno() == ENOMEM && self.should_halt.load(SeqCst) => return,
                 Err(error) if [EINTR, EAGAIN].contains(&error.errno()) => {}
-                Err(error) => sys::fail(format_args!("KVM cannot run the guest: {error}")),
+                Err(error) => sys::exit_with_error(format_args!("KVM cannot run the guest: {error}")),
             }
             match event {
                 Some(Event::Panic) => drop(events.send(Event::Panic)),
                 // Only the first processor's request is honoured: the others would reset the VM again.
                 Some(event) if !self.has_requested_stop.swap(true, SeqCst) => {
-                    self.halts.store(true, SeqCst);
+                    self.should_halt.store(true, SeqCst);
                     let _ = events.send(event);
                 }
                 Some(_) | None => {}

@@ -17,9 +17,9 @@ use vm_memory::{Bytes, GuestAddress};
 
 use super::Machine;
 use crate::device::{Event, lock};
-use crate::kvm::{Model, State};
+use crate::kvm::{KvmState, ProcessorModel};
 use crate::layout::GENERATION_ID;
-use crate::memory::Pages;
+use crate::memory::PageBitmap;
 use crate::protocol::{Notice, Processor, Stage};
 
 /// A guest that resets this often within this time cannot boot.
@@ -30,11 +30,11 @@ const MAX_WATCHERS: usize = 4;
 
 /// The state that changes together with the stage.
 #[derive(Default)]
-pub(super) struct Life {
+pub(super) struct Lifecycle {
     /// The processors of the guest, and their state after a reset. `None` while the VM is empty.
-    pub(super) processors: Option<(Model, State)>,
+    pub(super) model_and_reset_state: Option<(ProcessorModel, KvmState)>,
     /// The pages that have changed since they were sent, while the guest is being moved.
-    pub(super) unsent: Option<Pages>,
+    pub(super) unsent_pages: Option<PageBitmap>,
 }
 
 impl Machine {
@@ -46,33 +46,33 @@ impl Machine {
         *lock(&self.stage) = (stage, None);
     }
 
-    pub(crate) fn processor(&self) -> Result<Processor> {
-        Ok(lock(&self.life).processors.as_ref().context("the VM has no guest")?.0.describe())
+    pub(crate) fn describe_processor(&self) -> Result<Processor> {
+        Ok(lock(&self.lifecycle).model_and_reset_state.as_ref().context("the VM has no guest")?.0.describe())
     }
 
     pub(crate) fn boot(&self) -> Result<()> {
-        let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the VM already has a guest");
-        life.processors = Some((self.vm.model.clone(), self.vm.set_model(&self.vm.model)?));
-        self.load()?;
+        let mut life = lock(&self.lifecycle);
+        ensure!(life.model_and_reset_state.is_none(), "the VM already has a guest");
+        life.model_and_reset_state = Some((self.vm.host_model.clone(), self.vm.apply_model(&self.vm.host_model)?));
+        self.load_kernel()?;
         self.set_stage(Stage::Loaded);
         Ok(())
     }
 
-    fn load(&self) -> Result<()> {
+    fn load_kernel(&self) -> Result<()> {
         let entry = self.loader.load(self.memory)?;
-        self.write_generation()?;
-        self.vm.enter(entry)
+        self.write_generation_id()?;
+        self.vm.set_entry_point(entry)
     }
 
-    pub(super) fn write_generation(&self) -> Result<()> {
-        Ok(self.memory.write_slice(&self.generation, GuestAddress(GENERATION_ID))?)
+    pub(super) fn write_generation_id(&self) -> Result<()> {
+        Ok(self.memory.write_slice(&self.generation_id, GuestAddress(GENERATION_ID))?)
     }
 
     pub(crate) fn resume(&self) -> Result<()> {
-        let mut life = lock(&self.life);
-        if life.unsent.take().is_some() {
-            self.vm.log_changes(false)?;
+        let mut life = lock(&self.lifecycle);
+        if life.unsent_pages.take().is_some() {
+            self.vm.set_dirty_logging(false)?;
         }
         match self.stage() {
             Stage::Empty => anyhow::bail!("the VM has no guest"),
@@ -80,62 +80,62 @@ impl Machine {
             Stage::Loaded => {}
             Stage::Paused => self.vm.vcpus.notify_pause(),
         }
-        self.run();
+        self.resume_threads();
         self.set_stage(Stage::Running);
         Ok(())
     }
 
-    fn run(&self) {
-        self.bus.run();
-        self.vm.vcpus.run();
+    fn resume_threads(&self) {
+        self.bus.resume();
+        self.vm.vcpus.resume();
     }
 
     /// Halts the processors first, because they could give the devices more work.
-    fn halt(&self) {
+    fn halt_threads(&self) {
         self.vm.vcpus.halt();
         self.bus.halt();
     }
 
     /// Pauses a VM that runs. The caller holds the lock.
-    pub(super) fn freeze(&self, _life: &Life) -> Result<()> {
+    pub(super) fn pause_without_flush(&self, _life: &Lifecycle) -> Result<()> {
         ensure!(self.stage() != Stage::Empty, "the VM has no guest");
         if self.stage() == Stage::Running {
-            self.halt();
+            self.halt_threads();
             self.set_stage(Stage::Paused);
         }
         Ok(())
     }
 
     pub(crate) fn pause(&self) -> Result<()> {
-        self.freeze(&lock(&self.life))?;
-        self.flush()
+        self.pause_without_flush(&lock(&self.lifecycle))?;
+        self.flush_disks()
     }
 
-    pub(super) fn flush(&self) -> Result<()> {
+    pub(super) fn flush_disks(&self) -> Result<()> {
         self.disks.iter().try_for_each(|disk| disk.flush())
     }
 
     fn reboot(&self) -> Result<()> {
-        let life = lock(&self.life);
-        self.halt();
+        let life = lock(&self.lifecycle);
+        self.halt_threads();
         self.vm.vcpus.has_requested_stop.store(false, SeqCst);
         self.bus.reset();
-        self.vm.restore(&life.processors.as_ref().context("the VM has no guest")?.1)?;
-        self.notify(Notice::Rebooted { agent_began: self.agent.take_began() });
-        self.load()?;
+        self.vm.restore(&life.model_and_reset_state.as_ref().context("the VM has no guest")?.1)?;
+        self.notify_watchers(Notice::Rebooted { agent_began: self.agent_started.take_started() });
+        self.load_kernel()?;
         if self.stage() == Stage::Running {
-            self.run();
+            self.resume_threads();
         }
         Ok(())
     }
 
-    pub(crate) fn watch(&self, watcher: UnixStream) {
+    pub(crate) fn add_watcher(&self, watcher: UnixStream) {
         let mut watchers = lock(&self.watchers);
         watchers.insert(0, watcher);
         watchers.truncate(MAX_WATCHERS);
     }
 
-    fn notify(&self, notice: Notice) {
+    fn notify_watchers(&self, notice: Notice) {
         let line = serde_json::to_string(&notice).unwrap_or_default() + "\n";
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         lock(&self.watchers).retain(|watcher| send(watcher, line.as_bytes(), flags) == Ok(line.len()));
@@ -147,9 +147,9 @@ impl Machine {
         loop {
             match events.recv()? {
                 Event::PowerOff => {
-                    let _life = lock(&self.life);
-                    self.halt();
-                    return self.flush();
+                    let _life = lock(&self.lifecycle);
+                    self.halt_threads();
+                    return self.flush_disks();
                 }
                 Event::Reset => {
                     resets.retain(|at: &Instant| at.elapsed() < RESET_WINDOW);
@@ -160,12 +160,12 @@ impl Machine {
                     );
                     self.reboot().context("the guest cannot reboot")?;
                 }
-                Event::Panic => self.notify(Notice::Panicked),
-                Event::Full(problem) => {
-                    let life = lock(&self.life);
-                    self.freeze(&life)?;
+                Event::Panic => self.notify_watchers(Notice::Panicked),
+                Event::StorageFull(problem) => {
+                    let life = lock(&self.lifecycle);
+                    self.pause_without_flush(&life)?;
                     lock(&self.stage).1 = Some(problem);
-                    self.notify(Notice::Paused);
+                    self.notify_watchers(Notice::Paused);
                 }
             }
         }

@@ -9,8 +9,8 @@ use anyhow::{Context, Result, ensure};
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::{MAX_STATE, Memory, address, copy_out, size};
-use crate::layout::DEVICES;
+use super::{MAX_STATE_BYTES, Memory, for_each_page_run, guest_address, size};
+use crate::layout::MMIO_START;
 use crate::sys;
 
 /// The most mappings that a file is split into, and the smallest one in bytes.
@@ -19,23 +19,23 @@ const MIN_MAPPING_BYTES: u64 = 2 << 20;
 
 /// The memory takes more space than allowed.
 #[derive(Debug)]
-pub(crate) struct TooLarge(u64);
+pub(crate) struct OverLimitError(u64);
 
-impl std::fmt::Display for TooLarge {
+impl std::fmt::Display for OverLimitError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "it needs more than {} MiB", self.0 >> 20)
     }
 }
 
-impl std::error::Error for TooLarge {}
+impl std::error::Error for OverLimitError {}
 
 /// Saves the VM to an empty file, using at most `limit` bytes, and syncs the file.
 pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u64>) -> Result<()> {
-    let mut taken = state.len() as u64;
-    copy_out(memory, None, |offset, bytes| {
-        taken += bytes.len() as u64;
-        match limit.filter(|limit| taken > *limit) {
-            Some(limit) => Err(TooLarge(limit).into()),
+    let mut written_bytes = state.len() as u64;
+    for_each_page_run(memory, None, |offset, bytes| {
+        written_bytes += bytes.len() as u64;
+        match limit.filter(|limit| written_bytes > *limit) {
+            Some(limit) => Err(OverLimitError(limit).into()),
             None => Ok(file.write_all_at(bytes, offset)?),
         }
     })?;
@@ -47,7 +47,7 @@ pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u6
 pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let size = size(memory);
     let length = file.seek(SeekFrom::End(0))?.saturating_sub(size);
-    ensure!((1..=MAX_STATE).contains(&length), "the file is not from a VM with {} MiB", size >> 20);
+    ensure!((1..=MAX_STATE_BYTES).contains(&length), "the file is not from a VM with {} MiB", size >> 20);
     let mut state = vec![0; length as usize];
     file.read_exact_at(&mut state, size)?;
     // Holes are left out: the host would keep a page of zeros in its cache for each one that the guest writes to.
@@ -56,15 +56,15 @@ pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     while from < size {
         let data = match lseek(file, from.cast_signed(), Whence::SeekData) {
             Err(Errno::ENXIO) => break,
-            found => found?.cast_unsigned(),
+            offset => offset?.cast_unsigned(),
         };
         if data >= size {
             break;
         }
         let hole = lseek(file, data.cast_signed(), Whence::SeekHole)?.cast_unsigned();
         let start = (data / granule * granule).max(from);
-        from = hole.next_multiple_of(granule).min(if start < DEVICES { size.min(DEVICES) } else { size });
-        sys::map_file(memory, address(start).0, (from - start) as usize, file.as_fd(), start)
+        from = hole.next_multiple_of(granule).min(if start < MMIO_START { size.min(MMIO_START) } else { size });
+        sys::map_file(memory, guest_address(start).0, (from - start) as usize, file.as_fd(), start)
             .context("map the memory")?;
     }
     Ok(state)

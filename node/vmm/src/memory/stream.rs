@@ -11,27 +11,27 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use anyhow::{Context, Result, ensure};
 use vm_memory::Bytes;
 
-use super::{CHUNK, MAX_STATE, Memory, Pages, address, copy_out};
+use super::{CHUNK_BYTES, MAX_STATE_BYTES, Memory, PageBitmap, for_each_page_run, guest_address};
 
-const STATE: u64 = u64::MAX;
+const STATE_FRAME_MARKER: u64 = u64::MAX;
 
-fn frame(to: &mut impl Write, offset: u64, bytes: &[u8]) -> Result<()> {
+fn write_frame(to: &mut impl Write, offset: u64, bytes: &[u8]) -> Result<()> {
     to.write_all(&offset.to_le_bytes())?;
     to.write_all(&u32::try_from(bytes.len())?.to_le_bytes())?;
     Ok(to.write_all(bytes)?)
 }
 
 /// Sends these `pages`, or all pages that are not zero if `None`. Returns the number of bytes sent.
-pub(crate) fn send(memory: &Memory, pages: Option<&Pages>, to: impl Write) -> Result<u64> {
-    let mut to = BufWriter::with_capacity(CHUNK, to);
-    let sent = copy_out(memory, pages, |offset, bytes| frame(&mut to, offset, bytes))?;
+pub(crate) fn send(memory: &Memory, pages: Option<&PageBitmap>, to: impl Write) -> Result<u64> {
+    let mut to = BufWriter::with_capacity(CHUNK_BYTES, to);
+    let sent = for_each_page_run(memory, pages, |offset, bytes| write_frame(&mut to, offset, bytes))?;
     to.flush()?;
     Ok(sent)
 }
 
 /// Sends the state, and waits until it was accepted.
-pub(crate) fn finish(state: &[u8], mut to: impl Read + Write) -> Result<()> {
-    frame(&mut to, STATE, state)?;
+pub(crate) fn send_state_and_await_ack(state: &[u8], mut to: impl Read + Write) -> Result<()> {
+    write_frame(&mut to, STATE_FRAME_MARKER, state)?;
     to.read_exact(&mut [0]).context("the other monitor did not accept the VM")
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn receive(
     from: impl Read + Write,
     accept: impl FnOnce(&[u8]) -> Result<()>,
 ) -> Result<()> {
-    let mut from = BufReader::with_capacity(CHUNK, from);
+    let mut from = BufReader::with_capacity(CHUNK_BYTES, from);
     let mut bytes = Vec::new();
     loop {
         let mut offset = [0; 8];
@@ -49,13 +49,13 @@ pub(crate) fn receive(
         from.read_exact(&mut offset).and_then(|()| from.read_exact(&mut length)).context("the connection has ended")?;
         let offset = u64::from_le_bytes(offset);
         let length = u32::from_le_bytes(length);
-        ensure!(u64::from(length) <= MAX_STATE, "a frame of {length} bytes is too long");
+        ensure!(u64::from(length) <= MAX_STATE_BYTES, "a frame of {length} bytes is too long");
         bytes.resize(length as usize, 0);
         from.read_exact(&mut bytes).context("the connection has ended")?;
-        if offset == STATE {
+        if offset == STATE_FRAME_MARKER {
             accept(&bytes)?;
             return Ok(from.into_inner().write_all(&[1])?);
         }
-        memory.write_slice(&bytes, address(offset)).context("pages lie outside of the memory")?;
+        memory.write_slice(&bytes, guest_address(offset)).context("pages lie outside of the memory")?;
     }
 }

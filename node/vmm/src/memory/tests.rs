@@ -7,15 +7,15 @@ const SIZE: u64 = 8 << 20;
 
 fn filled() -> &'static Memory {
     let memory = reserve(SIZE).unwrap();
-    for offset in [0, 63 * PAGE, 64 * PAGE, SIZE - 1] {
-        memory.write_obj(7u8, address(offset)).unwrap();
+    for offset in [0, 63 * PAGE_BYTES, 64 * PAGE_BYTES, SIZE - 1] {
+        memory.write_obj(7u8, guest_address(offset)).unwrap();
     }
     memory
 }
 
 fn content(memory: &Memory) -> Vec<u8> {
     let mut bytes = vec![0; SIZE as usize];
-    memory.read_slice(&mut bytes, address(0)).unwrap();
+    memory.read_slice(&mut bytes, guest_address(0)).unwrap();
     bytes
 }
 
@@ -24,17 +24,17 @@ fn guests_from_one_file_keep_their_changes_to_themselves() {
     let source = filled();
     let saved = tempfile::tempfile().unwrap();
     assert!(
-        file::write(source, b"state", &tempfile::tempfile().unwrap(), Some(3 * PAGE))
+        file::write(source, b"state", &tempfile::tempfile().unwrap(), Some(3 * PAGE_BYTES))
             .unwrap_err()
-            .is::<file::TooLarge>()
+            .is::<file::OverLimitError>()
     );
-    file::write(source, b"state", &saved, Some(5 * PAGE)).unwrap();
+    file::write(source, b"state", &saved, Some(5 * PAGE_BYTES)).unwrap();
     assert!(saved.metadata().unwrap().blocks() * 512 < SIZE / 2, "zeros take no room");
     for _ in 0..2 {
         let copy = reserve(SIZE).unwrap();
         assert_eq!(file::map(copy, &saved).unwrap(), b"state");
         assert!(content(copy) == content(source));
-        copy.write_slice(&[9; 3 * PAGE as usize], address(0)).unwrap();
+        copy.write_slice(&[9; 3 * PAGE_BYTES as usize], guest_address(0)).unwrap();
     }
     assert!(file::map(reserve(2 * SIZE).unwrap(), &saved).is_err());
 }
@@ -47,11 +47,14 @@ fn later_rounds_bring_what_has_changed_also_to_zero() {
     std::thread::scope(|scope| {
         let accept = |state: &[u8]| if state == b"state" { Ok(()) } else { anyhow::bail!("another state") };
         let received = scope.spawn(move || stream::receive(target, far, accept));
-        Pages::written_by_devices(source);
-        assert_eq!(stream::send(source, None, &near).unwrap(), 4 * PAGE);
-        source.write_obj(0u8, address(0)).and(source.write_obj(8u8, address(5 << 20))).unwrap();
-        assert_eq!(stream::send(source, Some(&Pages::written_by_devices(source)), &near).unwrap(), 2 * PAGE);
-        stream::finish(b"state", &near).and(received.join().unwrap()).unwrap();
+        PageBitmap::take_written_by_devices(source);
+        assert_eq!(stream::send(source, None, &near).unwrap(), 4 * PAGE_BYTES);
+        source.write_obj(0u8, guest_address(0)).and(source.write_obj(8u8, guest_address(5 << 20))).unwrap();
+        assert_eq!(
+            stream::send(source, Some(&PageBitmap::take_written_by_devices(source)), &near).unwrap(),
+            2 * PAGE_BYTES
+        );
+        stream::send_state_and_await_ack(b"state", &near).and(received.join().unwrap()).unwrap();
     });
     assert!(content(target) == content(source));
 }
@@ -69,13 +72,13 @@ fn a_stream_stays_within_the_memory() {
 
 #[test]
 fn memory_goes_on_after_the_addresses_of_devices() {
-    let memory = reserve(DEVICES + (1 << 20)).unwrap();
-    memory.write_obj(7u8, GuestAddress(HIGH_MEMORY + PAGE)).unwrap();
+    let memory = reserve(MMIO_START + (1 << 20)).unwrap();
+    memory.write_obj(7u8, GuestAddress(HIGH_MEMORY + PAGE_BYTES)).unwrap();
     let mut runs = Vec::new();
     let take = |offset, bytes: &[u8]| {
         runs.push((offset, bytes[0]));
         Ok(())
     };
-    copy_out(memory, Some(&Pages::written_by_devices(memory)), take).unwrap();
-    assert_eq!(runs, [(DEVICES + PAGE, 7)]);
+    for_each_page_run(memory, Some(&PageBitmap::take_written_by_devices(memory)), take).unwrap();
+    assert_eq!(runs, [(MMIO_START + PAGE_BYTES, 7)]);
 }

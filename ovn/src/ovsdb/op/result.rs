@@ -20,7 +20,7 @@ pub enum OpResult {
 
 impl OpResult {
     /// The UUID of the inserted row.
-    pub fn inserted(&self) -> Option<Uuid> {
+    pub fn inserted_uuid(&self) -> Option<Uuid> {
         match self {
             OpResult::Inserted(row) => Some(*row),
             OpResult::Count(_) | OpResult::Rows(_) | OpResult::Done => None,
@@ -65,7 +65,7 @@ mod tests {
     fn results_are_parsed() {
         let read = |text: &str| serde_json::from_str::<Reply>(text).unwrap().into_result();
         assert_eq!(
-            read(r#"{"uuid":["uuid","00000000-0000-0000-0000-000000000007"]}"#).inserted(),
+            read(r#"{"uuid":["uuid","00000000-0000-0000-0000-000000000007"]}"#).inserted_uuid(),
             Some(Uuid::from_u128(7))
         );
         assert_eq!(read(r#"{"count":3}"#), OpResult::Count(3));

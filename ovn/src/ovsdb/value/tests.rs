@@ -55,7 +55,7 @@ fn invalid_values_are_refused() {
 #[test]
 fn differences_are_applied() {
     let applied = |mut now: Datum, change: Datum, single| {
-        now.apply(change, single);
+        now.apply_difference(change, single);
         now
     };
     assert_eq!(applied("a".into(), "b".into(), true), "b".into());
@@ -97,7 +97,7 @@ proptest! {
         a in prop::collection::btree_set(atom(), 0..6), b in prop::collection::btree_set(atom(), 0..6),
     ) {
         let mut now = Datum::Set(a.clone());
-        now.apply(Datum::Set(a.symmetric_difference(&b).cloned().collect()), false);
+        now.apply_difference(Datum::Set(a.symmetric_difference(&b).cloned().collect()), false);
         prop_assert_eq!(now, Datum::Set(b));
     }
 }

@@ -11,9 +11,9 @@ impl Link {
     pub(super) fn check_server(&self) -> Result<(), String> {
         let options = &self.shared.options;
         let named = |row: &&Row| row.get("name").and_then(Datum::as_str) == Some(options.database.as_str());
-        let Some(row) = self.server.iter().flat_map(BTreeMap::values).find(named) else { return Ok(()) };
-        let is = |column| row.get(column).and_then(Datum::as_bool).unwrap_or(true);
-        match (is("connected"), is("leader")) {
+        let Some(row) = self.server_rows.iter().flat_map(BTreeMap::values).find(named) else { return Ok(()) };
+        let flag = |column| row.get(column).and_then(Datum::as_bool).unwrap_or(true);
+        match (flag("connected"), flag("leader")) {
             (false, _) => Err("it lost the connection to its cluster".into()),
             (true, false) if options.leader_only => Err("it is not the leader of its cluster".into()),
             (true, _) => self.check_index(row),
@@ -27,7 +27,7 @@ impl Link {
         let index = row.get("index").and_then(Datum::as_integer);
         // Only databases of clusters have both.
         let Some((cluster, index)) = cluster.zip(index) else { return Ok(()) };
-        let mut newest = self.shared.newest.lock();
+        let mut newest = self.shared.newest_log_index.lock();
         match newest.filter(|(known, seen)| *known == cluster && index < *seen) {
             Some((_, seen)) => Err(format!(
                 "its data is older (entry {index}) than previously seen from its cluster (entry {seen}); after \
@@ -40,8 +40,8 @@ impl Link {
         }
     }
 
-    pub(super) fn server_changed(&mut self, updates: OldUpdates) -> Result<(), String> {
-        let rows = self.server.get_or_insert_default();
+    pub(super) fn apply_server_update(&mut self, updates: OldUpdates) -> Result<(), String> {
+        let rows = self.server_rows.get_or_insert_default();
         for (row, change) in updates.0.into_values().flatten() {
             match change.new {
                 Some(new) => drop(rows.insert(row, new)),

@@ -13,21 +13,25 @@ fn shared(options: SessionOptions) -> Arc<Shared> {
         options,
         feeds: Mutex::default(),
         next_feed: AtomicU64::new(1),
-        wake: Notify::new(),
+        feed_added: Notify::new(),
         status: watch::channel(Status::Down { why: String::new() }).0,
         counters: Counters::default(),
-        newest: Mutex::default(),
+        newest_log_index: Mutex::default(),
     })
 }
 
 fn options(leader_only: bool) -> SessionOptions {
-    SessionOptions { leader_only, needs: vec![("T".into(), vec!["name".into()])], ..SessionOptions::new("D") }
+    SessionOptions {
+        leader_only,
+        required_columns: vec![("T".into(), vec!["name".into()])],
+        ..SessionOptions::new("D")
+    }
 }
 
 /// The messages that the link wants to send.
 fn sent(link: &mut Link) -> Vec<Value> {
-    let out = link.out.split();
-    link.wrote(out.len());
+    let out = link.output.split();
+    link.record_written(out.len());
     serde_json::Deserializer::from_slice(&out).into_iter().map(Result::unwrap).collect()
 }
 
@@ -47,9 +51,9 @@ fn server(connected: bool, leader: bool) -> Value {
 fn connected(shared: &Arc<Shared>) -> Link {
     let mut link = Link::new(Arc::clone(shared), 1);
     receive(&mut link, &schema(&json!({"name": {"type": "string"}}))).unwrap();
-    assert!(!link.serving());
+    assert!(!link.is_serving());
     receive(&mut link, &json!({"id": 2, "error": null, "result": server(true, true)})).unwrap();
-    assert!(link.serving() && link.has_capacity());
+    assert!(link.is_serving() && link.has_capacity());
     link
 }
 
@@ -65,7 +69,7 @@ fn unsuitable_servers_are_dropped() {
         let mut link = Link::new(shared(options(true)), 1);
         receive(&mut link, schema_answer)?;
         receive(&mut link, server_answer)?;
-        assert!(link.serving());
+        assert!(link.is_serving());
         Ok::<_, String>(())
     };
     let good = schema(&json!({"name": {"type": "string"}}));
@@ -133,12 +137,12 @@ fn partially_written_requests_count_as_not_sent() {
     let (second, mut two) = call("\"b\":2}", Some(1));
     let (other, mut three) = call("\"c\":3}", Some(2));
     link.push(first);
-    let all = link.out.len();
+    let all = link.output.len();
     link.push(second);
     link.push(other);
     assert!(matches!(three.try_recv(), Ok(Outcome::NotSent(_))), "it was meant for another link");
-    link.wrote(all + 3);
-    link.end("gone");
+    link.record_written(all + 3);
+    link.close("gone");
     assert!(matches!(one.try_recv(), Ok(Outcome::Lost(why)) if why == "gone"));
     assert!(matches!(two.try_recv(), Ok(Outcome::NotSent(why)) if why == "gone"));
 }

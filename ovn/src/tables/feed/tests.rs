@@ -13,7 +13,7 @@ fn schema() -> Schema {
 
 fn feed() -> Feed {
     let feed = Feed::new(1, vec![MonitorTable::new("T", &["name", "up", "ports", "ids", "later"])]);
-    let (asked, last) = feed.request(&schema(), MonitorMethod::Since);
+    let (asked, last) = feed.prepare_request(&schema(), MonitorMethod::Since);
     assert_eq!(serde_json::to_value(asked).unwrap(), json!({"T": [{"columns": ["ids", "name", "ports", "up"]}]}));
     assert_eq!(last, Uuid::nil());
     feed
@@ -24,7 +24,7 @@ const OTHER: Uuid = Uuid::from_u128(2);
 const SEVEN: Uuid = Uuid::from_u128(7);
 
 fn begin(feed: &Feed, answer: &serde_json::Value) -> Result<bool, String> {
-    feed.begin(MonitorMethod::Since, answer.to_string().as_bytes(), 3)
+    feed.apply_initial_reply(MonitorMethod::Since, answer.to_string().as_bytes(), 3)
 }
 
 fn update(feed: &Feed, updates: serde_json::Value) -> Result<(), String> {
@@ -74,7 +74,7 @@ fn rows_are_added_changed_and_deleted() {
 fn a_reconnect_resumes_or_reloads() {
     let feed = feed();
     begin(&feed, &json!([false, SEVEN, {"T": {ROW.to_string(): {"initial": {"name": "a"}}}}])).unwrap();
-    assert_eq!(feed.request(&schema(), MonitorMethod::Since).1, SEVEN);
+    assert_eq!(feed.prepare_request(&schema(), MonitorMethod::Since).1, SEVEN);
     assert_eq!(begin(&feed, &json!([true, SEVEN, {"T": {OTHER.to_string(): {"insert": {}}}}])), Ok(true));
     assert!(row(&feed, ROW).is_some() && row(&feed, OTHER).is_some());
     assert_eq!(begin(&feed, &json!([false, SEVEN, {"T": {OTHER.to_string(): {"initial": {}}}}])), Ok(false));
@@ -83,7 +83,7 @@ fn a_reconnect_resumes_or_reloads() {
     let mut text =
         json!({"name": "D", "tables": {"T": {"columns": {"name": {"type": "string"}, "later": {"type": "string"}}}}});
     text["version"] = "2".into();
-    assert_eq!(feed.request(&serde_json::from_value(text).unwrap(), MonitorMethod::Since).1, Uuid::nil());
+    assert_eq!(feed.prepare_request(&serde_json::from_value(text).unwrap(), MonitorMethod::Since).1, Uuid::nil());
 }
 
 #[test]
@@ -105,7 +105,8 @@ fn invalid_updates_change_nothing() {
 fn old_servers_send_whole_rows() {
     let feed = feed();
     let whole = json!({"new": {"name": "a", "up": ["set", []], "ports": 1, "ids": ["map", []]}});
-    feed.begin(MonitorMethod::Plain, json!({"T": {ROW.to_string(): whole}}).to_string().as_bytes(), 1).unwrap();
+    feed.apply_initial_reply(MonitorMethod::Plain, json!({"T": {ROW.to_string(): whole}}).to_string().as_bytes(), 1)
+        .unwrap();
     let change = |new| serde_json::from_value::<OldUpdates>(json!({"T": {ROW.to_string(): new}})).unwrap().into();
     feed.update(None, change(json!({"old": {"name": "a"}, "new": {"name": "b", "ports": 1}}))).unwrap();
     assert_eq!(row(&feed, ROW).unwrap()["name"], "b".into());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_model::acl::{Direction, Protocol, Subject, Terms};
+use basalt_model::acl::{Direction, ParsedRule, Protocol, Subject};
 use basalt_model::{AclName, NetworkName, PeerName};
 
 use super::{group_name, router_port};
@@ -10,15 +10,23 @@ use crate::topology::facts::{Facts, Network};
 use crate::topology::sets;
 
 /// The match for a rule: `None` if it cannot match anything, the empty string if it matches everything.
-pub(super) fn matching(facts: &Facts, net: &Network, direction: Direction, terms: &Terms) -> Option<String> {
-    let source = End { facts, net, direction, end: "src" };
-    let destination = End { facts, net, direction, end: "dst" };
-    let parts =
-        [any(source.all(&terms.sources)?), any(destination.all(&terms.destinations)?), protocol(&terms.protocol)];
+pub(super) fn match_expression(
+    facts: &Facts,
+    net: &Network,
+    direction: Direction,
+    terms: &ParsedRule,
+) -> Option<String> {
+    let source = PacketSide { facts, net, direction, field: "src" };
+    let destination = PacketSide { facts, net, direction, field: "dst" };
+    let parts = [
+        any_of(source.subject_matches(&terms.sources)?),
+        any_of(destination.subject_matches(&terms.destinations)?),
+        protocol(&terms.protocol),
+    ];
     Some(parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" && "))
 }
 
-fn any(parts: Vec<String>) -> String {
+fn any_of(parts: Vec<String>) -> String {
     match parts.as_slice() {
         [] => String::new(),
         [one] => one.clone(),
@@ -27,22 +35,22 @@ fn any(parts: Vec<String>) -> String {
 }
 
 /// The source or destination of a packet.
-struct End<'a> {
+struct PacketSide<'a> {
     facts: &'a Facts,
     net: &'a Network,
     direction: Direction,
-    end: &'static str,
+    field: &'static str,
 }
 
-impl End<'_> {
+impl PacketSide<'_> {
     /// One match per subject; `None` if there are subjects, but none of them exists.
-    fn all(&self, subjects: &[Subject]) -> Option<Vec<String>> {
+    fn subject_matches(&self, subjects: &[Subject]) -> Option<Vec<String>> {
         let parts: Vec<String> = subjects.iter().flat_map(|subject| self.one(subject)).collect();
         (subjects.is_empty() || !parts.is_empty()).then_some(parts)
     }
 
     fn one(&self, subject: &Subject) -> Vec<String> {
-        let end = self.end;
+        let end = self.field;
         let family = |v4: bool| if v4 { "ip4" } else { "ip6" };
         match subject {
             Subject::Net(all) => vec![format!("{}.{end} == {all}", family(all.addr().is_ipv4()))],
@@ -53,37 +61,37 @@ impl End<'_> {
             Subject::Internal => self.internal(),
             Subject::External => self.external(),
             Subject::Set(name) => sets::matches(self.facts, self.net, name, end),
-            Subject::Acl(name) => self.with_list(name),
+            Subject::Acl(name) => self.acl_member_matches(name),
             Subject::Peer(network, peer) => self.peer_addresses(network, peer),
         }
     }
 
     fn internal(&self) -> Vec<String> {
-        ["ip4", "ip6"].map(|family| self.inside(family)).into()
+        ["ip4", "ip6"].map(|family| self.internal_match(family)).into()
     }
 
     fn external(&self) -> Vec<String> {
         match self.direction {
             Direction::Ingress => vec![format!("inport == \"{}\"", router_port(self.net))],
             Direction::Egress => {
-                ["ip4", "ip6"].map(|family| format!("({family} && !({}))", self.inside(family))).into()
+                ["ip4", "ip6"].map(|family| format!("({family} && !({}))", self.internal_match(family))).into()
             }
         }
     }
 
     /// Matches by address, not by port group. For egress the destination port is not known yet, and for ingress the
     /// source port is no longer known: a host only has the group members that are bound on it.
-    fn inside(&self, family: &str) -> String {
+    fn internal_match(&self, family: &str) -> String {
         let v4 = family == "ip4";
         let set = format!("$basalt_net{}_routes_{family}", self.net.number);
-        let own = self.net.inside().any(|net| net.addr().is_ipv4() == v4).then_some(set.as_str());
+        let own = self.net.internal_subnets().any(|net| net.addr().is_ipv4() == v4).then_some(set.as_str());
         let near = if v4 { ["224.0.0.0/4", "255.255.255.255"] } else { ["fe80::/10", "ff00::/8"] };
         let all: Vec<&str> = own.into_iter().chain(near).collect();
-        format!("{family}.{} == {{{}}}", self.end, all.join(", "))
+        format!("{family}.{} == {{{}}}", self.field, all.join(", "))
     }
 
     /// The addresses of all interfaces that use a list.
-    fn with_list(&self, name: &AclName) -> Vec<String> {
+    fn acl_member_matches(&self, name: &AclName) -> Vec<String> {
         let id = self.net.name.in_same_project(name.clone());
         let Some(list) = self.facts.lists.get(&id) else { return Vec::new() };
         let has =
@@ -96,7 +104,7 @@ impl End<'_> {
                 .filter(|(_, there)| *there)
                 .map(move |(family, _)| (family, group.clone()))
         })
-        .map(|(family, group)| format!("{family}.{} == ${group}_{family}", self.end))
+        .map(|(family, group)| format!("{family}.{} == ${group}_{family}", self.field))
         .collect()
     }
 
@@ -112,7 +120,7 @@ impl End<'_> {
         let number = peering.number;
         families
             .into_iter()
-            .map(|family| format!("{family}.{} == $basalt_net{number}_routes_{family}", self.end))
+            .map(|family| format!("{family}.{} == $basalt_net{number}_routes_{family}", self.field))
             .collect()
     }
 }
@@ -126,7 +134,7 @@ fn protocol(protocol: &Protocol) -> String {
                 format!("({word}.{end} >= {first} && {word}.{end} <= {last})")
             }
         };
-        any(ranges.iter().map(one).collect())
+        any_of(ranges.iter().map(one).collect())
     };
     let with_ports = |word: &str, from: &[(u16, u16)], to: &[(u16, u16)]| {
         let parts = [word.to_owned(), ports(word, "src", from), ports(word, "dst", to)];

@@ -3,23 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use basalt_model::acl::{Acl, Action, RuleState, terms};
+use basalt_model::acl::{Acl, Action, RuleState, parse_rule};
 use basalt_model::network::{self as model, listen, peer, port};
 use basalt_model::{AclKey, ClusterState, SetKey};
 
-use crate::topology::facts::{AccessList, AccessRule, Listener, Network, Peering, PortAcls, Set};
+use crate::topology::facts::{AccessList, AccessRule, AddressSet, Listener, Network, Peering, PortAcls};
 
 /// All access control lists, without their disabled rules.
 pub(super) fn lists(state: &ClusterState) -> BTreeMap<AclKey, AccessList> {
-    state.acls.iter().map(|(id, acl)| (id.clone(), list(acl))).collect()
+    state.acls.iter().map(|(id, acl)| (id.clone(), access_list(acl))).collect()
 }
 
 /// All address sets.
-pub(super) fn sets(state: &ClusterState) -> BTreeMap<SetKey, Set> {
-    state.address_sets.iter().map(|(id, set)| (id.clone(), Set { number: set.number, nets: set.nets() })).collect()
+pub(super) fn sets(state: &ClusterState) -> BTreeMap<SetKey, AddressSet> {
+    state
+        .address_sets
+        .iter()
+        .map(|(id, set)| (id.clone(), AddressSet { number: set.number, nets: set.nets() }))
+        .collect()
 }
 
-fn list(acl: &Acl) -> AccessList {
+fn access_list(acl: &Acl) -> AccessList {
     let ingress = acl.ingress.len();
     let enabled = acl.rules().enumerate().filter(|(_, (_, rule))| rule.state != RuleState::Disabled);
     let rules = enabled.filter_map(|(at, (direction, rule))| {
@@ -28,7 +32,7 @@ fn list(acl: &Acl) -> AccessList {
             direction,
             action: rule.action,
             logged: rule.state == RuleState::Logged,
-            terms: terms(rule, direction).ok()?,
+            terms: parse_rule(rule, direction).ok()?,
         })
     });
     AccessList { name: acl.id(), number: acl.number, rules: rules.collect() }
@@ -55,17 +59,17 @@ pub(super) fn listeners(network: &model::Network, uplink: &model::Network) -> Ve
     let one = |(protocol, port, ip, to)| (protocol, port, vec![(ip, to)]);
     let forwards = network.forwards.values().map(|forward| Listener {
         address: forward.listen,
-        rest: forward.default_target(),
-        ports: forward.mapped().into_iter().map(one).collect(),
-        check: None,
-        answered,
+        default_target: forward.default_target(),
+        ports: forward.port_mappings().into_iter().map(one).collect(),
+        health_check: None,
+        answers_neighbour_requests: answered,
     });
     let balancers = network.balancers.values().map(|balancer| Listener {
         address: balancer.listen,
-        rest: None,
-        ports: balancer.mapped(),
-        check: balancer.health_check(),
-        answered,
+        default_target: None,
+        ports: balancer.port_mappings(),
+        health_check: balancer.health_check(),
+        answers_neighbour_requests: answered,
     });
     forwards.chain(balancers).collect()
 }
@@ -73,7 +77,7 @@ pub(super) fn listeners(network: &model::Network, uplink: &model::Network) -> Ve
 /// The peerings that are configured on both sides.
 pub(super) fn peers(state: &ClusterState, network: &model::Network, known: &BTreeMap<u32, Network>) -> Vec<Peering> {
     let peering = |own: &peer::Peer| {
-        let other = known.get(&peer::joined(state, network, own)?.number)?;
+        let other = known.get(&peer::established_target(state, network, own)?.number)?;
         let routes: BTreeSet<_> = other.ports.iter().flat_map(|port| port.routes.iter().copied()).collect();
         Some(Peering {
             name: own.name.clone(),
@@ -88,8 +92,8 @@ pub(super) fn peers(state: &ClusterState, network: &model::Network, known: &BTre
 
 impl Listener {
     /// Whether it forwards any traffic to `ip`.
-    pub fn leads_to(&self, ip: IpAddr) -> bool {
-        self.rest == Some(ip)
+    pub fn forwards_to(&self, ip: IpAddr) -> bool {
+        self.default_target == Some(ip)
             || self.ports.iter().any(|(_, _, targets)| targets.iter().any(|(target, _)| *target == ip))
     }
 }

@@ -13,24 +13,24 @@ use crate::topology::facts::{Confinement, Network, Port, Tenant};
 const LINK_LOCAL: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64);
 
 /// The project of each interface, by the key of its port.
-pub(super) type Owners<'a> = BTreeMap<String, &'a ProjectName>;
+pub(super) type ProjectsByPort<'a> = BTreeMap<String, &'a ProjectName>;
 
 /// Returns the confinement of each network that has confined interfaces, by its number.
 pub(super) fn read(
     state: &ClusterState,
     networks: &BTreeMap<u32, Network>,
-    owners: &Owners<'_>,
+    owners: &ProjectsByPort<'_>,
 ) -> BTreeMap<u32, Confinement> {
     let mut found = BTreeMap::new();
     let mut shared = None;
     for (number, net) in networks {
         let Some(network) = state.networks.get(&net.name) else { continue };
-        let mut confined = of_tenants(state, network, net, networks, owners);
+        let mut confined = tenant_confinement(state, network, net, networks, owners);
         if confined.tenants.is_empty() {
             continue;
         }
-        let shared = shared.get_or_insert_with(|| of_cluster(state));
-        let mut protected = [shared.protected.clone(), confinement::protected_by(network)].concat();
+        let shared = shared.get_or_insert_with(|| cluster_confinement(state));
+        let mut protected = [shared.protected.clone(), confinement::subnets_protected_by(network)].concat();
         protected.extend(net.peers.iter().flat_map(|peer| peer.subnets.iter().copied()));
         confined.protected = IpNet::aggregate(&protected);
         confined.router_listeners.clone_from(&shared.router_listeners);
@@ -41,7 +41,7 @@ pub(super) fn read(
 }
 
 /// Returns the parts that are the same for all networks.
-fn of_cluster(state: &ClusterState) -> Confinement {
+fn cluster_confinement(state: &ClusterState) -> Confinement {
     let protected = confinement::protected_subnets(state);
     let is_protected = |address: &IpAddr| protected.iter().any(|subnet| subnet.contains(address));
     let router_listeners = confinement::router_listeners(state).into_iter().filter(is_protected).map(IpNet::from);
@@ -54,12 +54,12 @@ fn of_cluster(state: &ClusterState) -> Confinement {
     }
 }
 
-fn of_tenants(
+fn tenant_confinement(
     state: &ClusterState,
     network: &model::Network,
     net: &Network,
     networks: &BTreeMap<u32, Network>,
-    owners: &Owners<'_>,
+    owners: &ProjectsByPort<'_>,
 ) -> Confinement {
     let own = by_project(&net.ports, owners);
     let peered = net.peers.iter().filter_map(|peer| networks.get(&peer.number)).flat_map(|peer| &peer.ports);
@@ -90,13 +90,13 @@ fn of_tenants(
     // OVN gives all interfaces of a switch the same DNS answers, so it may only have the names that every tenant may
     // resolve.
     let hidden = own.iter().filter(|(project, _)| !known_to_all.contains(**project));
-    confinement.unnamed = hidden.flat_map(|(_, ports)| ports).map(|port| port.key.clone()).collect();
+    confinement.ports_without_dns = hidden.flat_map(|(_, ports)| ports).map(|port| port.key.clone()).collect();
     confinement
 }
 
 fn by_project<'a>(
     ports: impl IntoIterator<Item = &'a Port>,
-    owners: &Owners<'a>,
+    owners: &ProjectsByPort<'a>,
 ) -> BTreeMap<&'a ProjectName, Vec<&'a Port>> {
     let mut by_project: BTreeMap<&ProjectName, Vec<&Port>> = BTreeMap::new();
     for port in ports {

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::*;
 use crate::nb::rows::Value;
 use crate::northbound::Release;
-use crate::topology::Desired;
+use crate::topology::DesiredRowsCache;
 
 fn network(name: &str, kind: NetworkKind, number: u32, config: &[(&str, &str)]) -> model::Network {
     let name = NetworkName::new(name).unwrap();
@@ -61,7 +61,7 @@ fn state(uplink: &[(&str, &str)], logical: &[(&str, &str)]) -> ClusterState {
 fn proxied(state: &ClusterState) -> Vec<String> {
     let facts = read(state);
     let [net] = &facts.networks[..] else { panic!("{facts:?}") };
-    net.ports[0].proxied.iter().map(ToString::to_string).collect()
+    net.ports[0].proxied_addresses.iter().map(ToString::to_string).collect()
 }
 
 const EXTERNAL: [&str; 3] = ["198.51.100.4", "198.51.100.5", "2001:db8::8"];
@@ -192,13 +192,13 @@ fn requested(northd: Option<Release>, stage: LiveStage) -> String {
     };
     let epoch = basalt_model::Epoch(1);
     let target_epoch = basalt_model::Epoch(2);
-    let live = Some(Live { stage, ..Live::begun(None, false) });
+    let live = Some(Live { stage, ..Live::new(None, false) });
     let moving = Move { from: NodeId(1), epoch, to: Some(NodeId(2)), target_epoch, plan, live };
     instance.placement = Placement::Moving(Box::new(moving));
     state.instances.insert(instance.id, instance);
-    let mut desired = Desired::new(Uuid::from_u128(1));
-    desired.adapt(northd);
-    let rows = desired.look(&StateView::new(Version(1), Arc::new(state)));
+    let mut desired = DesiredRowsCache::new(Uuid::from_u128(1));
+    desired.set_northd_release(northd);
+    let rows = desired.compute_rows(&StateView::new(Version(1), Arc::new(state)));
     let ports = rows.iter().filter(|(id, _)| id.table == crate::nb::Table::LogicalSwitchPort);
     let options = ports.filter_map(|(_, row)| match row.value("options") {
         Some(Value::Plain(options)) => options.get("requested-chassis").map(str::to_owned),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::identity::Oidc;
 use crate::access::login::LoginCommand;
-use crate::access::{Access, AuthGroupName, Facts, Identity, IdentityId, Method, Permission};
+use crate::access::{Access, AuthGroupName, ClusterFacts, Identity, IdentityId, Method, Permission};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessCommand {
@@ -55,13 +55,13 @@ pub enum AccessCommand {
 
 impl AccessCommand {
     /// Applies the command. A refused command changes nothing.
-    pub fn apply(&self, access: &mut Access, facts: &dyn Facts) -> Outcome {
+    pub fn apply(&self, access: &mut Access, facts: &dyn ClusterFacts) -> Outcome {
         match self {
             AccessCommand::PutGroup { name, expect, description, permissions } => {
                 access.put_group(name, *expect, description, permissions, facts)
             }
-            AccessCommand::RenameGroup { name, to } => access.replace_group(name, Some(to)),
-            AccessCommand::RemoveGroup(name) => access.replace_group(name, None),
+            AccessCommand::RenameGroup { name, to } => access.rename_or_remove_group(name, Some(to)),
+            AccessCommand::RemoveGroup(name) => access.rename_or_remove_group(name, None),
             AccessCommand::PutProviderGroup { name, expect, groups } => {
                 access.put_provider_group(name, *expect, groups)
             }
@@ -72,11 +72,11 @@ impl AccessCommand {
                 access.update_identity(id, *expect, groups, *disabled)
             }
             AccessCommand::RemoveIdentity(id) if id.method != Method::Tls && access.identities.contains_key(id) => {
-                access.forget(id);
+                access.remove_identity(id);
                 Ok(())
             }
             AccessCommand::RemoveIdentity(id) => Err(not_found("identity", id)),
-            AccessCommand::SeenAtProvider { id, name, oidc, at } => access.seen_at_provider(id, name, oidc, *at),
+            AccessCommand::SeenAtProvider { id, name, oidc, at } => access.record_oidc_user(id, name, oidc, *at),
             AccessCommand::Login(command) => command.apply(access, facts),
         }
     }

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
+use crate::rejected::{Outcome, already_exists, invalid, next_generation, not_found};
 use crate::table::Table;
 use basalt_schema::generation::{Expect, Generation};
 use basalt_schema::id::ProjectName;
 use serde::{Deserialize, Serialize};
 
 use crate::access::identity::{check_text, update_matching};
-use crate::access::{Access, AuthGroupName, Facts, Permission};
+use crate::access::{Access, AuthGroupName, ClusterFacts, Permission};
 
 const PROVIDER_GROUP: &str = "identity provider group";
 
 /// Maximum length of a description, in bytes.
-const MAX_DESCRIPTION: usize = 4096;
+const MAX_DESCRIPTION_BYTES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
@@ -32,13 +32,13 @@ pub struct ProviderGroup {
 
 fn rename<K: Ord + Clone + std::fmt::Display, V: Clone>(
     table: &mut Table<K, V>,
-    what: &str,
+    object_type: &str,
     name: &K,
     to: &K,
 ) -> Outcome {
-    let found = table.get(name).cloned().ok_or_else(|| not_found(what, name))?;
+    let found = table.get(name).cloned().ok_or_else(|| not_found(object_type, name))?;
     if table.contains_key(to) {
-        return Err(exists(what, to));
+        return Err(already_exists(object_type, to));
     }
     table.remove(name);
     table.insert(to.clone(), found);
@@ -56,14 +56,14 @@ impl Access {
         expect: Expect,
         description: &str,
         permissions: &BTreeSet<Permission>,
-        facts: &dyn Facts,
+        facts: &dyn ClusterFacts,
     ) -> Outcome {
         let generation = next_generation("group", name, self.groups.get(name).map(|group| group.generation), expect)?;
-        if description.len() > MAX_DESCRIPTION {
-            return Err(invalid("description", format!("is longer than {MAX_DESCRIPTION} bytes")));
+        if description.len() > MAX_DESCRIPTION_BYTES {
+            return Err(invalid("description", format!("is longer than {MAX_DESCRIPTION_BYTES} bytes")));
         }
         for Permission { project, role } in permissions {
-            if !Permission::roles(project.as_ref()).contains(role) {
+            if !Permission::grantable_roles(project.as_ref()).contains(role) {
                 return Err(invalid("permissions", format!("{} cannot be granted there", role.as_str())));
             }
             if let Some(project) = project.as_ref().filter(|project| !facts.has_project(project)) {
@@ -76,7 +76,7 @@ impl Access {
     }
 
     /// Renames a group, or removes it. A later group of the same name does not inherit its members.
-    pub(crate) fn replace_group(&mut self, name: &AuthGroupName, to: Option<&AuthGroupName>) -> Outcome {
+    pub(crate) fn rename_or_remove_group(&mut self, name: &AuthGroupName, to: Option<&AuthGroupName>) -> Outcome {
         match to {
             Some(to) => rename(&mut self.groups, "group", name, to)?,
             None if self.groups.remove(name) => {}
@@ -102,8 +102,8 @@ impl Access {
 
     /// Moves the permissions on a project to its new name, or removes them.
     pub fn replace_project(&mut self, name: &ProjectName, to: Option<&ProjectName>) {
-        let on_it = |permission: &Permission| permission.project.as_ref() == Some(name);
-        let moved = |permission: &Permission| match on_it(permission) {
+        let is_on_project = |permission: &Permission| permission.project.as_ref() == Some(name);
+        let moved = |permission: &Permission| match is_on_project(permission) {
             true => to.map(|to| Permission { project: Some(to.clone()), role: permission.role }),
             false => Some(permission.clone()),
         };
@@ -111,7 +111,7 @@ impl Access {
             group.permissions = group.permissions.iter().filter_map(moved).collect();
             group.generation = group.generation.next();
         };
-        update_matching(&mut self.groups, |group| group.permissions.iter().any(on_it), replace);
+        update_matching(&mut self.groups, |group| group.permissions.iter().any(is_on_project), replace);
     }
 
     pub(crate) fn put_provider_group(
@@ -121,8 +121,8 @@ impl Access {
         groups: &BTreeSet<AuthGroupName>,
     ) -> Outcome {
         check_text("name", name)?;
-        let found = self.provider_groups.get(name).map(|mapping| mapping.generation);
-        let generation = next_generation(PROVIDER_GROUP, name, found, expect)?;
+        let old_generation = self.provider_groups.get(name).map(|mapping| mapping.generation);
+        let generation = next_generation(PROVIDER_GROUP, name, old_generation, expect)?;
         self.check_groups(groups)?;
         self.provider_groups.insert(name.into(), ProviderGroup { groups: groups.clone(), generation });
         Ok(())

@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::rejected::{Outcome, exists, expect_generation, invalid, not_found};
+use crate::rejected::{Outcome, already_exists, check_generation, invalid, not_found};
 use crate::table::Table;
 use basalt_schema::generation::{Generation, Timestamp};
 use basalt_schema::id::Fingerprint;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Access, AuthGroupName, Facts};
+use crate::access::{Access, AuthGroupName, ClusterFacts};
 
 /// Maximum number of stored OIDC users that are in no group. Anybody with an account at the provider can add one.
-pub const MAX_WITHOUT_GROUPS: usize = 1000;
+pub const MAX_OIDC_USERS_WITHOUT_GROUPS: usize = 1000;
 /// Maximum length of a chain of tokens in which each was created by the previous one.
 const MAX_TOKEN_CHAIN: usize = 4;
 /// Maximum length of a name or an id, in bytes.
-const MAX_TEXT: usize = 255;
+const MAX_TEXT_BYTES: usize = 255;
 
 /// How an identity authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub struct Identity {
 
 impl Identity {
     /// Returns the identity that created this one, if this is a token.
-    pub fn maker(&self) -> Option<&IdentityId> {
+    pub fn creator(&self) -> Option<&IdentityId> {
         match &self.credential {
             Credential::Bearer(token) => token.maker.as_ref(),
             Credential::Tls | Credential::Oidc(_) | Credential::Local(_) => None,
@@ -150,8 +150,8 @@ impl fmt::Debug for Secret {
 
 /// Checks a name or an id.
 pub(crate) fn check_text(field: &str, text: &str) -> Outcome {
-    if text.is_empty() || text.len() > MAX_TEXT || text.chars().any(char::is_control) {
-        return Err(invalid(field, format!("must be 1 to {MAX_TEXT} bytes long, without control characters")));
+    if text.is_empty() || text.len() > MAX_TEXT_BYTES || text.chars().any(char::is_control) {
+        return Err(invalid(field, format!("must be 1 to {MAX_TEXT_BYTES} bytes long, without control characters")));
     }
     Ok(())
 }
@@ -170,15 +170,15 @@ pub(crate) fn update_matching<K: Ord + Clone, V: Clone>(
 
 impl Access {
     /// Whether an identity exists, with or without a record. A pending certificate does not exist yet.
-    pub fn knows(&self, id: &IdentityId, facts: &dyn Facts) -> bool {
+    pub fn has_identity(&self, id: &IdentityId, facts: &dyn ClusterFacts) -> bool {
         match id.method {
             Method::Unix => true,
-            Method::Tls => facts.certificate(&id.id).is_some(),
+            Method::Tls => facts.certificate_permissions(&id.id).is_some(),
             Method::Oidc | Method::Local | Method::Bearer => self.identities.contains_key(id),
         }
     }
 
-    pub(crate) fn add_identity(&mut self, identity: &Identity, facts: &dyn Facts) -> Outcome {
+    pub(crate) fn add_identity(&mut self, identity: &Identity, facts: &dyn ClusterFacts) -> Outcome {
         let id = &identity.id;
         check_text("id", &id.id)?;
         if identity.credential.method() != id.method {
@@ -186,25 +186,25 @@ impl Access {
         }
         if id.method != Method::Tls {
             check_text("name", &identity.name)?;
-        } else if !self.knows(id, facts) && !facts.has_trust_token(&id.id) {
+        } else if !self.has_identity(id, facts) && !facts.has_trust_token(&id.id) {
             return Err(not_found("certificate", &id.id));
         }
-        let unique = matches!(id.method, Method::Local | Method::Bearer);
+        let needs_unique_name = matches!(id.method, Method::Local | Method::Bearer);
         let same_name = |other: &Identity| other.id.method == id.method && other.name == identity.name;
-        if self.identities.contains_key(id) || unique && self.identities.values().any(same_name) {
-            return Err(exists("identity", format!("{}/{}", id.method.as_str(), identity.name)));
+        if self.identities.contains_key(id) || needs_unique_name && self.identities.values().any(same_name) {
+            return Err(already_exists("identity", format!("{}/{}", id.method.as_str(), identity.name)));
         }
         self.check_groups(&identity.groups)?;
-        if let Some(maker) = identity.maker().filter(|maker| !self.knows(maker, facts)) {
+        if let Some(maker) = identity.creator().filter(|maker| !self.has_identity(maker, facts)) {
             return Err(not_found("identity", maker));
         }
-        let makers = std::iter::successors(identity.maker(), |maker| self.identities.get(*maker)?.maker());
+        let makers = std::iter::successors(identity.creator(), |maker| self.identities.get(*maker)?.creator());
         if makers.count() > MAX_TOKEN_CHAIN {
             return Err(invalid("token", format!("at most {MAX_TOKEN_CHAIN} tokens can descend from each other")));
         }
         self.identities.insert(id.clone(), Identity { generation: Generation(1), ..identity.clone() });
         if identity.disabled {
-            self.logins.forget(id);
+            self.logins.end_all(id);
         }
         Ok(())
     }
@@ -218,23 +218,23 @@ impl Access {
     ) -> Outcome {
         self.check_groups(groups)?;
         let identity = self.identities.get_mut(id).ok_or_else(|| not_found("identity", id))?;
-        expect_generation("identity", expect, identity.generation)?;
+        check_generation("identity", expect, identity.generation)?;
         identity.groups.clone_from(groups);
         identity.disabled = disabled;
         identity.generation = identity.generation.next();
         if disabled {
-            self.logins.forget(id);
+            self.logins.end_all(id);
         }
         Ok(())
     }
 
     /// Removes the record of an identity, its logins, and the tokens that it created.
-    pub fn forget(&mut self, id: &IdentityId) {
+    pub fn remove_identity(&mut self, id: &IdentityId) {
         self.identities.remove(id);
-        self.logins.forget(id);
-        let made = self.identities.values().filter(|token| token.maker() == Some(id));
-        for token in made.map(|token| token.id.clone()).collect::<Vec<_>>() {
-            self.forget(&token);
+        self.logins.end_all(id);
+        let created_tokens = self.identities.values().filter(|token| token.creator() == Some(id));
+        for token in created_tokens.map(|token| token.id.clone()).collect::<Vec<_>>() {
+            self.remove_identity(&token);
         }
     }
 
@@ -250,11 +250,11 @@ impl Access {
                 token.maker = Some(new.clone());
             }
         };
-        update_matching(&mut self.identities, |token| token.maker() == Some(&old), adopt);
-        self.forget(&old);
+        update_matching(&mut self.identities, |token| token.creator() == Some(&old), adopt);
+        self.remove_identity(&old);
     }
 
-    pub(crate) fn seen_at_provider(&mut self, id: &str, name: &str, oidc: &Oidc, at: Timestamp) -> Outcome {
+    pub(crate) fn record_oidc_user(&mut self, id: &str, name: &str, oidc: &Oidc, at: Timestamp) -> Outcome {
         check_text("id", id)?;
         check_text("name", name)?;
         let id = IdentityId::new(Method::Oidc, id);
@@ -269,8 +269,8 @@ impl Access {
         let mut unused: Vec<_> =
             self.identities.values().filter(unused).map(|i| (i.created_at, i.id.clone())).collect();
         unused.sort();
-        for (_, oldest) in unused.iter().rev().skip(MAX_WITHOUT_GROUPS - 1) {
-            self.forget(oldest);
+        for (_, oldest) in unused.iter().rev().skip(MAX_OIDC_USERS_WITHOUT_GROUPS - 1) {
+            self.remove_identity(oldest);
         }
         let name = name.into();
         let groups = BTreeSet::new();

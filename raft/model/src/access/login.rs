@@ -2,7 +2,7 @@
 //!
 //! Only hashes of secrets are stored. A login is written when it starts and when it ends, never when it is used.
 
-use crate::rejected::{Outcome, Rejected, exists, not_found};
+use crate::rejected::{Outcome, Rejected, already_exists, not_found};
 use crate::table::Table;
 use basalt_schema::generation::Timestamp;
 use basalt_schema::id::Fingerprint;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::access::identity::Local;
-use crate::access::{Access, Credential, Facts, IdentityId};
+use crate::access::{Access, ClusterFacts, Credential, IdentityId};
 
 /// Maximum number of logins of one identity, and of its links. A new one replaces the oldest.
 pub const MAX_PER_IDENTITY: usize = 20;
@@ -85,16 +85,16 @@ impl Logins {
     }
 
     /// Whether [`LoginCommand::DropExpired`] would remove anything.
-    pub fn any_expired(&self, at: Timestamp) -> bool {
+    pub fn has_expired_entries(&self, at: Timestamp) -> bool {
         self.open.values().any(|login| login.expires_at <= at) || self.links.values().any(|link| link.expires_at <= at)
     }
 
     /// Ends the logins and links of an identity.
-    pub(crate) fn forget(&mut self, identity: &IdentityId) {
-        self.forget_except(identity, None);
+    pub(crate) fn end_all(&mut self, identity: &IdentityId) {
+        self.end_all_except(identity, None);
     }
 
-    fn forget_except(&mut self, identity: &IdentityId, keep: Option<LoginId>) {
+    fn end_all_except(&mut self, identity: &IdentityId, keep: Option<LoginId>) {
         self.open.retain(|id, login| login.identity != *identity || Some(*id) == keep);
         self.links.retain(|_, link| link.identity != *identity);
     }
@@ -103,7 +103,7 @@ impl Logins {
 /// Compare-and-swap of the credentials of a local user. It ensures that a TOTP step or a recovery code is accepted only
 /// once in the whole cluster, and that a password is not accepted after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exchange {
+pub struct CredentialsSwap {
     pub before: Local,
     pub after: Local,
 }
@@ -126,12 +126,12 @@ pub enum LoginCommand {
         id: LoginId,
         login: Box<Login>,
         link: Option<Fingerprint>,
-        credentials: Option<Box<Exchange>>,
+        credentials: Option<Box<CredentialsSwap>>,
     },
     /// A new password ends all logins of the user except `keep`.
     SetCredentials {
         user: IdentityId,
-        credentials: Box<Exchange>,
+        credentials: Box<CredentialsSwap>,
         keep: Option<LoginId>,
     },
     End(LoginId),
@@ -141,25 +141,27 @@ pub enum LoginCommand {
 }
 
 impl LoginCommand {
-    pub(crate) fn apply(&self, access: &mut Access, facts: &dyn Facts) -> Outcome {
+    pub(crate) fn apply(&self, access: &mut Access, facts: &dyn ClusterFacts) -> Outcome {
         match self {
             LoginCommand::AddLink { hash, link } => {
                 access.check_enabled(&link.identity, facts)?;
-                make_room(&mut access.logins.links, |old| (old.identity == link.identity).then_some(old.expires_at));
+                evict_oldest(&mut access.logins.links, |old| (old.identity == link.identity).then_some(old.expires_at));
                 access.logins.links.insert(hash.clone(), link.clone());
             }
             LoginCommand::Reset { hash, link, totp } => {
                 access.check_enabled(&link.identity, facts)?;
-                let local = access.local(&link.identity)?;
+                let local = access.local_credentials_mut(&link.identity)?;
                 *local = if *totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
-                access.logins.forget(&link.identity);
+                access.logins.end_all(&link.identity);
                 access.logins.links.insert(hash.clone(), link.clone());
             }
             LoginCommand::Start { id, login, link, credentials } => {
                 access.check_enabled(&login.identity, facts)?;
-                access.start(*id, login, link.as_ref(), credentials.as_deref())?;
+                access.start_login(*id, login, link.as_ref(), credentials.as_deref())?;
             }
-            LoginCommand::SetCredentials { user, credentials, keep } => access.exchange(user, credentials, *keep)?,
+            LoginCommand::SetCredentials { user, credentials, keep } => {
+                access.swap_credentials(user, credentials, *keep)?
+            }
             LoginCommand::End(id) => {
                 if !access.logins.open.remove(id) {
                     return Err(not_found("login", id.0));
@@ -181,8 +183,8 @@ impl LoginCommand {
 }
 
 impl Access {
-    fn check_enabled(&self, id: &IdentityId, facts: &dyn Facts) -> Outcome {
-        if !self.knows(id, facts) {
+    fn check_enabled(&self, id: &IdentityId, facts: &dyn ClusterFacts) -> Outcome {
+        if !self.has_identity(id, facts) {
             return Err(not_found("identity", id));
         }
         match self.identities.get(id) {
@@ -191,40 +193,46 @@ impl Access {
         }
     }
 
-    fn local(&mut self, user: &IdentityId) -> Result<&mut Local, Rejected> {
+    fn local_credentials_mut(&mut self, user: &IdentityId) -> Result<&mut Local, Rejected> {
         match self.identities.get_mut(user).map(|identity| &mut identity.credential) {
             Some(Credential::Local(local)) => Ok(local),
             Some(_) | None => Err(not_found("user", &user.id)),
         }
     }
 
-    fn exchange(&mut self, user: &IdentityId, exchange: &Exchange, keep: Option<LoginId>) -> Outcome {
-        let local = self.local(user)?;
+    fn swap_credentials(&mut self, user: &IdentityId, exchange: &CredentialsSwap, keep: Option<LoginId>) -> Outcome {
+        let local = self.local_credentials_mut(user)?;
         if *local != exchange.before {
             return Err(Rejected::Taken("another request has used the code or changed the account: try again".into()));
         }
         local.clone_from(&exchange.after);
         if exchange.after.password_hash != exchange.before.password_hash {
-            self.logins.forget_except(user, keep);
+            self.logins.end_all_except(user, keep);
         }
         Ok(())
     }
 
-    fn start(&mut self, id: LoginId, login: &Login, link: Option<&Fingerprint>, with: Option<&Exchange>) -> Outcome {
+    fn start_login(
+        &mut self,
+        id: LoginId,
+        login: &Login,
+        link: Option<&Fingerprint>,
+        credentials: Option<&CredentialsSwap>,
+    ) -> Outcome {
         if self.logins.open.contains_key(&id) {
-            return Err(exists("login", id.0));
+            return Err(already_exists("login", id.0));
         }
         let allows = |link: &Link| link.identity == login.identity && login.created_at < link.expires_at;
         if link.is_some_and(|hash| !self.logins.links.get(hash).is_some_and(allows)) {
             return Err(Rejected::Token("the link has expired or was used already".into()));
         }
-        if let Some(exchange) = with {
-            self.exchange(&login.identity, exchange, None)?;
+        if let Some(exchange) = credentials {
+            self.swap_credentials(&login.identity, exchange, None)?;
         }
         if let Some(hash) = link {
             self.logins.links.remove(hash);
         }
-        make_room(&mut self.logins.open, |old| (old.identity == login.identity).then_some(old.created_at));
+        evict_oldest(&mut self.logins.open, |old| (old.identity == login.identity).then_some(old.created_at));
         self.logins.open.insert(id, login.clone());
         Ok(())
     }
@@ -232,7 +240,7 @@ impl Access {
 
 /// Removes the oldest records of an identity until one more fits. `time` returns `None` for records of other
 /// identities.
-fn make_room<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time: impl Fn(&V) -> Option<Timestamp>) {
+fn evict_oldest<K: Ord + Clone, V: Clone>(table: &mut Table<K, V>, time: impl Fn(&V) -> Option<Timestamp>) {
     let mut own: Vec<_> = table.iter().filter_map(|(key, value)| Some((time(value)?, key.clone()))).collect();
     own.sort();
     for (_, key) in own.iter().rev().skip(MAX_PER_IDENTITY - 1) {

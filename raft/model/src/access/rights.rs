@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_schema::generation::Timestamp;
 use basalt_schema::id::ProjectName;
 
-use crate::access::{Access, AuthGroupName, Credential, Facts, IdentityId, Method, Need, Needs, Permission, Role};
+use crate::access::{
+    Access, AuthGroupName, ClusterFacts, Credential, IdentityId, Method, Need, Needs, Permission, Role,
+};
 
 /// The needs that are granted to an identity, on the server and per project.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,13 +38,15 @@ impl Rights {
     }
 
     /// Returns the union of the rights that the permissions grant.
-    pub fn of(permissions: &BTreeSet<Permission>, facts: &dyn Facts) -> Self {
+    pub fn of(permissions: &BTreeSet<Permission>, facts: &dyn ClusterFacts) -> Self {
         let mut rights = Rights::default();
         for Permission { project, role } in permissions {
             let mut needs = role.needs();
             match (project, role) {
                 (Some(project), _) => rights.add(project.clone(), needs),
-                (None, Role::ProjectManager) => facts.tenants().into_iter().for_each(|name| rights.add(name, needs)),
+                (None, Role::ProjectManager) => {
+                    facts.tenant_projects().into_iter().for_each(|name| rights.add(name, needs))
+                }
                 (None, _) => {
                     needs = needs | Needs::from_iter((*role == Role::Viewer).then_some(Need::Inspect));
                     rights.server = rights.server | needs;
@@ -63,21 +67,21 @@ impl Rights {
         self.server | self.projects.get(project).copied().unwrap_or_default()
     }
 
-    pub fn may(&self, need: Need, project: &ProjectName) -> bool {
+    pub fn has_in_project(&self, need: Need, project: &ProjectName) -> bool {
         self.in_project(project).has(need)
     }
 
-    pub fn on_server(&self, need: Need) -> bool {
+    pub fn has_on_server(&self, need: Need) -> bool {
         self.server.has(need)
     }
 
     /// Whether one of the identity's roles grants the need.
-    pub fn anywhere(&self, need: Need) -> bool {
+    pub fn has_anywhere(&self, need: Need) -> bool {
         self.of_any_role.has(need)
     }
 
     /// Returns these rights, ending at `expiry` at the latest; `None` if that has passed.
-    pub fn expiring(mut self, expiry: Timestamp, now: Timestamp) -> Option<Self> {
+    pub fn with_expiry(mut self, expiry: Timestamp, now: Timestamp) -> Option<Self> {
         if expiry != Timestamp::NEVER {
             self.until = Some(self.until.map_or(expiry, |until| until.min(expiry)));
         }
@@ -85,11 +89,11 @@ impl Rights {
     }
 
     /// Returns the intersection of these rights with `limit`.
-    fn within(&self, limit: &Rights) -> Self {
+    fn intersect(&self, limit: &Rights) -> Self {
         let common = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
         let projects: BTreeMap<_, _> = self.projects.keys().chain(limit.projects.keys()).map(common).collect();
         let server = self.server & limit.server;
-        let manages = self.anywhere(Need::Tenancy) && limit.anywhere(Need::Tenancy);
+        let manages = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
         let of_any_role = if manages { server | Role::ProjectManager.needs() } else { server };
         let of_any_role = projects.values().fold(of_any_role, |of_any_role, needs| of_any_role | *needs);
         Rights { server, projects, of_any_role, metrics: self.metrics && limit.metrics, until: limit.until }
@@ -109,10 +113,10 @@ impl Access {
     }
 
     /// Returns the permissions of an identity, even if it is disabled or has expired.
-    pub fn permissions(&self, id: &IdentityId, facts: &dyn Facts) -> BTreeSet<Permission> {
+    pub fn permissions(&self, id: &IdentityId, facts: &dyn ClusterFacts) -> BTreeSet<Permission> {
         let own = match id.method {
             Method::Unix => vec![Permission::ADMIN],
-            Method::Tls => facts.certificate(&id.id).unwrap_or_default(),
+            Method::Tls => facts.certificate_permissions(&id.id).unwrap_or_default(),
             Method::Oidc | Method::Local | Method::Bearer => Vec::new(),
         };
         let groups = self.groups_of(id);
@@ -123,9 +127,9 @@ impl Access {
     /// Returns the rights of an identity. Returns `None` if the identity is unknown, is disabled, has expired or
     /// belongs to a former provider, and for a token whose creator has no rights or that [awaits a
     /// login](Access::awaits_login).
-    pub fn rights(&self, id: &IdentityId, facts: &dyn Facts, now: Timestamp) -> Option<Rights> {
+    pub fn rights(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> Option<Rights> {
         let record = self.identities.get(id);
-        if !self.knows(id, facts) || record.is_some_and(|identity| identity.disabled) {
+        if !self.has_identity(id, facts) || record.is_some_and(|identity| identity.disabled) {
             return None;
         }
         let rights = Rights::of(&self.permissions(id, facts), facts);
@@ -137,16 +141,16 @@ impl Access {
         match &token.maker {
             // The provider does not report that it has removed a user or changed its groups. Only a login shows that.
             Some(maker) if maker.method == Method::Oidc => {
-                rights.within(&self.rights(maker, facts, now)?).expiring(self.logins.last_expiry(maker)?, now)?
+                rights.intersect(&self.rights(maker, facts, now)?).with_expiry(self.logins.last_expiry(maker)?, now)?
             }
-            Some(maker) => rights.within(&self.rights(maker, facts, now)?),
+            Some(maker) => rights.intersect(&self.rights(maker, facts, now)?),
             None => rights,
         }
-        .expiring(token.expires_at, now)
+        .with_expiry(token.expires_at, now)
     }
 
     /// Whether a token is refused only because it descends from a user of the identity provider who is not logged in.
-    pub fn awaits_login(&self, id: &IdentityId, facts: &dyn Facts, now: Timestamp) -> bool {
+    pub fn awaits_login(&self, id: &IdentityId, facts: &dyn ClusterFacts, now: Timestamp) -> bool {
         let Some(identity) = self.identities.get(id) else { return false };
         let Credential::Bearer(token) = &identity.credential else { return false };
         let Some(maker) = &token.maker else { return false };

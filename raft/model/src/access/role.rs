@@ -59,7 +59,7 @@ impl Permission {
     pub const ADMIN: Permission = Permission { project: None, role: Role::Admin };
 
     /// Returns the roles that can be granted on a project, or on the server.
-    pub fn roles(project: Option<&ProjectName>) -> [Role; 4] {
+    pub fn grantable_roles(project: Option<&ProjectName>) -> [Role; 4] {
         if project.is_some() { Role::ON_PROJECT } else { Role::ON_SERVER }
     }
 }

@@ -3,22 +3,22 @@ use std::collections::BTreeSet;
 use basalt_schema::generation::{Expect, Generation, Timestamp};
 use basalt_schema::id::Fingerprint;
 
-use super::identity::{Bearer, Local, MAX_WITHOUT_GROUPS, Oidc};
+use super::identity::{Bearer, Local, MAX_OIDC_USERS_WITHOUT_GROUPS, Oidc};
 use super::*;
 
 /// Has the restricted projects `a` and `b`, and no certificate.
 struct Tenants;
 
-impl Facts for Tenants {
+impl ClusterFacts for Tenants {
     fn has_project(&self, name: &ProjectName) -> bool {
-        self.tenants().contains(name)
+        self.tenant_projects().contains(name)
     }
 
-    fn tenants(&self) -> Vec<ProjectName> {
+    fn tenant_projects(&self) -> Vec<ProjectName> {
         vec![project("a"), project("b")]
     }
 
-    fn certificate(&self, _: &str) -> Option<Vec<Permission>> {
+    fn certificate_permissions(&self, _: &str) -> Option<Vec<Permission>> {
         None
     }
 
@@ -88,7 +88,9 @@ fn a_token_never_has_more_than_its_maker_has_now() {
     apply(&mut access, &add(&second, "admins", token(&first, 0)));
     let rights = access.rights(&second, &Tenants, Timestamp(99)).unwrap();
     assert!(
-        rights.may(Need::Tenancy, &project("b")) && rights.anywhere(Need::Tenancy) && !rights.on_server(Need::View)
+        rights.has_in_project(Need::Tenancy, &project("b"))
+            && rights.has_anywhere(Need::Tenancy)
+            && !rights.has_on_server(Need::View)
     );
     assert_eq!(rights.until, Some(Timestamp(100)));
     assert_eq!(access.rights(&second, &Tenants, Timestamp(100)), None);
@@ -98,7 +100,7 @@ fn a_token_never_has_more_than_its_maker_has_now() {
     apply(&mut access, &update(false));
     let rights = access.rights(&second, &Tenants, Timestamp(1)).unwrap();
     assert_eq!(rights.in_project(&project("a")), Role::Customer.needs());
-    assert!(!rights.may(Need::View, &project("b")) && !rights.anywhere(Need::Edit));
+    assert!(!rights.has_in_project(Need::View, &project("b")) && !rights.has_anywhere(Need::Edit));
     apply(&mut access, &update(true));
     assert_eq!(access.rights(&second, &Tenants, Timestamp(1)), None);
     apply(&mut access, &AccessCommand::RemoveIdentity(user));
@@ -129,10 +131,10 @@ fn users_of_the_provider_get_mapped_groups_and_those_without_any_are_bounded() {
         &mut access,
         &AccessCommand::UpdateIdentity { id: id(1), expect: None, groups: BTreeSet::new(), disabled: true },
     );
-    for number in 2..MAX_WITHOUT_GROUPS + 3 {
+    for number in 2..MAX_OIDC_USERS_WITHOUT_GROUPS + 3 {
         seen(number, &["unmapped"]).apply(&mut access, &Tenants).unwrap();
     }
-    assert_eq!([0, 1, 2, 3].map(|number| access.knows(&id(number), &Tenants)), [true, true, false, true]);
+    assert_eq!([0, 1, 2, 3].map(|number| access.has_identity(&id(number), &Tenants)), [true, true, false, true]);
     assert_eq!(access.rights(&id(0), &Tenants, Timestamp(1)), Some(Rights::admin()));
     apply(&mut access, &seen(0, &[]));
     apply(&mut access, &seen(1, &["staff"]));

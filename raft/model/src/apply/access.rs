@@ -1,6 +1,6 @@
 //! Groups, identities and logins, which `crate::access` defines.
 
-use crate::access::{AccessCommand, Facts, Permission, Role};
+use crate::access::{AccessCommand, ClusterFacts, Permission, Role};
 
 use super::Outcome;
 use crate::change::{Change, ProjectObject};
@@ -30,18 +30,18 @@ impl Change for AccessCommand {
     }
 }
 
-impl Facts for ClusterState {
+impl ClusterFacts for ClusterState {
     fn has_project(&self, name: &ProjectName) -> bool {
         self.projects.contains_key(name)
     }
 
-    fn tenants(&self) -> Vec<ProjectName> {
+    fn tenant_projects(&self) -> Vec<ProjectName> {
         // Other projects use the objects of the default one, even if that is restricted.
-        let tenants = self.projects.values().filter(|p| restriction::restricted(p) && !p.name.is_default());
+        let tenants = self.projects.values().filter(|p| restriction::is_restricted(p) && !p.name.is_default());
         tenants.map(|project| project.name.clone()).collect()
     }
 
-    fn certificate(&self, fingerprint: &str) -> Option<Vec<Permission>> {
+    fn certificate_permissions(&self, fingerprint: &str) -> Option<Vec<Permission>> {
         let known = self.certificates.get(&Fingerprint::new(fingerprint).ok()?)?;
         let operator = |project: &ProjectName| Permission { project: Some(project.clone()), role: Role::Operator };
         Some(match known.kind {

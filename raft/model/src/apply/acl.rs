@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Outcome, exists, expect_generation, invalid, not_found};
-use crate::acl::{Acl, Direction, Rule, Subject, terms};
+use super::{Outcome, already_exists, check_generation, invalid, not_found};
+use crate::acl::{Acl, Direction, Rule, Subject, parse_rule};
 use crate::change::{Change, ProjectObject, Section};
 use crate::command::{AclCommand, Expect};
 use crate::level::LEVEL_9;
@@ -18,7 +18,7 @@ impl Change for AclCommand {
                 let Some(acl) = state.acls.get(name).cloned() else { return Err(not_found("network ACL", &name.name)) };
                 let new_key = name.in_same_project(to.clone());
                 if state.acls.contains_key(&new_key) {
-                    return Err(exists("network ACL", to));
+                    return Err(already_exists("network ACL", to));
                 }
                 check_unused(state, name)?;
                 if acl.subjects().contains(&Subject::Acl(acl.name.clone())) {
@@ -47,7 +47,7 @@ impl Change for AclCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |id: &AclKey| ProjectObject {
             section: Section::Networks,
-            what: "network ACL",
+            object_type: "network ACL",
             collection: "network-acls",
             name: id.name.to_string(),
             removal: Some(AclCommand::Remove(id.clone())),
@@ -72,26 +72,26 @@ impl Change for AclCommand {
 
 fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     let id = acl.id();
-    let found = state.acls.get(&id);
-    let (number, generation) = match (expect, found) {
-        (Expect::Absent, Some(_)) => return Err(exists("network ACL", &acl.name)),
+    let old_acl = state.acls.get(&id);
+    let (number, generation) = match (expect, old_acl) {
+        (Expect::Absent, Some(_)) => return Err(already_exists("network ACL", &acl.name)),
         (Expect::Present(_), None) => return Err(not_found("network ACL", &acl.name)),
         (Expect::Absent, None) => (state.acls_numbered + 1, Generation(1)),
-        (Expect::Present(expect), Some(found)) => {
-            expect_generation("network ACL", expect, found.generation)?;
-            (found.number, found.generation.next())
+        (Expect::Present(expect), Some(old_acl)) => {
+            check_generation("network ACL", expect, old_acl.generation)?;
+            (old_acl.number, old_acl.generation.next())
         }
     };
     check(state, acl)?;
     // An ACL that an earlier release stored with a duplicate rule may keep it.
     if state.feature_level >= LEVEL_9
         && let Some((rule, first)) = find_duplicate_rule(acl)
-        && found.is_none_or(|found| find_duplicate_rule(found).is_none())
+        && old_acl.is_none_or(|old_acl| find_duplicate_rule(old_acl).is_none())
     {
         return Err(invalid(&rule, format!("is the same rule as {first}")));
     }
     if let Some(field) = acl.ovn_only_field()
-        && let Some(bridge) = state.bridge_with(&id)
+        && let Some(bridge) = state.find_bridge_with_acl(&id)
     {
         let why = format!("the list is in use on network {bridge}, a bridge: {OVN_ONLY_REASON}");
         return Err(invalid(&field, why));
@@ -113,7 +113,7 @@ fn find_duplicate_rule(acl: &Acl) -> Option<(String, String)> {
 
 /// Checks that every rule is valid, and that the objects that it names exist.
 fn check(state: &ClusterState, acl: &Acl) -> Outcome {
-    state.expect_own_networks(&acl.project, "network ACLs")?;
+    state.check_has_own_networks(&acl.project, "network ACLs")?;
     if let Err(wrong) = keys::validate(keys::acl::TABLE, &acl.config, state.feature_level)
         && let Some(first) = wrong.into_iter().next()
     {
@@ -126,7 +126,7 @@ fn check(state: &ClusterState, acl: &Acl) -> Outcome {
             Direction::Ingress => "ingress",
             Direction::Egress => "egress",
         };
-        let terms = terms(rule, direction).map_err(|e| invalid(&format!("{list}[{at}].{}", e.key), e.why))?;
+        let terms = parse_rule(rule, direction).map_err(|e| invalid(&format!("{list}[{at}].{}", e.key), e.why))?;
         let sides = [("source", terms.sources), ("destination", terms.destinations)];
         for (side, subject) in sides.into_iter().flat_map(|(side, all)| all.into_iter().map(move |s| (side, s))) {
             check_subject_exists(state, acl, &subject).map_err(|why| invalid(&format!("{list}[{at}].{side}"), why))?;

@@ -18,7 +18,7 @@ use crate::network::port::{self, Port};
 use crate::network::{NicAddress, check, subnet};
 use crate::{ClusterState, InstanceId, InstanceName, NetworkKey, ProjectName, Rejected};
 
-type Holder = (InstanceId, String);
+type InterfaceKey = (InstanceId, String);
 
 /// Updates the addresses of an instance to match its new interfaces: reserves addresses that users fixed, releases
 /// those that no longer fit, and keeps the rest. `state` must still contain the old version of the instance.
@@ -27,49 +27,55 @@ type Holder = (InstanceId, String);
 /// Refuses a fixed address that another interface has, and an interface for which a bridge has no address left.
 pub(super) fn update_for_instance(state: &mut ClusterState, instance: &Instance) -> Outcome {
     fixed::check(state, state, instance)?;
-    if state.addresses.is_empty() && !state.networks.values().any(port::has_ports) {
+    if state.addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
         return Ok(());
     }
-    let ports = port::addressed(state, instance);
-    let mut kept: Vec<(Holder, NicAddress)> = Vec::new();
+    let ports = port::addressed_ports_of(state, instance);
+    let mut addresses: Vec<(InterfaceKey, NicAddress)> = Vec::new();
     for port in &ports {
-        let own = (instance.id, port.device.clone());
+        let interface = (instance.id, port.device.clone());
         let address = addresses_to_keep(port);
         for ip in address.addresses() {
-            let field = field(port, ip);
+            let field = address_field(port, ip);
             // An address may pass from one device of the instance to another, as when a device is renamed.
             let holder = state.address_holders.get(&(address.network.clone(), ip));
             if state.feature_level < LEVEL_10 || holder.is_none_or(|(id, _)| *id != instance.id) {
-                check_free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
+                check_free(state, &address.network, ip, &interface)
+                    .map_err(|taken| taken.into_refusal(instance, &field))?;
             }
-            let twice =
-                kept.iter().find(|(_, other)| other.network == address.network && other.addresses().any(|o| o == ip));
-            if let Some(((_, device), _)) = twice {
+            let duplicate = addresses
+                .iter()
+                .find(|(_, other)| other.network == address.network && other.addresses().any(|o| o == ip));
+            if let Some(((_, device), _)) = duplicate {
                 return Err(invalid(&field, format!("{ip} is taken by device {device} of the same instance")));
             }
         }
-        kept.push((own, address));
+        addresses.push((interface, address));
     }
-    span::check_count(&ports)?;
-    let given = span::assign_missing(state, &ports, &mut kept)?;
+    span::check_interface_count(&ports)?;
+    let last_assigned = span::assign_missing(state, &ports, &mut addresses)?;
     release(state, instance.id);
-    store(state, kept, given);
+    store_addresses(state, addresses, last_assigned);
     Ok(())
 }
 
 /// Stores addresses of interfaces, and the last address that was chosen on each network.
-fn store(state: &mut ClusterState, addresses: Vec<(Holder, NicAddress)>, given: BTreeMap<NetworkKey, Ipv4Addr>) {
+fn store_addresses(
+    state: &mut ClusterState,
+    addresses: Vec<(InterfaceKey, NicAddress)>,
+    last_assigned: BTreeMap<NetworkKey, Ipv4Addr>,
+) {
     for (holder, address) in addresses.into_iter().filter(|(_, address)| address.addresses().next().is_some()) {
         assign_address(state, holder, address);
     }
-    for (id, ip) in given {
+    for (id, ip) in last_assigned {
         if let Some(network) = state.networks.get_mut(&id) {
             network.given = Some(ip);
         }
     }
 }
 
-fn field(port: &Port<'_>, ip: IpAddr) -> String {
+fn address_field(port: &Port<'_>, ip: IpAddr) -> String {
     format!(
         "devices.{}.{}",
         port.device,
@@ -80,12 +86,13 @@ fn field(port: &Port<'_>, ip: IpAddr) -> String {
 /// Returns the addresses of the interface after a change: the fixed ones, or else its current ones if they still fit.
 fn addresses_to_keep(port: &Port<'_>) -> NicAddress {
     let network = port.network;
-    let held = port.address.filter(|a| network.has_id(&a.network));
+    let current = port.address.filter(|a| network.has_id(&a.network));
     let subnet4 = if port.filter.no_ipv4 { None } else { network.subnet4() };
-    let ipv4 = subnet4
-        .and_then(|subnet| port.fixed.0.or_else(|| held?.ipv4.filter(|ip| subnet::usable4(network, subnet, *ip))));
+    let ipv4 = subnet4.and_then(|subnet| {
+        port.fixed.0.or_else(|| current?.ipv4.filter(|ip| subnet::is_usable4(network, subnet, *ip)))
+    });
     let ipv6 = network.subnet6().and_then(|subnet| {
-        port.fixed.1.or_else(|| held?.ipv6.filter(|ip| !network.spans() && subnet::usable6(subnet, *ip)))
+        port.fixed.1.or_else(|| current?.ipv6.filter(|ip| !network.spans_cluster() && subnet::is_usable6(subnet, *ip)))
     });
     NicAddress { network: network.id(), ipv4, ipv6 }
 }
@@ -101,7 +108,7 @@ struct AddressConflict {
 impl AddressConflict {
     /// Returns the refusal for `other`, which wanted the address. Users of one project must not learn the names of
     /// instances in another.
-    fn shown_to(self, other: &Instance, field: &str) -> Rejected {
+    fn into_refusal(self, other: &Instance, field: &str) -> Rejected {
         let AddressConflict { ip, device, instance } = self;
         match instance {
             Some((project, name)) if project == other.project => {
@@ -112,10 +119,15 @@ impl AddressConflict {
     }
 }
 
-/// Checks that no interface other than `own` has the address.
-fn check_free(state: &ClusterState, network: &NetworkKey, ip: IpAddr, own: &Holder) -> Result<(), AddressConflict> {
+/// Checks that no interface other than `interface` has the address.
+fn check_free(
+    state: &ClusterState,
+    network: &NetworkKey,
+    ip: IpAddr,
+    interface: &InterfaceKey,
+) -> Result<(), AddressConflict> {
     match state.address_holders.get(&(network.clone(), ip)) {
-        Some(holder) if holder != own => {
+        Some(holder) if holder != interface => {
             let (id, device) = holder.clone();
             let instance = state.instances.get(&id).map(|i| (i.project.clone(), i.name.clone()));
             Err(AddressConflict { ip, device, instance })
@@ -124,14 +136,14 @@ fn check_free(state: &ClusterState, network: &NetworkKey, ip: IpAddr, own: &Hold
     }
 }
 
-fn assign_address(state: &mut ClusterState, holder: Holder, address: NicAddress) {
+fn assign_address(state: &mut ClusterState, holder: InterfaceKey, address: NicAddress) {
     for ip in address.addresses() {
         state.address_holders.insert((address.network.clone(), ip), holder.clone());
     }
     state.addresses.insert(holder, address);
 }
 
-fn release_address(state: &mut ClusterState, holder: &Holder) {
+fn release_address(state: &mut ClusterState, holder: &InterfaceKey) {
     let Some(address) = state.addresses.get(holder).cloned() else { return };
     for ip in address.addresses() {
         state.address_holders.remove(&(address.network.clone(), ip));
@@ -143,7 +155,7 @@ fn release_address(state: &mut ClusterState, holder: &Holder) {
 pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
     let next = InstanceId(Uuid::from_u128(id.0.as_u128().saturating_add(1)));
     let rows = state.addresses.range((id, String::new())..=(next, String::new()));
-    let held: Vec<Holder> = rows.map(|(holder, _)| holder.clone()).filter(|(of, _)| *of == id).collect();
+    let held: Vec<InterfaceKey> = rows.map(|(holder, _)| holder.clone()).filter(|(of, _)| *of == id).collect();
     for holder in held {
         release_address(state, &holder);
     }
@@ -153,7 +165,7 @@ pub(super) fn release(state: &mut ClusterState, id: InstanceId) {
 pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outcome {
     let mut first_error = None;
     let mut any_assigned = false;
-    let mut last: BTreeMap<NetworkKey, Ipv4Addr> = BTreeMap::new();
+    let mut last_assigned: BTreeMap<NetworkKey, Ipv4Addr> = BTreeMap::new();
     for allocation in chosen {
         match validate_allocation(state, allocation) {
             Err(why) => first_error = first_error.or(Some(why)),
@@ -162,7 +174,7 @@ pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outco
                 let holder = (allocation.instance, allocation.device.clone());
                 release_address(state, &holder);
                 if let (Some(ip), false) = (address.ipv4, fixed) {
-                    last.insert(allocation.network.clone(), ip);
+                    last_assigned.insert(allocation.network.clone(), ip);
                 }
                 if address.ipv4.is_some() || address.ipv6.is_some() {
                     assign_address(state, holder, address);
@@ -170,7 +182,7 @@ pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outco
             }
         }
     }
-    store(state, Vec::new(), last);
+    store_addresses(state, Vec::new(), last_assigned);
     match first_error {
         Some(why) if !any_assigned => Err(why),
         Some(_) | None => Ok(()),
@@ -181,7 +193,7 @@ pub(super) fn allocate(state: &mut ClusterState, chosen: &[Allocation]) -> Outco
 fn validate_allocation(state: &ClusterState, allocation: &Allocation) -> Result<(NicAddress, bool), Rejected> {
     let instance =
         state.instances.get(&allocation.instance).ok_or_else(|| not_found("instance", allocation.instance))?;
-    let ports = port::addressed(state, instance);
+    let ports = port::addressed_ports_of(state, instance);
     let port = ports.iter().find(|p| p.device == allocation.device && p.network.has_id(&allocation.network));
     let Some(port) = port else {
         let why = format!(
@@ -204,20 +216,24 @@ fn check_fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -
     let stale = |ip: IpAddr| Rejected::Stale(format!("{ip} does not fit device {} any more", port.device));
     let network = port.network;
     if let Some(ip) = ipv4 {
-        let good = network.subnet4().is_some_and(|subnet| subnet::usable4(network, subnet, ip));
+        let good = network.subnet4().is_some_and(|subnet| subnet::is_usable4(network, subnet, ip));
         if !good || port.fixed.0.is_some_and(|fixed| fixed != ip) {
             return Err(stale(ip.into()));
         }
     }
     if let Some(ip) = ipv6 {
-        let good = network.subnet6().is_some_and(|subnet| subnet::usable6(subnet, ip));
+        let good = network.subnet6().is_some_and(|subnet| subnet::is_usable6(subnet, ip));
         if !good || port.fixed.1.is_some_and(|fixed| fixed != ip) {
             return Err(stale(ip.into()));
         }
     }
-    let lost = (port.fixed.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
+    let lacks_fixed_address = (port.fixed.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
         || (port.fixed.1.is_some() && ipv6.is_none() && network.subnet6().is_some());
-    if lost { Err(Rejected::Stale(format!("device {} has fixed addresses", port.device))) } else { Ok(()) }
+    if lacks_fixed_address {
+        Err(Rejected::Stale(format!("device {} has fixed addresses", port.device)))
+    } else {
+        Ok(())
+    }
 }
 
 /// Assigns the addresses that the network controller chose for a router.
@@ -232,10 +248,10 @@ pub(super) fn allocate_uplink(
         return Err(Rejected::Stale(format!("network {} has no uplink any more", id.name)));
     };
     if let Some(ip) = ipv4 {
-        subnet::router4(uplink, ip).map_err(Rejected::Stale)?;
+        subnet::check_router_address4(uplink, ip).map_err(Rejected::Stale)?;
     }
     if let Some(ip) = ipv6 {
-        subnet::router6(uplink, ip).map_err(Rejected::Stale)?;
+        subnet::check_router_address6(uplink, ip).map_err(Rejected::Stale)?;
     }
     for ip in ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)) {
         check::free_on_uplink(state, uplink, &network, ip).map_err(Rejected::Stale)?;
@@ -247,17 +263,17 @@ pub(super) fn allocate_uplink(
 
 /// Reports every address that does not fit its interface, and every inconsistency of the address index.
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-    let mut held = 0;
+    let mut address_count = 0;
     for ((id, device), address) in state.addresses.iter() {
         let instance = state.instances.get(id);
-        let ports = instance.map(|i| port::addressed(state, i)).unwrap_or_default();
+        let ports = instance.map(|i| port::addressed_ports_of(state, i)).unwrap_or_default();
         let fits = ports.iter().any(|p| {
             let v4 = p.network.subnet4();
             let v6 = p.network.subnet6();
             p.device == *device
                 && p.network.has_id(&address.network)
-                && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::usable4(p.network, net, ip)))
-                && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| subnet::usable6(net, ip)))
+                && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::is_usable4(p.network, net, ip)))
+                && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| subnet::is_usable6(net, ip)))
                 && p.fixed.0.is_none_or(|ip| address.ipv4 == Some(ip))
                 && p.fixed.1.is_none_or(|ip| address.ipv6 == Some(ip))
         });
@@ -265,13 +281,13 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
             violations.push(format!("device {device} of {id} holds an address that it has no use for"));
         }
         for ip in address.addresses() {
-            held += 1;
+            address_count += 1;
             if state.address_holders.get(&(address.network.clone(), ip)) != Some(&(*id, device.clone())) {
                 violations.push(format!("{ip} of {} is not found by the address", address.network));
             }
         }
     }
-    if held != state.address_holders.len() {
+    if address_count != state.address_holders.len() {
         violations.push("the index of addresses holds some that nobody has".into());
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::lookup::{add_tombstone, find_active, find_available_volume};
-use super::{Outcome, exists, invalid, not_found, snapshot_group};
+use super::lookup::{add_tombstone, find_active_instance, find_available_volume};
+use super::{Outcome, already_exists, invalid, not_found, snapshot_group};
 use crate::backup::{Backup, Options, Subject};
 use crate::change::{Change, ProjectObject, Scope};
 use crate::command::BackupCommand;
@@ -16,7 +16,7 @@ pub(super) type Key = (VolumeId, SnapshotId);
 
 impl Change for BackupCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
-        state.instances.touch(InstanceId(self.volume().0));
+        state.instances.mark_changed(InstanceId(self.volume().0));
         match self {
             BackupCommand::Create { .. } => create(state, self),
             BackupCommand::Rename { volume, id, name } => rename(state, (*volume, *id), name),
@@ -30,7 +30,7 @@ impl Change for BackupCommand {
 
     fn scope(&self, state: &ClusterState) -> Scope {
         let BackupCommand::Create { volume, .. } = self else { return Scope::Nothing };
-        Scope::stored(state, *volume)
+        Scope::of_volume_data(state, *volume)
     }
 
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
@@ -67,7 +67,7 @@ fn holds_name(backup: &Backup) -> bool {
 
 fn check_name_free(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outcome {
     if state.backups_of(volume).any(|backup| holds_name(backup) && backup.name == *name) {
-        Err(exists("backup", name))
+        Err(already_exists("backup", name))
     } else {
         Ok(())
     }
@@ -79,12 +79,12 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     let id = *id;
     if let Some(same) = state.backups.get(&(volume, id)) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == *at { Ok(()) } else { Err(exists("backup id", id)) };
+        return if same.created_at == *at { Ok(()) } else { Err(already_exists("backup id", id)) };
     }
     if state.snapshot_tombstones.contains_key(&id) {
         return Err(Rejected::Stale(format!("backup {id} was created before, and is deleted")));
     }
-    let subject = subject(state, volume)?;
+    let subject = capture_subject(state, volume)?;
     check_name_free(state, volume, name)?;
     if options.with_volumes {
         snapshot_group::begin(state, InstanceId(volume.0), id, |state, part| {
@@ -109,12 +109,12 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
 }
 
 /// Returns the current configuration of the instance or custom volume, or refuses if it cannot be backed up now.
-fn subject(state: &ClusterState, volume: VolumeId) -> Result<Subject, Rejected> {
+fn capture_subject(state: &ClusterState, volume: VolumeId) -> Result<Subject, Rejected> {
     if !state.instances.contains_key(&InstanceId(volume.0)) {
         let found = find_available_volume(state, volume)?;
         return Ok(Subject::Volume { description: found.description, config: found.config });
     }
-    let found = find_active(state, InstanceId(volume.0))?;
+    let found = find_active_instance(state, InstanceId(volume.0))?;
     if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
@@ -148,7 +148,7 @@ fn delete(state: &mut ClusterState, key: Key) -> Outcome {
 /// Marks all backups of a volume for deletion, because it has moved or is about to be replaced, which does not preserve
 /// their snapshots. The owner removes any remaining data.
 pub(super) fn delete_all(state: &mut ClusterState, volume: VolumeId) {
-    for id in ids(state, volume) {
+    for id in backup_ids(state, volume) {
         if let Some(backup) = state.backups.get_mut(&(volume, id)) {
             backup.stage = Stage::Deleting;
         }
@@ -156,14 +156,14 @@ pub(super) fn delete_all(state: &mut ClusterState, volume: VolumeId) {
 }
 
 /// Drops the backup records and series of a deleted volume. Backups that are stored in backup targets remain.
-pub(super) fn remove(state: &mut ClusterState, volume: VolumeId) {
-    for id in ids(state, volume) {
+pub(super) fn remove_all_records(state: &mut ClusterState, volume: VolumeId) {
+    for id in backup_ids(state, volume) {
         state.backups.remove(&(volume, id));
     }
     state.series.retain(|(of, _), _| *of != volume);
 }
 
-fn ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
+fn backup_ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
     state.backups_of(volume).map(|backup| backup.id).collect()
 }
 
@@ -178,7 +178,7 @@ pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: &Stage) -
 }
 
 /// Drops the record of a backup whose snapshot the owner has removed. Returns whether it was a backup.
-pub(super) fn forget(state: &mut ClusterState, key: Key) -> bool {
+pub(super) fn remove_deleted_record(state: &mut ClusterState, key: Key) -> bool {
     let Some(backup) = state.backups.get(&key) else { return false };
     if backup.stage == Stage::Deleting {
         state.backups.remove(&key);

@@ -2,7 +2,7 @@
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
-use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
+use crate::backup_target::{self, BackupTarget, OBJECT_TYPE, Run, Series};
 use crate::change::{Change, ProjectObject};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
@@ -37,7 +37,7 @@ impl Change for BackupTargetCommand {
             }
             BackupTargetCommand::Verified { backup_target, verified, series } => {
                 let found =
-                    state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(WHAT, backup_target))?;
+                    state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(OBJECT_TYPE, backup_target))?;
                 found.verified = Some(verified.clone());
                 let known =
                     state.series.iter().find(|((_, of), known)| of == backup_target && Some(known.id) == *series);
@@ -83,21 +83,22 @@ impl Change for BackupTargetCommand {
 }
 
 fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -> Outcome {
-    let found = state.backup_targets.get(&backup_target.name);
-    let generation = next_generation(WHAT, &backup_target.name, found.map(|found| found.generation), expect)?;
-    let may_move = |found: &BackupTarget| state.feature_level >= LEVEL_9 && found.has_lost_owner(state);
-    let is_target = found.is_none_or(|found| found.owner != backup_target.owner);
-    if let Some(found) = found
-        && (found.kind != backup_target.kind || (is_target && !may_move(found)))
+    let old_target = state.backup_targets.get(&backup_target.name);
+    let generation =
+        next_generation(OBJECT_TYPE, &backup_target.name, old_target.map(|old_target| old_target.generation), expect)?;
+    let may_move = |old_target: &BackupTarget| state.feature_level >= LEVEL_9 && old_target.has_lost_owner(state);
+    let has_new_owner = old_target.is_none_or(|old_target| old_target.owner != backup_target.owner);
+    if let Some(old_target) = old_target
+        && (old_target.kind != backup_target.kind || (has_new_owner && !may_move(old_target)))
     {
         return Err(invalid("driver", "a backup target stays where it is: create another one"));
     }
-    if let Some(owner) = backup_target.owner.filter(|owner| is_target && !state.members.contains_key(owner)) {
+    if let Some(owner) = backup_target.owner.filter(|owner| has_new_owner && !state.members.contains_key(owner)) {
         return Err(not_found("member", owner));
     }
     backup_target::check(backup_target, state.feature_level)
         .map_err(|wrong| invalid(&format!("config.{}", wrong.key), wrong.why))?;
-    let verified = found.and_then(|found| found.verified.clone());
+    let verified = old_target.and_then(|old_target| old_target.verified.clone());
     state
         .backup_targets
         .insert(backup_target.name.clone(), BackupTarget { generation, verified, ..backup_target.clone() });
@@ -106,10 +107,10 @@ fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -
 
 fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
     if !state.backup_targets.contains_key(name) {
-        return Err(not_found(WHAT, name));
+        return Err(not_found(OBJECT_TYPE, name));
     }
     if let Some(user) = state.backup_target_users(name).into_iter().next() {
-        return Err(Rejected::Busy(format!("{WHAT} {name} is used by {user}")));
+        return Err(Rejected::Busy(format!("{OBJECT_TYPE} {name} is used by {user}")));
     }
     let running: Vec<(VolumeId, SnapshotId)> = state
         .series
@@ -117,7 +118,7 @@ fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
         .filter(|((_, of), _)| of == name)
         .filter_map(|((v, _), s)| Some((*v, s.current?)))
         .collect();
-    running.into_iter().for_each(|key| drop_snapshot(state, key));
+    running.into_iter().for_each(|key| request_snapshot_deletion(state, key));
     state.series.retain(|(_, of), _| of != name);
     state.backup_targets.remove(name);
     Ok(())
@@ -126,7 +127,7 @@ fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
 fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> Outcome {
     let (volume, backup_target) = &key;
     if !state.backup_targets.contains_key(backup_target) {
-        return Err(not_found(WHAT, backup_target));
+        return Err(not_found(OBJECT_TYPE, backup_target));
     }
     let series = state.series.get(&key).cloned();
     if let Some(Series { current, last, .. }) = &series {
@@ -157,14 +158,14 @@ fn end(state: &mut ClusterState, key: &Key, run: Run) {
     }
     series.current = None;
     series.last = Some(run);
-    drop_snapshot(state, (key.0, id));
+    request_snapshot_deletion(state, (key.0, id));
 }
 
 /// Makes the owner remove the snapshot of a backup.
-fn drop_snapshot(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
+fn request_snapshot_deletion(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
     if let Some(backup) = state.backups.get_mut(&key) {
         backup.stage = Stage::Deleting;
-        state.instances.touch(InstanceId(key.0.0));
+        state.instances.mark_changed(InstanceId(key.0.0));
     }
 }
 
@@ -179,7 +180,7 @@ pub(super) fn transfer_series(state: &mut ClusterState, from: VolumeId, to: Volu
     for (key, series) in moved {
         state.series.remove(&key);
         if let Some(current) = series.current {
-            drop_snapshot(state, (from, current));
+            request_snapshot_deletion(state, (from, current));
         }
         state.series.insert((to, key.1), Series { current: None, ..series });
     }

@@ -14,7 +14,7 @@ pub(super) fn begin(state: &mut ClusterState, authority: &Authority) -> Outcome 
     Ok(())
 }
 
-pub(super) fn report(state: &mut ClusterState, id: NodeId, progress: &Progress) -> Outcome {
+pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &Progress) -> Outcome {
     if !state.members.contains_key(&id) {
         return Err(not_found("member", id));
     }
@@ -89,13 +89,13 @@ mod tests {
         assert!(begin(&mut state, &authority).is_err() && state.check_no_ca_rotation().is_err());
         assert_eq!(accepted(&state), [true, false]);
 
-        report(&mut state, NodeId(1), &progress(Stage::Retired)).unwrap();
-        report(&mut state, NodeId(1), &progress(Stage::Prepared)).unwrap();
+        record_progress(&mut state, NodeId(1), &progress(Stage::Retired)).unwrap();
+        record_progress(&mut state, NodeId(1), &progress(Stage::Prepared)).unwrap();
         assert_eq!(state.secrets.rotation.as_ref().unwrap().members[&NodeId(1)].stage, Stage::Retired);
         assert_eq!(accepted(&state), [true, true]);
 
         state.members.remove(&NodeId(2));
-        report(&mut state, NodeId(1), &progress(Stage::Retired)).unwrap();
+        record_progress(&mut state, NodeId(1), &progress(Stage::Retired)).unwrap();
         assert_eq!(accepted(&state), [false, true]);
         assert_eq!(state.secrets.ca_certificate, "new");
         state.check_no_ca_rotation().unwrap();

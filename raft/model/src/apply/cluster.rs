@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Outcome, expect_generation, invalid, not_found};
+use super::{Outcome, check_generation, invalid, not_found};
 use crate::change::{Change, ProjectObject};
 use crate::command::{ClusterCommand, Init};
 use crate::level::{LEVEL_10, LEVEL_11};
 use crate::network::NetworkKind;
-use crate::network::check::NORTHBOUND;
+use crate::network::check::NORTHBOUND_KEY;
 use crate::profile::Profile;
 use crate::project::Project;
 use crate::{ClusterState, Generation, NodeId, ProfileName, ProjectName, Rejected};
@@ -17,7 +17,7 @@ impl Change for ClusterCommand {
         match self {
             ClusterCommand::Init(init) => initialise(state, init),
             ClusterCommand::SetConfig { set, expect } => {
-                expect_generation("server configuration", *expect, state.config_generation)?;
+                check_generation("server configuration", *expect, state.config_generation)?;
                 check_northbound_kept(state, set)?;
                 for (key, value) in set {
                     match value {
@@ -43,7 +43,7 @@ impl Change for ClusterCommand {
             }
             ClusterCommand::BeginCaRotation(authority) => super::ca_rotation::begin(state, authority),
             ClusterCommand::ReportCaRotation { member, progress } => {
-                super::ca_rotation::report(state, *member, progress)
+                super::ca_rotation::record_progress(state, *member, progress)
             }
             ClusterCommand::RaiseFeatureLevel { level } => {
                 let lagging = state.members.values().find(|m| m.announced.feature_level < *level);
@@ -54,8 +54,8 @@ impl Change for ClusterCommand {
                     ))),
                     None => {
                         if state.feature_level < LEVEL_11 && *level >= LEVEL_11 {
-                            crate::restriction::give_networks_to_all(state);
-                            crate::quota::add_missing_counts_to_all(state);
+                            crate::restriction::set_default_access_for_all(state);
+                            crate::quota::add_count_limits_to_all(state);
                             crate::exposed_keys::remove(state);
                         }
                         state.feature_level = state.feature_level.max(*level);
@@ -84,9 +84,9 @@ impl Change for ClusterCommand {
 
 /// Refuses to unset the northbound database while there are logical networks, because they are stored in it.
 fn check_northbound_kept(state: &ClusterState, set: &BTreeMap<String, Option<String>>) -> Outcome {
-    let gone = set.get(NORTHBOUND).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
-    match state.networks.values().find(|n| gone && n.kind == NetworkKind::Ovn) {
-        Some(network) => Err(invalid(NORTHBOUND, format!("is needed by network {}", network.name))),
+    let is_unset = set.get(NORTHBOUND_KEY).is_some_and(|value| value.as_deref().unwrap_or_default().is_empty());
+    match state.networks.values().find(|n| is_unset && n.kind == NetworkKind::Ovn) {
+        Some(network) => Err(invalid(NORTHBOUND_KEY, format!("is needed by network {}", network.name))),
         None => Ok(()),
     }
 }

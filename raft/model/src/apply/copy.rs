@@ -7,7 +7,7 @@ use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
 
 /// Checks that `instance` can be created as a copy, and returns the snapshots to copy with it.
 pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) -> Result<Vec<Snapshot>, Rejected> {
-    let source = lookup::find_active(state, copy.source)?;
+    let source = lookup::find_active_instance(state, copy.source)?;
     if source.spec.kind != instance.spec.kind {
         return Err(invalid("type", format!("the source is a {}", source.spec.kind.as_str())));
     }
@@ -17,16 +17,16 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
     if let Some(work) = source.content_job_description() {
         return Err(Rejected::Busy(format!("instance {} {work}", source.name)));
     }
-    let ready = |id: &SnapshotId| {
+    let find_ready_snapshot = |id: &SnapshotId| {
         let found = state.snapshots.get(&(source.id, *id)).filter(|s| s.is_ready());
         found.ok_or_else(|| not_found("snapshot", id))
     };
     if let Some(point) = &copy.point {
-        ready(point)?;
+        find_ready_snapshot(point)?;
     }
     let mut incoming: Vec<Snapshot> = Vec::new();
     for (old, new) in &copy.snapshots {
-        let found = ready(old)?;
+        let found = find_ready_snapshot(old)?;
         if incoming.iter().any(|s| s.id == *new || s.name == found.name) {
             return Err(invalid("source.snapshots", format!("{new} comes twice")));
         }
@@ -46,11 +46,11 @@ pub(super) fn begin(state: &mut ClusterState, new_instance: &Instance, incoming:
 }
 
 /// Releases the source of a copy that has completed or failed. On success, the copied snapshots become ready.
-pub(super) fn end(state: &mut ClusterState, id: InstanceId, made: bool) {
+pub(super) fn end(state: &mut ClusterState, id: InstanceId, has_succeeded: bool) {
     // A copy that failed, and released its source then, may still be completed by a retry.
     state.copies.remove(&id);
-    if made {
-        snapshot_stage::advance(state, id.into(), |_, stage| {
+    if has_succeeded {
+        snapshot_stage::update_stages(state, id.into(), |_, stage| {
             Some(if stage == Stage::Receiving { Stage::Ready } else { stage })
         });
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::lookup::{self, check_member_active};
 use super::spec::check_spec;
-use super::{Outcome, exists, invalid, not_found};
+use super::{Outcome, already_exists, invalid, not_found};
 use crate::instance::{Instance, Intent, Origin, PendingWork, Placement, Run};
 use crate::snapshot::{Snapshot, Stage};
 use crate::target::Target;
@@ -18,20 +18,20 @@ fn is_already_created(state: &ClusterState, instance: &Instance) -> Result<bool,
         return if same.project == instance.project && same.created_at == instance.created_at {
             Ok(true)
         } else {
-            Err(exists("instance id", instance.id))
+            Err(already_exists("instance id", instance.id))
         };
     }
     // An id can only be reused to import an instance that was lost when its member was removed by force.
     let is_lost = state.lost_volumes.contains_key(&VolumeId::from(instance.id));
-    let returns = is_lost && instance.spec.origin == Origin::External;
-    if state.tombstones.contains_key(&instance.id) && !returns {
+    let is_recovered = is_lost && instance.spec.origin == Origin::External;
+    if state.tombstones.contains_key(&instance.id) && !is_recovered {
         return Err(Rejected::Stale(format!("instance {} was created before, and is deleted", instance.id)));
     }
     if !state.projects.contains_key(&instance.project) {
         return Err(not_found("project", &instance.project));
     }
     if state.instance_names.contains_key(&(instance.project.clone(), instance.name.clone())) {
-        Err(exists("instance", &instance.name))
+        Err(already_exists("instance", &instance.name))
     } else {
         Ok(false)
     }
@@ -52,7 +52,7 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
         Target::Group(name) if state.groups.contains_key(name) => {}
         Target::Group(name) => return Err(not_found("cluster group", name)),
     }
-    add(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, incoming)
+    store_instance(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, incoming)
 }
 
 /// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
@@ -70,12 +70,12 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
         }
     }
     let incoming = imported_snapshots(state, instance, snapshots)?;
-    add(state, instance.clone(), incoming)?;
+    store_instance(state, instance.clone(), incoming)?;
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
     // A recovered guest may already be running, and its owner counts its starts.
-    let mut new_instance = lookup::find(state, instance.id)?;
+    let mut new_instance = lookup::find_instance_mut(state, instance.id)?;
     new_instance.run.start = new_instance.run.start.max(instance.run.start);
     Ok(())
 }
@@ -94,7 +94,7 @@ pub(super) fn imported_snapshots(
             return Err(invalid("snapshots", format!("{} comes twice, or is of another instance", snapshot.name)));
         }
         if state.snapshot_tombstones.contains_key(&snapshot.id) {
-            return Err(exists("snapshot id", snapshot.id));
+            return Err(already_exists("snapshot id", snapshot.id));
         }
         incoming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
@@ -102,7 +102,7 @@ pub(super) fn imported_snapshots(
 }
 
 /// Stores a new instance with its given placement, and the snapshots that arrive with its content.
-fn add(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) -> Outcome {
+fn store_instance(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) -> Outcome {
     check_spec(state, &instance.project, &instance.spec)?;
     let new_instance = Instance {
         pending: PendingWork::default(),

@@ -1,7 +1,7 @@
 //! Steps of evacuations. The leader plans them; apply only checks that they match the state that they were planned for.
 
-use super::evacuation_mark::update_mark;
-use super::lookup::{find, find_active};
+use super::evacuation_mark::update_evacuation_mark;
+use super::lookup::{find_active_instance, find_instance_mut};
 use super::run::set_run;
 use super::{Outcome, not_found};
 use crate::command::EvacuationStep;
@@ -32,29 +32,29 @@ pub(super) fn complete_order(state: &mut ClusterState, id: NodeId, at: Timestamp
     Ok(())
 }
 
-pub(super) fn step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
-    let found = find_active(state, id)?;
-    if found.pending.evacuation != step.expect {
-        return Err(Rejected::Stale(format!("instance {} has gone on meanwhile", found.name)));
+pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &EvacuationStep) -> Outcome {
+    let old_instance = find_active_instance(state, id)?;
+    if old_instance.pending.evacuation != step.expect {
+        return Err(Rejected::Stale(format!("instance {} has gone on meanwhile", old_instance.name)));
     }
-    if !matches!(found.placement, Placement::On { .. }) {
-        return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
+    if !matches!(old_instance.placement, Placement::On { .. }) {
+        return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     }
     // A former leader that does not know of a later order must not start an evacuation.
-    let of_order = |at: Timestamp| state.members.values().any(|m| m.order.is_some_and(|order| order.at == at));
+    let is_current_order = |at: Timestamp| state.members.values().any(|m| m.order.is_some_and(|order| order.at == at));
     let begins = step.to.as_ref().filter(|to| step.expect.as_ref().is_none_or(|before| before.order != to.order));
-    if begins.is_some_and(|to| !of_order(to.order)) {
+    if begins.is_some_and(|to| !is_current_order(to.order)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
     // `set_run` can refuse, so it must precede all other changes.
     if let Some((intent, stop)) = step.run {
         set_run(state, id, intent, false, stop, step.at)?;
     }
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     if step.to.as_ref().is_some_and(|evacuation| matches!(evacuation.stage, Stage::Leaving { .. } | Stage::Returning)) {
         instance.pending.move_failed = None;
     }
     instance.pending.evacuation = step.to.clone();
     drop(instance);
-    update_mark(state, id)
+    update_evacuation_mark(state, id)
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::evacuation_mark::update_mark;
-use super::lookup::{check_member_active, find, find_active, find_at_epoch};
-use super::relocate::{arrive, check_volumes_on_target, find_move};
+use super::evacuation_mark::update_evacuation_mark;
+use super::lookup::{check_member_active, find_active_instance, find_at_epoch, find_instance_mut};
+use super::relocate::{check_volumes_on_target, find_move, transfer_ownership};
 use super::volume::attached_move;
 use super::{Outcome, group_move, invalid, not_found};
 use crate::change::{Change, ProjectObject};
@@ -25,7 +25,7 @@ const FAILOVER_REASON: &str = "its member was lost, and another one has taken ov
 impl Change for FailoverCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
-            FailoverCommand::Begin { round, lease_ms } => begin(state, *round, *lease_ms),
+            FailoverCommand::Begin { round, lease_ms } => begin_round(state, *round, *lease_ms),
             FailoverCommand::Guard { id, epoch, on } => {
                 find_at_epoch(state, *id, *epoch)?.pending.guarded = on.then_some(*epoch);
                 Ok(())
@@ -33,7 +33,7 @@ impl Change for FailoverCommand {
             FailoverCommand::Fence { node, at, planned } => fence(state, *node, *at, planned),
             FailoverCommand::TakeOver { id, epoch, to, round } => take_over(state, *id, *epoch, *to, *round),
             FailoverCommand::Complete { id, target_epoch, snapshots, at } => {
-                complete(state, *id, *target_epoch, snapshots, *at)
+                complete_takeover(state, *id, *target_epoch, snapshots, *at)
             }
         }
     }
@@ -55,7 +55,7 @@ impl Change for FailoverCommand {
     }
 }
 
-fn begin(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
+fn begin_round(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
     let before = &state.failover;
     if round < before.round {
         return Err(Rejected::Stale("another leader decides about failover".into()));
@@ -88,12 +88,12 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId,
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
     // The leader proposes a takeover for each instance of a group, but the first one has already moved them all.
-    let along = state.instances.get(&id).filter(|found| !found.pending.moves_with.is_empty());
-    let along = along.and_then(|found| found.placement.moving_to(to));
-    if along.is_some_and(|moving| moving.epoch == epoch && moving.stage() == Some(LiveStage::Lost)) {
+    let group_move = state.instances.get(&id).filter(|found| !found.pending.moves_with.is_empty());
+    let group_move = group_move.and_then(|found| found.placement.moving_to(to));
+    if group_move.is_some_and(|moving| moving.epoch == epoch && moving.stage() == Some(LiveStage::Lost)) {
         return Ok(());
     }
-    let found = find_active(state, id)?;
+    let found = find_active_instance(state, id)?;
     let owner = found.placement.owner().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
     let from = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
     let before = state.clone();
@@ -102,34 +102,34 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, to: NodeId,
         if !(instance.is_guarded() || state.is_fenced(from)) {
             return Err(Rejected::Busy(format!("instance {} may still run", instance.name)));
         }
-        check_takeover(state, &find_active(state, instance.id)?, to)?;
+        check_takeover(state, &find_active_instance(state, instance.id)?, to)?;
     }
     if group.volumes.is_empty() {
-        check_volumes_on_target(state, &found, &plan(state, &found, to), &[], to)?;
-    } else if let Some(why) = state.cannot_copy(&group) {
+        check_volumes_on_target(state, &found, &takeover_plan(state, &found, to), &[], to)?;
+    } else if let Some(why) = state.standby_copy_blocker(&group) {
         return Err(invalid("devices", why));
     }
-    let live = Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) });
-    group_move::begin(state, &group, to, live, |instance| plan(&before, instance, to))?;
+    let live = Some(Live { stage: LiveStage::Lost, ..Live::new(None, false) });
+    group_move::begin(state, &group, to, live, |instance| takeover_plan(&before, instance, to))?;
     for paused in group.instances.iter().filter(|instance| instance.run.intent == Intent::Frozen) {
         // The memory of the paused guest is lost, even if the takeover is aborted later.
-        find(state, paused.id)?.run.intent = Intent::Running;
+        find_instance_mut(state, paused.id)?.run.intent = Intent::Running;
     }
     Ok(())
 }
 
 /// Checks that member `to` can take over the instance. Pending work on the instance's content and unfinished copies of
 /// it do not prevent that: only the lost owner could have completed them.
-fn check_takeover(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome {
-    let name = &found.name;
-    if !state.successors_of(found).contains(&to) {
+fn check_takeover(state: &ClusterState, instance: &Instance, to: NodeId) -> Outcome {
+    let name = &instance.name;
+    if !state.takeover_candidates(instance).contains(&to) {
         return Err(Rejected::Stale(format!("member {to} keeps no copy of instance {name}")));
     }
     check_member_active(state, to)?;
-    if !state.online(to) {
+    if !state.is_online(to) {
         return Err(Rejected::Stale(format!("member {to} is offline, too")));
     }
-    if !found.has_root_volume() {
+    if !instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
     Ok(())
@@ -137,8 +137,8 @@ fn check_takeover(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome
 
 /// Returns the move plan of a takeover. Only the placement target changes: an instance that is pinned to a member is
 /// pinned to the new one, and an evacuated instance that returns to its original member gets its former target back.
-fn plan(state: &ClusterState, found: &Instance, to: NodeId) -> MovePlan {
-    let Instance { target, project, name, spec, pending, .. } = found.clone();
+fn takeover_plan(state: &ClusterState, instance: &Instance, to: NodeId) -> MovePlan {
+    let Instance { target, project, name, spec, pending, .. } = instance.clone();
     let target = match (pending.evacuation, target, state.members.get(&to)) {
         (Some(evacuation), ..) if evacuation.origin == to => evacuation.target,
         (_, Target::Member(_), Some(member)) => Target::Member(member.name.clone()),
@@ -147,7 +147,7 @@ fn plan(state: &ClusterState, found: &Instance, to: NodeId) -> MovePlan {
     MovePlan { target, project, name, spec }
 }
 
-fn complete(
+fn complete_takeover(
     state: &mut ClusterState,
     id: InstanceId,
     target_epoch: Epoch,
@@ -163,7 +163,7 @@ fn complete(
         return Err(Rejected::Stale(format!("instance {id} was not lost")));
     }
     let before = state.clone();
-    arrive(state, id, target_epoch, at)?;
+    transfer_ownership(state, id, target_epoch, at)?;
     if !state.instances.get(&id).is_some_and(is_done) {
         // An object that the instance needs no longer exists, so the move was aborted.
         return Ok(());
@@ -190,41 +190,41 @@ fn record_abandoned(epochs: &mut BTreeSet<Epoch>, lost: impl IntoIterator<Item =
 /// Records that an instance continues from a standby copy that has only `snapshots`. A shared volume loses no data.
 fn continue_from_copy(
     state: &mut ClusterState,
-    found: &Instance,
+    old_instance: &Instance,
     current_move: &Move,
     snapshots: &BTreeSet<SnapshotId>,
 ) -> Outcome {
-    let id = found.id;
-    let is_copy = !state.is_shared_volume(found.id);
-    let mut instance = find(state, id)?;
-    if found.starts_after_loss() {
+    let id = old_instance.id;
+    let is_copy = !state.is_shared_volume(old_instance.id);
+    let mut instance = find_instance_mut(state, id)?;
+    if old_instance.starts_after_loss() {
         instance.run.intent = Intent::Running;
     }
     // An evacuated instance still belongs to its original member, and returns when that member is restored.
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != current_move.to;
-    instance.pending.evacuation = found.pending.evacuation.clone().filter(is_away);
+    instance.pending.evacuation = old_instance.pending.evacuation.clone().filter(is_away);
     if is_copy {
         // After a failed rebuild, the disk's epoch is older than the owner's.
         record_abandoned(
             &mut instance.pending.abandoned,
-            found.pending.kept_root.into_iter().chain([current_move.epoch]),
+            old_instance.pending.kept_root.into_iter().chain([current_move.epoch]),
         );
     }
-    let repeated = if is_copy { None } else { found.pending_restore() };
-    if let Some(restore) = repeated {
+    let repeated_restore = if is_copy { None } else { old_instance.pending_restore() };
+    if let Some(restore) = repeated_restore {
         // Restarting the guest is a separate request that follows the restore.
         instance.pending.restore = Some(Restore { request: instance.run.request, ..restore });
         instance.run.request += 1;
     }
     drop(instance);
-    update_mark(state, id)?;
-    if repeated.is_none() {
+    update_evacuation_mark(state, id)?;
+    if repeated_restore.is_none() {
         // Standby copies are not updated during a restore, so this copy has the content from before the restore.
         super::restore::end(state, id, Some(FAILOVER_REASON))?;
     }
     super::refresh::end(state, id, Some(FAILOVER_REASON))?;
     if is_copy {
-        super::snapshot_stage::forget_lost(state, id.into(), snapshots);
+        super::snapshot_stage::remove_lost(state, id.into(), snapshots);
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! All instances and volumes of the group get the same target and epoch. A commit or an abort of any instance applies
 //! to all of them, so the target commits only once it has every volume.
 
-use super::lookup::find;
+use super::lookup::find_instance_mut;
 use super::{Outcome, invalid};
 use crate::instance::{Instance, Live, Move, MovePlan, Placement};
 use crate::volume::InstanceGroup;
@@ -23,17 +23,18 @@ pub(super) fn begin(
     let epochs = group.volumes.iter().map(|volume| state.latest_epoch_of(volume));
     let latest = group.instances.iter().map(|instance| instance.latest_epoch()).chain(epochs).max();
     let target_epoch = latest.unwrap_or_default().next();
-    for found in &group.instances {
-        let Some((from, epoch)) = found.placement.owner() else { continue };
+    for old_instance in &group.instances {
+        let Some((from, epoch)) = old_instance.placement.owner() else { continue };
         // The last of the instances that use a volume transfers it.
-        for volume in state.volumes_of(found).iter().map(|volume| volume.id).collect::<Vec<_>>() {
-            state.volume_moves.insert(volume, (found.id, target_epoch));
+        for volume in state.volumes_of(old_instance).iter().map(|volume| volume.id).collect::<Vec<_>>() {
+            state.volume_moves.insert(volume, (old_instance.id, target_epoch));
         }
-        let mut instance = find(state, found.id)?;
+        let mut instance = find_instance_mut(state, old_instance.id)?;
         instance.pending.highest_epoch = target_epoch;
         instance.pending.move_failed = None;
-        instance.pending.moves_with = group.instances.iter().map(|i| i.id).filter(|id| *id != found.id).collect();
-        let moving = Move { from, epoch, to: Some(to), target_epoch, plan: plan(found), live };
+        instance.pending.moves_with =
+            group.instances.iter().map(|i| i.id).filter(|id| *id != old_instance.id).collect();
+        let moving = Move { from, epoch, to: Some(to), target_epoch, plan: plan(old_instance), live };
         instance.placement = Placement::Moving(Box::new(moving));
     }
     Ok(())
@@ -42,8 +43,8 @@ pub(super) fn begin(
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     let route = |i: &Instance| i.placement.moving().map(|moving| (moving.from, moving.to, moving.target_epoch));
     for instance in state.instances.values() {
-        let is_along = |other: &Instance| route(other).is_some() && route(other) == route(instance);
-        if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(is_along)) {
+        let has_same_route = |other: &Instance| route(other).is_some() && route(other) == route(instance);
+        if !instance.pending.moves_with.iter().all(|id| state.instances.get(id).is_some_and(has_same_route)) {
             violations.push(format!("instance {} moves without the rest of its group", instance.name));
         }
     }

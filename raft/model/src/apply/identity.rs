@@ -1,6 +1,6 @@
 //! Certificates and tokens.
 
-use super::{Outcome, exists, not_found};
+use super::{Outcome, already_exists, not_found};
 use crate::access::{IdentityId, Method};
 use crate::change::{Change, ProjectObject};
 use crate::command::IdentityCommand;
@@ -14,7 +14,7 @@ impl Change for IdentityCommand {
             IdentityCommand::AddToken(token) => add_token(state, token),
             IdentityCommand::RevokeToken(id) => {
                 if state.tokens.remove(id) {
-                    state.access.forget(&IdentityId::new(Method::Tls, id));
+                    state.access.remove_identity(&IdentityId::new(Method::Tls, id));
                     Ok(())
                 } else {
                     Err(not_found("token", id))
@@ -26,7 +26,7 @@ impl Change for IdentityCommand {
                     return Err(Rejected::Token("it grants membership, not client trust".into()));
                 };
                 if state.certificates.contains_key(&certificate.fingerprint) {
-                    return Err(exists("certificate", &certificate.fingerprint));
+                    return Err(already_exists("certificate", &certificate.fingerprint));
                 }
                 let trusted = Certificate { name, kind, restricted, projects, ..certificate.as_ref().clone() };
                 state.tokens.remove(token);
@@ -36,7 +36,7 @@ impl Change for IdentityCommand {
             }
             IdentityCommand::AddCertificate(certificate) => {
                 if state.certificates.contains_key(&certificate.fingerprint) {
-                    return Err(exists("certificate", &certificate.fingerprint));
+                    return Err(already_exists("certificate", &certificate.fingerprint));
                 }
                 state.certificates.insert(certificate.fingerprint.clone(), certificate.clone());
                 Ok(())
@@ -50,17 +50,17 @@ impl Change for IdentityCommand {
             }
             IdentityCommand::RemoveCertificate(fingerprint) => {
                 if state.certificates.remove(fingerprint) {
-                    state.access.forget(&IdentityId::new(Method::Tls, fingerprint));
+                    state.access.remove_identity(&IdentityId::new(Method::Tls, fingerprint));
                     Ok(())
                 } else {
                     Err(not_found("certificate", fingerprint))
                 }
             }
             IdentityCommand::DropExpired { at } => {
-                for token in state.tokens.values().filter(|token| token.expired(*at)) {
-                    state.access.forget(&IdentityId::new(Method::Tls, token.id));
+                for token in state.tokens.values().filter(|token| token.has_expired(*at)) {
+                    state.access.remove_identity(&IdentityId::new(Method::Tls, token.id));
                 }
-                state.tokens.retain(|_, token| !token.expired(*at));
+                state.tokens.retain(|_, token| !token.has_expired(*at));
                 Ok(())
             }
             IdentityCommand::LimitTokens { expires_at } => {
@@ -75,7 +75,7 @@ impl Change for IdentityCommand {
             IdentityCommand::ReplaceCertificate { old, new, certificate } => {
                 let existing = state.certificates.get(old).ok_or_else(|| not_found("certificate", old))?;
                 if state.certificates.contains_key(new) {
-                    return Err(exists("certificate", new));
+                    return Err(already_exists("certificate", new));
                 }
                 let renewed =
                     Certificate { fingerprint: new.clone(), certificate: certificate.clone(), ..existing.clone() };
@@ -110,13 +110,13 @@ impl Change for IdentityCommand {
 
 fn add_token(state: &mut ClusterState, token: &Token) -> Outcome {
     if state.tokens.contains_key(&token.id) {
-        return Err(exists("token", token.id));
+        return Err(already_exists("token", token.id));
     }
     if let Grant::Join(name) = &token.grant {
         // A member that was admitted but never heard from does not reserve its name: the joiner that redeems the token
         // replaces it.
         if state.members.values().any(|m| m.name == *name && !m.awaited) {
-            return Err(exists("member", name));
+            return Err(already_exists("member", name));
         }
         // A newer token for the same name replaces the older one: only one joiner can have the name.
         state.tokens.retain(|_, existing| existing.grant != token.grant);
@@ -138,7 +138,7 @@ pub(super) fn find_valid_token<'a>(
         .get(&id)
         .filter(|t| t.secret_hash == *secret_hash)
         .ok_or_else(|| Rejected::Token("it is unknown, was used already, or belongs to another cluster".into()))?;
-    if token.expired(at) { Err(Rejected::Token("it has expired".into())) } else { Ok(token) }
+    if token.has_expired(at) { Err(Rejected::Token("it has expired".into())) } else { Ok(token) }
 }
 
 #[cfg(test)]

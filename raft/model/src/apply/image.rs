@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Outcome, exists, invalid, not_found};
+use super::{Outcome, already_exists, invalid, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ImageCommand;
 use crate::image::{Alias, Edit, Image, own};
@@ -21,22 +21,22 @@ impl Change for ImageCommand {
         match self {
             ImageCommand::Add(image) => add(state, image),
             ImageCommand::Update { image: id, public, expires_at, properties } => {
-                let image = image(state, id)?;
+                let image = find_image_mut(state, id)?;
                 image.public = *public;
                 image.expires_at = *expires_at;
                 image.properties = properties.clone();
                 Ok(())
             }
-            ImageCommand::Remove(id) => remove(state, id),
+            ImageCommand::Remove(id) => remove_if_unused(state, id),
             ImageCommand::AddHolder { fingerprint, node } => {
                 check_member_exists(state, *node)?;
-                let mut holders = holders(state, fingerprint)?;
+                let mut holders = find_holders(state, fingerprint)?;
                 holders.insert(*node);
                 set_holders(state, fingerprint, &holders);
                 Ok(())
             }
             ImageCommand::DropHolder { fingerprint, node } => {
-                let mut holders = holders(state, fingerprint)?;
+                let mut holders = find_holders(state, fingerprint)?;
                 if holders.remove(node) && holders.is_empty() {
                     return Err(Rejected::Busy(format!("member {node} holds the only copy of image {fingerprint}")));
                 }
@@ -53,7 +53,7 @@ impl Change for ImageCommand {
             }
             ImageCommand::RenameAlias { name, to } => rename_alias(state, name, to),
             ImageCommand::Edit { image: id, edit } => {
-                let image = image(state, id)?;
+                let image = find_image_mut(state, id)?;
                 let Edit { public, auto_update, cached, expires_at, properties, profiles } = &**edit;
                 image.public = *public;
                 image.auto_update = *auto_update;
@@ -64,9 +64,9 @@ impl Change for ImageCommand {
                 Ok(())
             }
             ImageCommand::Expire { image: id, unused_since } => {
-                let image = image(state, id)?;
+                let image = find_image_mut(state, id)?;
                 if image.cached && image.last_use() <= *unused_since {
-                    remove(state, id)
+                    remove_if_unused(state, id)
                 } else {
                     Err(Rejected::Busy("the image is wanted again".into()))
                 }
@@ -79,7 +79,7 @@ impl Change for ImageCommand {
         let of = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
             ImageCommand::Add(image) if image.tenant.is_some() => LEVEL_10,
-            ImageCommand::Add(image) if image.beyond_level_1() => 2,
+            ImageCommand::Add(image) if image.needs_level_2() => 2,
             ImageCommand::Add(image) => of(&image.project),
             ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => of(&id.project),
             ImageCommand::SetAlias { alias, .. } => of(&alias.project),
@@ -91,13 +91,13 @@ impl Change for ImageCommand {
 
     fn scope(&self, state: &ClusterState) -> Scope {
         let ImageCommand::Add(image) = self else { return Scope::Nothing };
-        Scope::stored_in(state, image.charged_to())
+        Scope::of_project_data(state, image.quota_project())
     }
 
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |image: &Image| ProjectObject {
             section: Section::Images,
-            what: "image",
+            object_type: "image",
             collection: "images",
             name: image.fingerprint.to_string(),
             removal: Some(ImageCommand::Remove(image.id())),
@@ -133,19 +133,19 @@ impl Change for ImageCommand {
     }
 }
 
-fn image<'a>(state: &'a mut ClusterState, id: &ImageKey) -> Result<&'a mut Image, Rejected> {
+fn find_image_mut<'a>(state: &'a mut ClusterState, id: &ImageKey) -> Result<&'a mut Image, Rejected> {
     state.images.get_mut(id).ok_or_else(|| not_found("image", &id.name))
 }
 
-fn remove(state: &mut ClusterState, id: &ImageKey) -> Outcome {
-    image(state, id)?;
+fn remove_if_unused(state: &mut ClusterState, id: &ImageKey) -> Outcome {
+    find_image_mut(state, id)?;
     let origin = Origin::Image(id.name.clone());
-    let waits =
+    let is_being_created =
         |i: &&Instance| i.spec.origin == origin && i.report.is_none() && state.image_project(&i.project) == id.project;
-    if let Some(waiting) = state.instances.values().find(waits) {
+    if let Some(waiting) = state.instances.values().find(is_being_created) {
         return Err(Rejected::Busy(format!("instance {} is being created from this image", waiting.name)));
     }
-    forget(state, id);
+    remove_with_aliases(state, id);
     Ok(())
 }
 
@@ -160,7 +160,7 @@ pub(super) fn record_use(state: &mut ClusterState, project: &ProjectName, finger
     }
 }
 
-fn holders(state: &ClusterState, fingerprint: &Fingerprint) -> Result<BTreeSet<NodeId>, Rejected> {
+fn find_holders(state: &ClusterState, fingerprint: &Fingerprint) -> Result<BTreeSet<NodeId>, Rejected> {
     let image = state.image_with(fingerprint).ok_or_else(|| not_found("image", fingerprint))?;
     Ok(image.holders.clone())
 }
@@ -213,7 +213,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
         return Err(not_found("project", gone));
     }
     if state.images.contains_key(&image.id()) {
-        return Err(exists("image", &image.fingerprint));
+        return Err(already_exists("image", &image.fingerprint));
     }
     if image.holders.is_empty() {
         return Err(invalid("holders", "an image needs a member that holds it"));
@@ -235,7 +235,7 @@ fn add(state: &mut ClusterState, image: &Image) -> Outcome {
 }
 
 /// Removes an image and the aliases that point to it.
-pub(super) fn forget(state: &mut ClusterState, id: &ImageKey) {
+pub(super) fn remove_with_aliases(state: &mut ClusterState, id: &ImageKey) {
     state.aliases.retain(|_, alias| alias.image() != *id);
     state.images.remove(id);
 }
@@ -245,7 +245,7 @@ fn set_alias(state: &mut ClusterState, alias: &Alias, replace: bool) -> Outcome 
         return Err(not_found("image", &alias.target));
     }
     if !replace && state.aliases.contains_key(&alias.id()) {
-        return Err(exists("image alias", &alias.name));
+        return Err(already_exists("image alias", &alias.name));
     }
     state.aliases.insert(alias.id(), alias.clone());
     Ok(())
@@ -255,7 +255,7 @@ fn rename_alias(state: &mut ClusterState, id: &AliasKey, to: &AliasName) -> Outc
     let Some(alias) = state.aliases.get(id).cloned() else { return Err(not_found("image alias", &id.name)) };
     let renamed = Alias { name: to.clone(), ..alias };
     if state.aliases.contains_key(&renamed.id()) {
-        return Err(exists("image alias", to));
+        return Err(already_exists("image alias", to));
     }
     state.aliases.remove(id);
     state.aliases.insert(renamed.id(), renamed);
@@ -268,7 +268,7 @@ pub(super) fn check_feature_change(
     project: &ProjectName,
     config: &BTreeMap<String, String>,
 ) -> Outcome {
-    if (state.image_project(project) == *project) == own::has(project, config) {
+    if (state.image_project(project) == *project) == own::has_own_images(project, config) {
         return Ok(());
     }
     let instance = state.instances.values().find(|i| i.project == *project);

@@ -2,11 +2,11 @@
 
 mod invariant;
 
-use super::lookup::{find, find_active, find_at_epoch};
+use super::lookup::{find_active_instance, find_at_epoch, find_instance_mut};
 use super::removal::remove;
-use super::run::{accept_report, set_run, update_memory_size};
+use super::run::{accept_report, set_run, update_saved_memory_size};
 use super::spec::replace_spec;
-use super::{Outcome, exists, expect_generation, not_found};
+use super::{Outcome, already_exists, check_generation, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::InstanceCommand;
 use crate::instance::{Devices, Instance, Intent, Live, Memory, Phase, Placed, Placement, Spec};
@@ -20,9 +20,11 @@ impl Change for InstanceCommand {
             InstanceCommand::CreateOn { instance, node } => create_on(state, instance, *node),
             InstanceCommand::Place { id, node, epoch } => place(state, *id, *node, *epoch),
             InstanceCommand::Choose { id, epoch: Epoch(1), node, why } => place_new(state, *id, *node, why),
-            InstanceCommand::Choose { id, epoch, node, why } => super::relocate::assign(state, *id, *epoch, *node, why),
+            InstanceCommand::Choose { id, epoch, node, why } => {
+                super::relocate::assign_target(state, *id, *epoch, *node, why)
+            }
             InstanceCommand::RefusePlacement { id, reason } => {
-                let mut instance = find(state, *id)?;
+                let mut instance = find_instance_mut(state, *id)?;
                 if let Placement::Unplaced { refused } = &mut instance.placement {
                     *refused = Some(reason.clone());
                 }
@@ -34,19 +36,20 @@ impl Change for InstanceCommand {
                 set_run(state, *id, *intent, *restart, *stop, *at)
             }
             InstanceCommand::Report { id, report } => {
-                accept_report(state, *id, report).and_then(|()| update_memory_size(state, *id))
+                accept_report(state, *id, report).and_then(|()| update_saved_memory_size(state, *id))
             }
-            InstanceCommand::Forget { id, epoch } => forget(state, *id, *epoch),
+            InstanceCommand::Forget { id, epoch } => remove_deleted(state, *id, *epoch),
             InstanceCommand::SetVolatile { id, epoch, set } => {
                 let mut instance = find_at_epoch(state, *id, *epoch)?;
-                for (key, value) in set.iter().filter(|(key, _)| keys::instance::VOLATILE.rest(key).is_some()) {
+                for (key, value) in set.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
+                {
                     match value {
                         Some(value) => instance.spec.config.insert(key.clone(), value.clone()),
                         None => instance.spec.config.remove(key),
                     };
                 }
                 drop(instance);
-                update_memory_size(state, *id)
+                update_saved_memory_size(state, *id)
             }
             InstanceCommand::Restore { id, snapshot, spec, stop } => {
                 super::restore::begin(state, *id, *snapshot, spec, *stop)
@@ -55,14 +58,14 @@ impl Change for InstanceCommand {
                 super::relocate::begin(state, *id, *to, plan, None, *expect)
             }
             InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms, may_restart } => {
-                let live = Live::begun(*budget_ms, *may_restart);
+                let live = Live::new(*budget_ms, *may_restart);
                 super::relocate::begin(state, *id, *to, plan, Some(live), *expect)
             }
             InstanceCommand::AdvanceMove { id, target_epoch, stage } => {
                 super::relocate::advance(state, *id, *target_epoch, *stage)
             }
             InstanceCommand::AssignMove { id, target_epoch, node } => {
-                super::relocate::assign(state, *id, *target_epoch, *node, "")
+                super::relocate::assign_target(state, *id, *target_epoch, *node, "")
             }
             InstanceCommand::CommitMove { id, target_epoch, at } => {
                 super::relocate::commit(state, *id, *target_epoch, *at)
@@ -70,7 +73,7 @@ impl Change for InstanceCommand {
             InstanceCommand::AbortMove { id, target_epoch, reason } => {
                 super::relocate::abort(state, *id, *target_epoch, reason)
             }
-            InstanceCommand::Evacuate { id, step } => super::evacuation::step(state, *id, step),
+            InstanceCommand::Evacuate { id, step } => super::evacuation::apply_step(state, *id, step),
             InstanceCommand::Rebuild { id, spec, snapshots_too, at, expect } => {
                 super::rebuild::begin(state, *id, spec, *snapshots_too, *at, *expect)
             }
@@ -82,7 +85,7 @@ impl Change for InstanceCommand {
                 super::refresh::begin(state, *id, source, obsolete, *expect)
             }
             InstanceCommand::Receive { id, request, snapshots, obsolete } => {
-                super::refresh::receive(state, *id, *request, snapshots, obsolete)
+                super::refresh::begin_external(state, *id, *request, snapshots, obsolete)
             }
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
             InstanceCommand::SetRunAndMemory { id, intent, memory, at } => {
@@ -126,24 +129,24 @@ impl Change for InstanceCommand {
         match self {
             InstanceCommand::Create(instance)
             | InstanceCommand::CreateOn { instance, .. }
-            | InstanceCommand::Import { instance, .. } => Scope::One(instance.project.clone()),
+            | InstanceCommand::Import { instance, .. } => Scope::Project(instance.project.clone()),
             InstanceCommand::Recover { instance, .. } => Scope::Recovered(instance.project.clone()),
             InstanceCommand::Move { plan, .. } | InstanceCommand::MoveRunning { plan, .. } => {
-                Scope::One(plan.project.clone())
+                Scope::Project(plan.project.clone())
             }
             InstanceCommand::CommitMove { id, .. } => {
                 let plan = state.instances.get(id).and_then(|i| i.placement.moving()).map(|m| &m.plan);
-                plan.map_or(Scope::Nothing, |plan| Scope::One(plan.project.clone()))
+                plan.map_or(Scope::Nothing, |plan| Scope::Project(plan.project.clone()))
             }
             InstanceCommand::UpdateSpec { id, .. }
             | InstanceCommand::Restore { id, .. }
             | InstanceCommand::Rebuild { id, .. } => match state.instances.get(id) {
-                Some(instance) => Scope::One(instance.project.clone()),
+                Some(instance) => Scope::Project(instance.project.clone()),
                 None => Scope::Nothing,
             },
             InstanceCommand::Refresh { id, .. }
             | InstanceCommand::Receive { id, .. }
-            | InstanceCommand::SetRunAndMemory { id, memory: Memory::Save, .. } => Scope::stored(state, *id),
+            | InstanceCommand::SetRunAndMemory { id, memory: Memory::Save, .. } => Scope::of_volume_data(state, *id),
             InstanceCommand::Place { .. }
             | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::Rename { .. }
@@ -196,7 +199,7 @@ impl Change for InstanceCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |instance: &Instance| ProjectObject {
             section: Section::Instances,
-            what: "instance",
+            object_type: "instance",
             collection: "instances",
             name: instance.name.to_string(),
             removal: None,
@@ -225,8 +228,8 @@ fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Out
 fn place_new(state: &mut ClusterState, id: InstanceId, node: NodeId, why: &str) -> Outcome {
     place(state, id, node, Epoch(1))?;
     if state.feature_level >= LEVEL_10 {
-        let mut instance = find(state, id)?;
-        instance.pending.placed = Some(Placed::created(&instance, why));
+        let mut instance = find_instance_mut(state, id)?;
+        instance.pending.placed = Some(Placed::at_creation(&instance, why));
     }
     Ok(())
 }
@@ -240,7 +243,7 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
         let placed = Instance { placement: Placement::On { node, epoch }, ..found.clone() };
         super::volume::check_usable(state, &placed, false)?;
     }
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     match instance.placement {
         Placement::Unplaced { .. } if epoch == Epoch(1) => {
             instance.placement = Placement::On { node, epoch };
@@ -254,35 +257,36 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
 }
 
 fn update_spec(state: &mut ClusterState, id: InstanceId, expect: Option<Generation>, spec: &Spec) -> Outcome {
-    let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    expect_generation("instance", expect, found.generation)?;
-    let found = find_active(state, id)?;
-    if found.pending.former_spec.is_some() {
+    let old_instance = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
+    check_generation("instance", expect, old_instance.generation)?;
+    let old_instance = find_active_instance(state, id)?;
+    if old_instance.pending.former_spec.is_some() {
         // A failed restore reverts the configuration, which would discard this edit.
-        return Err(Rejected::Busy(format!("instance {} is being restored", found.name)));
+        return Err(Rejected::Busy(format!("instance {} is being restored", old_instance.name)));
     }
     if state.feature_level >= LEVEL_10 {
-        crate::held_device::check_volumes(state, &found, spec)?;
+        crate::held_device::check_volumes(state, &old_instance, spec)?;
     }
-    state.check_root_not_shrunk(&found, state, &found.project, spec)?;
-    replace_spec(state, &found, spec)
+    state.check_root_not_shrunk(&old_instance, state, &old_instance.project, spec)?;
+    replace_spec(state, &old_instance, spec)
 }
 
 fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outcome {
-    let found = find(state, id)?.clone();
-    if let Placement::Moving(to) = &found.placement {
-        return Err(to.busy(&found.name));
+    let old_instance = find_instance_mut(state, id)?.clone();
+    if let Placement::Moving(to) = &old_instance.placement {
+        return Err(to.busy_error(&old_instance.name));
     }
-    if found.run.intent != Intent::Stopped && found.phase() != Some(Phase::Stopped) || found.runs() {
-        return Err(Rejected::Busy(format!("instance {} must be stopped to be renamed", found.name)));
+    if old_instance.run.intent != Intent::Stopped && old_instance.phase() != Some(Phase::Stopped) || old_instance.runs()
+    {
+        return Err(Rejected::Busy(format!("instance {} must be stopped to be renamed", old_instance.name)));
     }
-    let key = (found.project.clone(), name.clone());
+    let key = (old_instance.project.clone(), name.clone());
     if state.instance_names.contains_key(&key) {
-        return Err(exists("instance", name));
+        return Err(already_exists("instance", name));
     }
-    state.instance_names.remove(&(found.project.clone(), found.name.clone()));
+    state.instance_names.remove(&(old_instance.project.clone(), old_instance.name.clone()));
     state.instance_names.insert(key, id);
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     instance.name = name.clone();
     instance.generation = instance.generation.next();
     drop(instance);
@@ -290,7 +294,7 @@ fn rename(state: &mut ClusterState, id: InstanceId, name: &InstanceName) -> Outc
     Ok(())
 }
 
-fn forget(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
+fn remove_deleted(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
     if !state.instances.contains_key(&id) {
         state.leftovers.remove(&id);
         return Ok(());

@@ -31,8 +31,8 @@ fn validate_and_store(state: &mut ClusterState, network: Network) -> Outcome {
 }
 
 /// Removes an entry, which must exist.
-fn remove_entry<K: Ord + ToString, V>(what: &str, from: &mut BTreeMap<K, V>, key: &K) -> Outcome {
-    from.remove(key).map(|_| ()).ok_or_else(|| not_found(what, key.to_string()))
+fn remove_entry<K: Ord + ToString, V>(object_type: &str, from: &mut BTreeMap<K, V>, key: &K) -> Outcome {
+    from.remove(key).map(|_| ()).ok_or_else(|| not_found(object_type, key.to_string()))
 }
 
 /// Returns a network that can have forwards: a bridge or a logical network.

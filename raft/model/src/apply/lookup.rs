@@ -10,7 +10,7 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 /// longer.
 pub(super) const MAX_TOMBSTONES: u64 = 1024;
 
-pub(super) fn find(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
+pub(super) fn find_instance_mut(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
     state.instances.get_mut(&id).ok_or_else(|| not_found("instance", id))
 }
 
@@ -20,7 +20,7 @@ pub(super) fn find_at_epoch(
     id: InstanceId,
     epoch: Epoch,
 ) -> Result<InstanceMut<'_>, Rejected> {
-    let instance = find(state, id)?;
+    let instance = find_instance_mut(state, id)?;
     match instance.placement.owner() {
         Some((_, present)) if present == epoch => Ok(instance),
         Some((_, present)) => Err(Rejected::Stale(format!("instance {id} is at epoch {present}, not {epoch}"))),
@@ -29,10 +29,10 @@ pub(super) fn find_at_epoch(
 }
 
 /// Returns the instance, unless it is being deleted or moved.
-pub(super) fn find_active(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
+pub(super) fn find_active_instance(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
     let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
     if let Placement::Moving(to) = &found.placement {
-        return Err(to.busy(&found.name));
+        return Err(to.busy_error(&found.name));
     }
     match found.run.intent {
         Intent::Deleted => Err(Rejected::Busy(format!("instance {} is being deleted", found.name))),
@@ -41,10 +41,10 @@ pub(super) fn find_active(state: &ClusterState, id: InstanceId) -> Result<Instan
 }
 
 /// Records that `id` was removed, and evicts the oldest tombstones to free space.
-pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removed: &mut u64, id: K) {
-    *removed += 1;
-    tombstones.insert(id, *removed);
-    let kept_from = removed.saturating_sub(MAX_TOMBSTONES);
+pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removal_count: &mut u64, id: K) {
+    *removal_count += 1;
+    tombstones.insert(id, *removal_count);
+    let kept_from = removal_count.saturating_sub(MAX_TOMBSTONES);
     if tombstones.len() as u64 > MAX_TOMBSTONES {
         tombstones.retain(|_, at| *at > kept_from);
     }

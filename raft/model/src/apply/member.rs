@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Outcome, exists, not_found, removal};
+use super::{Outcome, already_exists, not_found, removal};
 use crate::change::{Change, ProjectObject};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
@@ -19,14 +19,14 @@ impl Change for MemberCommand {
         match self {
             MemberCommand::Join { token, secret_hash, member, at } => join(state, *token, secret_hash, member, *at),
             MemberCommand::Announce { id, announcement } => {
-                let member = member(state, *id)?;
+                let member = find_member_mut(state, *id)?;
                 member.announced = announcement.as_ref().clone();
                 member.awaited = false;
                 Ok(())
             }
             MemberCommand::Update { id, failure_domain, description, groups, config, roles } => {
                 check_groups_exist(state, groups)?;
-                let member = member(state, *id)?;
+                let member = find_member_mut(state, *id)?;
                 member.failure_domain = failure_domain.clone();
                 member.description = description.clone();
                 member.groups = groups.clone();
@@ -38,16 +38,16 @@ impl Change for MemberCommand {
             }
             MemberCommand::Rename { id, name } => {
                 check_name_free(state, name)?;
-                let former = std::mem::replace(&mut member(state, *id)?.name, name.clone());
+                let former = std::mem::replace(&mut find_member_mut(state, *id)?.name, name.clone());
                 super::renamed::member(state, former, name);
                 Ok(())
             }
             MemberCommand::SetDuty { id, duty } => {
-                member(state, *id)?.duty = *duty;
+                find_member_mut(state, *id)?.duty = *duty;
                 Ok(())
             }
             MemberCommand::SetHealth { id, health } => {
-                member(state, *id)?.health = *health;
+                find_member_mut(state, *id)?.health = *health;
                 if *health == Health::Online {
                     super::failover::unfence(state, *id);
                 }
@@ -148,12 +148,12 @@ impl ClusterState {
     }
 }
 
-fn member(state: &mut ClusterState, id: NodeId) -> Result<&mut Member, Rejected> {
+fn find_member_mut(state: &mut ClusterState, id: NodeId) -> Result<&mut Member, Rejected> {
     state.members.get_mut(&id).ok_or_else(|| not_found("member", id))
 }
 
 fn check_name_free(state: &ClusterState, name: &MemberName) -> Outcome {
-    if state.members.values().any(|m| m.name == *name) { Err(exists("member", name)) } else { Ok(()) }
+    if state.members.values().any(|m| m.name == *name) { Err(already_exists("member", name)) } else { Ok(()) }
 }
 
 fn check_groups_exist(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
@@ -170,8 +170,8 @@ fn join(
     member: &Member,
     at: Timestamp,
 ) -> Outcome {
-    let held = super::identity::find_valid_token(state, token, secret_hash, at)?;
-    match &held.grant {
+    let stored_token = super::identity::find_valid_token(state, token, secret_hash, at)?;
+    match &stored_token.grant {
         Grant::Join(name) if *name == member.name => {}
         Grant::Join(name) => return Err(Rejected::Token(format!("it was made for a member named {name}"))),
         Grant::Trust { .. } => return Err(Rejected::Token("it grants client trust, not membership".into())),
@@ -215,11 +215,11 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     if state.members.len() == 1 {
         return Err(Rejected::Busy("the last member cannot be removed".into()));
     }
-    let held: Vec<_> = state.assigned_to(id).cloned().collect();
-    if let (false, Some(first)) = (force, held.first()) {
+    let instances: Vec<_> = state.assigned_to(id).cloned().collect();
+    if let (false, Some(first)) = (force, instances.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} instance(s), among them {}: move or delete them, or use force to forget them",
-            held.len(),
+            instances.len(),
             first.name
         )));
     }
@@ -235,9 +235,10 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     if !force && state.feature_level >= LEVEL_9 {
         super::image::check_no_only_copy(state, id)?;
     }
-    let kept = held.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
-    let kept: Vec<VolumeId> = kept.chain(volumes.iter().filter(|v| v.holds_name()).map(|v| v.id)).collect();
-    for instance in held {
+    let lost_volumes = instances.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
+    let lost_volumes: Vec<VolumeId> =
+        lost_volumes.chain(volumes.iter().filter(|v| v.holds_name()).map(|v| v.id)).collect();
+    for instance in instances {
         removal::remove(state, instance.id);
     }
     for volume in volumes {
@@ -248,8 +249,8 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     for (volume, new_holder) in shared.iter().filter_map(|volume| Some((volume, new_holder?))) {
         super::volume::shared::change_holder(state, volume, new_holder);
     }
-    record_lost_volumes(state, kept);
-    super::relocate::abort_all(state, id, "the member that it was on its way to was removed");
+    record_lost_volumes(state, lost_volumes);
+    super::relocate::abort_moves_to(state, id, "the member that it was on its way to was removed");
     super::standby::remove_copies_on(state, id);
     super::leftover::forget_member(state, id);
     super::failover::unfence(state, id);
@@ -257,7 +258,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     for mut image in images {
         image.holders.remove(&id);
         if image.holders.is_empty() {
-            super::image::forget(state, &image.id())
+            super::image::remove_with_aliases(state, &image.id())
         } else {
             state.images.insert(image.id(), image)
         }
@@ -288,7 +289,7 @@ fn record_lost_volumes(state: &mut ClusterState, volumes: Vec<VolumeId>) {
 
 fn add_group(state: &mut ClusterState, group: &Group) -> Outcome {
     if state.groups.contains_key(&group.name) {
-        return Err(exists("cluster group", &group.name));
+        return Err(already_exists("cluster group", &group.name));
     }
     state.groups.insert(group.name.clone(), group.clone());
     Ok(())
@@ -322,11 +323,12 @@ fn update_group(
 fn rename_group(state: &mut ClusterState, name: &GroupName, to: &GroupName) -> Outcome {
     let Some(group) = state.groups.get(name).cloned() else { return Err(not_found("cluster group", name)) };
     if state.groups.contains_key(to) {
-        return Err(exists("cluster group", to));
+        return Err(already_exists("cluster group", to));
     }
-    let in_it: BTreeSet<NodeId> = state.members.values().filter(|m| m.groups.contains(name)).map(|m| m.id).collect();
+    let member_ids: BTreeSet<NodeId> =
+        state.members.values().filter(|m| m.groups.contains(name)).map(|m| m.id).collect();
     set_membership(state, name, |_| false);
-    set_membership(state, to, |member| in_it.contains(&member.id));
+    set_membership(state, to, |member| member_ids.contains(&member.id));
     state.groups.remove(name);
     state.groups.insert(to.clone(), Group { name: to.clone(), ..group });
     super::renamed::group(state, name, to);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Outcome, address, exists, expect_generation, listen, not_found, spec};
+use super::{Outcome, address, already_exists, check_generation, listen, not_found, spec};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::{Allocation, NetworkCommand};
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
@@ -12,10 +12,10 @@ use crate::network::{Network, NetworkKind, RouterAddress, subnet, tunnel, zone};
 use crate::{ClusterState, Generation, NetworkKey, ProjectName, Rejected, keys};
 
 /// Network keys that members of level 1 do not check.
-const CHECKED_SINCE_2: [&str; 5] = [
-    zone::FORWARD,
-    zone::REVERSE4,
-    zone::REVERSE6,
+const KEYS_CHECKED_FROM_LEVEL_2: [&str; 5] = [
+    zone::FORWARD_KEY,
+    zone::REVERSE4_KEY,
+    zone::REVERSE6_KEY,
     keys::bridge::IPV4_OVN_RANGES.name(),
     keys::bridge::SECURITY_ACLS.name(),
 ];
@@ -25,11 +25,11 @@ impl Change for NetworkCommand {
         match self {
             NetworkCommand::Add(network) => add(state, network),
             NetworkCommand::Update { name, expect, description, config } => {
-                let changed = edited(state, name, *expect, description, config)?;
+                let changed = edited_network(state, name, *expect, description, config)?;
                 update(state, changed, &[])
             }
             NetworkCommand::Span { name, expect, description, config, leased } => {
-                let changed = edited(state, name, *expect, description, config)?;
+                let changed = edited_network(state, name, *expect, description, config)?;
                 update(state, changed, leased)
             }
             NetworkCommand::Rename { name, to } => {
@@ -39,15 +39,15 @@ impl Change for NetworkCommand {
                 check_unused(state, name)?;
                 let fresh = name.in_same_project(to.clone());
                 if state.networks.contains_key(&fresh) {
-                    return Err(exists("network", to));
+                    return Err(already_exists("network", to));
                 }
                 let renamed = Network { name: to.clone(), ..network };
                 tunnel::check(&renamed)?;
                 let mut after = state.clone();
                 after.networks.remove(name);
                 after.networks.insert(fresh.clone(), renamed);
-                address::span::renumber(&mut after, name, &[])?;
-                address::span::renumber(&mut after, &fresh, &[])?;
+                address::span::reassign_addresses(&mut after, name, &[])?;
+                address::span::reassign_addresses(&mut after, &fresh, &[])?;
                 super::renamed::network(&mut after, name, to);
                 *state = after;
                 Ok(())
@@ -58,7 +58,7 @@ impl Change for NetworkCommand {
                 }
                 check_unused(state, name)?;
                 state.networks.remove(name);
-                address::span::renumber(state, name, &[])
+                address::span::reassign_addresses(state, name, &[])
             }
             NetworkCommand::Allocate { addresses } => address::allocate(state, addresses),
             NetworkCommand::AllocateUplink { network, ipv4, ipv6 } => {
@@ -93,7 +93,7 @@ impl Change for NetworkCommand {
             NetworkCommand::Add(network) if network.kind != NetworkKind::Bridge => 2,
             // Members check these keys from level 2 on.
             NetworkCommand::Add(Network { config, .. }) | NetworkCommand::Update { config, .. }
-                if CHECKED_SINCE_2.iter().any(|key| config.contains_key(*key)) =>
+                if KEYS_CHECKED_FROM_LEVEL_2.iter().any(|key| config.contains_key(*key)) =>
             {
                 2
             }
@@ -116,12 +116,12 @@ impl Change for NetworkCommand {
         match self {
             NetworkCommand::Add(Network { project, .. })
             | NetworkCommand::Span { name: NetworkKey { project, .. }, .. }
-            | NetworkCommand::Update { name: NetworkKey { project, .. }, .. } => Scope::One(project.clone()),
+            | NetworkCommand::Update { name: NetworkKey { project, .. }, .. } => Scope::Project(project.clone()),
             // Members of earlier releases know no restrictions on listen addresses.
             NetworkCommand::PutForward { network, .. } | NetworkCommand::PutBalancer { network, .. }
                 if state.feature_level >= LEVEL_9 =>
             {
-                Scope::One(network.project.clone())
+                Scope::Project(network.project.clone())
             }
             NetworkCommand::Rename { .. }
             | NetworkCommand::Remove(_)
@@ -139,7 +139,7 @@ impl Change for NetworkCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |id: &NetworkKey| ProjectObject {
             section: Section::Networks,
-            what: "network",
+            object_type: "network",
             collection: "networks",
             name: id.name.to_string(),
             removal: Some(NetworkCommand::Remove(id.clone())),
@@ -176,35 +176,35 @@ impl Change for NetworkCommand {
 fn add(state: &mut ClusterState, network: &Network) -> Outcome {
     let id = network.id();
     if state.networks.contains_key(&id) {
-        return Err(exists("network", &network.name));
+        return Err(already_exists("network", &network.name));
     }
     // Members of level 1 do not number networks, so no member does until the cluster is at level 2.
-    let counted = state.feature_level >= 2;
-    let number = state.networks_numbered + u32::from(counted);
-    let mut fresh = Network {
+    let is_numbered = state.feature_level >= 2;
+    let number = state.networks_numbered + u32::from(is_numbered);
+    let mut new_network = Network {
         generation: Generation(1),
         project: network.project.clone(),
-        number: if counted { number } else { 0 },
+        number: if is_numbered { number } else { 0 },
         config: network.config.clone(),
         description: network.description.clone(),
         ..Network::new(network.name.clone(), network.kind)
     };
-    fresh.config.retain(|key, _| keys::instance::VOLATILE.rest(key).is_none());
-    check::network(state, &fresh)?;
-    if fresh.kind == NetworkKind::Bridge {
-        values::check_changed(state, &fresh, None)?;
+    new_network.config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
+    check::network(state, &new_network)?;
+    if new_network.kind == NetworkKind::Bridge {
+        values::check_changed(state, &new_network, None)?;
     }
     let mut after = state.clone();
     after.networks_numbered = number;
-    after.networks.insert(id.clone(), fresh);
+    after.networks.insert(id.clone(), new_network);
     // Interfaces may already refer to this name, as an unmanaged bridge of the host.
-    address::span::renumber(&mut after, &id, &[])?;
+    address::span::reassign_addresses(&mut after, &id, &[])?;
     *state = after;
     Ok(())
 }
 
 /// Returns a network with the description and configuration of an update.
-fn edited(
+fn edited_network(
     state: &ClusterState,
     id: &NetworkKey,
     expect: Option<Generation>,
@@ -212,9 +212,9 @@ fn edited(
     config: &BTreeMap<String, String>,
 ) -> Result<Network, Rejected> {
     let found = state.networks.get(id).cloned().ok_or_else(|| not_found("network", &id.name))?;
-    expect_generation("network", expect, found.generation)?;
+    check_generation("network", expect, found.generation)?;
     let mut config = config.clone();
-    config.retain(|key, _| keys::instance::VOLATILE.rest(key).is_none());
+    config.retain(|key, _| keys::instance::VOLATILE.wildcard_part(key).is_none());
     Ok(Network { description: description.to_owned(), config, generation: found.generation.next(), ..found })
 }
 
@@ -231,7 +231,7 @@ fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation])
     }
     let mut after = state.clone();
     // The number identifies the tunnels of a spanning bridge. Bridges created at feature level 1 have no number.
-    if changed.spans() && changed.number == 0 {
+    if changed.spans_cluster() && changed.number == 0 {
         after.networks_numbered += 1;
         changed.number = after.networks_numbered;
     }
@@ -240,11 +240,11 @@ fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation])
         NetworkKind::Ovn => spec::update_addresses_on_network(&mut after, &changed)?,
         NetworkKind::Bridge | NetworkKind::Physical => {
             check_uplink_users(&after, &changed)?;
-            let assigned = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
-            if assigned && !changed.assigns_ipv4() && changed.subnet4().is_some() {
+            let assigned_ipv4 = state.networks.get(&id).is_some_and(Network::assigns_ipv4);
+            if assigned_ipv4 && !changed.assigns_ipv4() && changed.subnet4().is_some() {
                 address::span::check_filters(&after, &changed)?;
             }
-            address::span::renumber(&mut after, &id, leased)?;
+            address::span::reassign_addresses(&mut after, &id, leased)?;
         }
     }
     *state = after;
@@ -255,14 +255,14 @@ fn update(state: &mut ClusterState, mut changed: Network, leased: &[Allocation])
 fn check_uplink_users(after: &ClusterState, uplink: &Network) -> Outcome {
     for network in after.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
         let refused = |why: String| {
-            Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.shown_to(uplink)))
+            Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.describe_for(uplink)))
         };
         check::network(after, network).map_err(|e| refused(e.to_string()))?;
         if let Some(ip) = network.router.ipv4 {
-            subnet::router4(uplink, ip).map_err(refused)?;
+            subnet::check_router_address4(uplink, ip).map_err(refused)?;
         }
         if let Some(ip) = network.router.ipv6 {
-            subnet::router6(uplink, ip).map_err(refused)?;
+            subnet::check_router_address6(uplink, ip).map_err(refused)?;
         }
     }
     Ok(())
@@ -271,9 +271,9 @@ fn check_uplink_users(after: &ClusterState, uplink: &Network) -> Outcome {
 fn check_unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
     let Some(network) = state.networks.get(id) else { return Err(not_found("network", &id.name)) };
     let name = &network.name;
-    for other in state.networks.values().filter(|n| !n.is(network)) {
+    for other in state.networks.values().filter(|n| !n.is_same_network(network)) {
         if let Some(peer) = other.peers.values().find(|p| p.target == *id) {
-            let why = format!("network {name} is the target of peer {} of {}", peer.name, other.shown_to(network));
+            let why = format!("network {name} is the target of peer {} of {}", peer.name, other.describe_for(network));
             return Err(Rejected::Busy(why));
         }
     }

@@ -1,6 +1,6 @@
 //! Storage pools.
 
-use super::{Outcome, exists, expect_generation, not_found};
+use super::{Outcome, already_exists, check_generation, not_found};
 use crate::change::{Change, ProjectObject};
 use crate::command::PoolCommand;
 use crate::pool::Pool;
@@ -11,7 +11,7 @@ impl Change for PoolCommand {
         match self {
             PoolCommand::Add(pool) => {
                 if state.pools.contains_key(&pool.name) {
-                    return Err(exists("storage pool", &pool.name));
+                    return Err(already_exists("storage pool", &pool.name));
                 }
                 let mut named = pool.member_config.keys().chain(pool.status.keys());
                 if let Some(unknown_member) = named.find(|node| !state.members.contains_key(*node)) {
@@ -21,8 +21,8 @@ impl Change for PoolCommand {
                 Ok(())
             }
             PoolCommand::Update { name, expect, description, config } => {
-                let pool = pool(state, name)?;
-                expect_generation("storage pool", *expect, pool.generation)?;
+                let pool = find_pool_mut(state, name)?;
+                check_generation("storage pool", *expect, pool.generation)?;
                 pool.description = description.clone();
                 pool.config = config.clone();
                 pool.generation = pool.generation.next();
@@ -32,7 +32,7 @@ impl Change for PoolCommand {
                 if !state.members.contains_key(node) {
                     return Err(not_found("member", node));
                 }
-                let pool = pool(state, name)?;
+                let pool = find_pool_mut(state, name)?;
                 pool.member_config.insert(*node, config.clone());
                 pool.generation = pool.generation.next();
                 Ok(())
@@ -41,11 +41,11 @@ impl Change for PoolCommand {
                 if !state.members.contains_key(node) {
                     return Err(not_found("member", node));
                 }
-                pool(state, name)?.status.insert(*node, status.clone());
+                find_pool_mut(state, name)?.status.insert(*node, status.clone());
                 Ok(())
             }
             PoolCommand::Remove(name) => {
-                pool(state, name)?;
+                find_pool_mut(state, name)?;
                 // A volume that is being deleted needs its pool until the owner has removed it.
                 let volume = state.volumes.values().find(|volume| volume.pool == *name);
                 let deleted = volume.map(|volume| {
@@ -84,6 +84,6 @@ impl Change for PoolCommand {
     }
 }
 
-fn pool<'a>(state: &'a mut ClusterState, name: &PoolName) -> Result<&'a mut Pool, Rejected> {
+fn find_pool_mut<'a>(state: &'a mut ClusterState, name: &PoolName) -> Result<&'a mut Pool, Rejected> {
     state.pools.get_mut(name).ok_or_else(|| not_found("storage pool", name))
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::spec::{check_device_invariants, check_devices, check_spec, forget_interfaces};
-use super::{Outcome, exists, expect_generation, invalid, not_found};
+use super::spec::{check_device_invariants, check_devices, check_spec, remove_stale_interface_keys};
+use super::{Outcome, already_exists, check_generation, invalid, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ProfileCommand;
 use crate::instance::Devices;
@@ -27,17 +27,17 @@ impl Change for ProfileCommand {
                     return Err(invalid("project", why));
                 }
                 if state.profiles.contains_key(&key) {
-                    return Err(exists("profile", &profile.name));
+                    return Err(already_exists("profile", &profile.name));
                 }
                 check_devices(state, &profile.project, &profile.devices)?;
-                check_changed(state, profile, &Devices::new())?;
+                check_changed_devices(state, profile, &Devices::new())?;
                 state.profiles.insert(key, Profile { generation: Generation(1), ..profile.clone() });
                 Ok(())
             }
             ProfileCommand::Update { project, name, expect, description, config, devices } => {
                 let key = (project.clone(), name.clone());
                 let Some(found) = state.profiles.get(&key).cloned() else { return Err(not_found("profile", name)) };
-                expect_generation("profile", *expect, found.generation)?;
+                check_generation("profile", *expect, found.generation)?;
                 let changed = Profile {
                     description: description.clone(),
                     config: config.clone(),
@@ -58,7 +58,7 @@ impl Change for ProfileCommand {
 
     fn scope(&self, _: &ClusterState) -> Scope {
         match self {
-            ProfileCommand::Add(profile) => Scope::One(profile.project.clone()),
+            ProfileCommand::Add(profile) => Scope::Project(profile.project.clone()),
             ProfileCommand::Update { project, .. } => Scope::Profiles(project.clone()),
             ProfileCommand::Rename { .. } | ProfileCommand::Remove { .. } => Scope::Nothing,
         }
@@ -76,7 +76,7 @@ impl Change for ProfileCommand {
         let removal = |name: &ProfileName| ProfileCommand::Remove { project: project.clone(), name: name.clone() };
         let to_object = |profile: &Profile| ProjectObject {
             section: Section::Profiles,
-            what: "profile",
+            object_type: "profile",
             collection: "profiles",
             name: profile.name.to_string(),
             removal: (profile.name != ProfileName::default_profile()).then(|| removal(&profile.name)),
@@ -99,20 +99,20 @@ impl Change for ProfileCommand {
 
 /// Stores `changed`, if all instances that use the profile remain valid: it may provide their root disk.
 fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Profile) -> Outcome {
-    let present = state.profiles.get(&key).map(|existing| existing.devices.clone()).unwrap_or_default();
+    let old_devices = state.profiles.get(&key).map(|existing| existing.devices.clone()).unwrap_or_default();
     let mut after = state.clone();
     after.profiles.insert(key.clone(), changed.clone());
     let (project, name) = &key;
     for user in state.profile_users(project, name) {
-        after.instances.touch(user.id);
+        after.instances.mark_changed(user.id);
     }
-    if present != changed.devices {
+    if old_devices != changed.devices {
         check_devices(&after, &changed.project, &changed.devices)?;
-        check_changed(&after, &changed, &present)?;
+        check_changed_devices(&after, &changed, &old_devices)?;
         let users: Vec<_> = state.profile_users(project, name).cloned().collect();
         for user in users {
             if state.feature_level >= LEVEL_10 {
-                held_device::check_user(state, &after, &user)?;
+                held_device::check_profile_user(state, &after, &user)?;
             }
             check_spec(&after, &user.project, &user.spec)?;
             super::volume::check_usable(&after, &user, user.may_run())?;
@@ -124,10 +124,10 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
                 let why = format!("would change the pool of the root disk of instance {}", user.name);
                 return Err(invalid("devices", why));
             }
-            let mut now = user.clone();
-            forget_interfaces(state, &user, &after, &mut now);
-            if now != user {
-                after.instances.insert(user.id, now);
+            let mut new_user = user.clone();
+            remove_stale_interface_keys(state, &user, &after, &mut new_user);
+            if new_user != user {
+                after.instances.insert(user.id, new_user);
             }
         }
     }
@@ -136,9 +136,9 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
 }
 
 /// Checks that fixed addresses fit their networks, and that no two disks have the same path. Values that are already
-/// `present` are exempt, because earlier releases did not check them.
-fn check_changed(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
-    fixed::check_profile(state, profile, present)?;
+/// `old_devices` are exempt, because earlier releases did not check them.
+fn check_changed_devices(state: &ClusterState, profile: &Profile, old_devices: &Devices) -> Outcome {
+    fixed::check_profile(state, profile, old_devices)?;
     if state.feature_level < LEVEL_9 {
         return Ok(());
     }
@@ -149,8 +149,8 @@ fn check_changed(state: &ClusterState, profile: &Profile, present: &Devices) -> 
         }
     }
     for (path, names) in &by_path {
-        let had = |name: &str| present.get(name).and_then(|device| disk::PATH.text(device));
-        let changed = names.iter().find(|name| had(name) != Some(*path));
+        let old_path = |name: &str| old_devices.get(name).and_then(|device| disk::PATH.text(device));
+        let changed = names.iter().find(|name| old_path(name) != Some(*path));
         let other = names.iter().find(|other| Some(*other) != changed);
         if let (Some(name), Some(other)) = (changed, other) {
             let field = format!("devices.{name}.{}", disk::PATH);
@@ -168,7 +168,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
     let Some(profile) = state.profiles.get(&key).cloned() else { return Err(not_found("profile", name)) };
     let new_key = (project.clone(), to.clone());
     if state.profiles.contains_key(&new_key) {
-        return Err(exists("profile", to));
+        return Err(already_exists("profile", to));
     }
     state.profiles.remove(&key);
     state.profiles.insert(new_key, Profile { name: to.clone(), ..profile });

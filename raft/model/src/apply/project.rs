@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::spec::check_devices;
-use super::{Outcome, exists, expect_generation, limits, not_found};
+use super::{Outcome, already_exists, check_generation, limits, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::ProjectCommand;
 use crate::device::Rates;
@@ -21,7 +21,7 @@ impl Change for ProjectCommand {
             ProjectCommand::Add(project) => add(state, project),
             ProjectCommand::Update { name, expect, description, config } => {
                 let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
-                expect_generation("project", *expect, found.generation)?;
+                check_generation("project", *expect, found.generation)?;
                 super::zone::check_feature_change(state, name, config)?;
                 super::image::check_feature_change(state, name, config)?;
                 super::volume::check_feature_change(state, name, config)?;
@@ -31,15 +31,16 @@ impl Change for ProjectCommand {
                     generation: found.generation.next(),
                     ..found.clone()
                 };
-                changed.over_traffic = found.over_traffic.filter(|crossing| crossing.applies_to(&changed));
-                let networks_change = own::has(name, config) != own::has(name, &found.config);
-                let profiles_change = profile::has(name, config) != profile::has(name, &found.config);
+                changed.over_traffic = found.over_traffic.filter(|crossing| crossing.reaches_limit_of(&changed));
+                let networks_change = own::has_own_networks(name, config) != own::has_own_networks(name, &found.config);
+                let profiles_change =
+                    profile::has_own_profiles(name, config) != profile::has_own_profiles(name, &found.config);
                 update(state, changed, networks_change, profiles_change)
             }
             ProjectCommand::SetTraffic { name, expect, crossing } => {
                 let found = state.projects.get(name).ok_or_else(|| not_found("project", name))?;
-                expect_generation("project", Some(*expect), found.generation)?;
-                if crossing.is_some_and(|crossing| !crossing.applies_to(found)) {
+                check_generation("project", Some(*expect), found.generation)?;
+                if crossing.is_some_and(|crossing| !crossing.reaches_limit_of(found)) {
                     return Err(Rejected::Stale(format!("project {name} is within its traffic limit")));
                 }
                 // The generation is unchanged, because it only counts edits by users.
@@ -50,7 +51,7 @@ impl Change for ProjectCommand {
             ProjectCommand::Remove(name) => {
                 check_empty(state, name)?;
                 if state.images_of(name).next().is_some() {
-                    return Err(Rejected::Busy(NOT_EMPTY.into()));
+                    return Err(Rejected::Busy(NOT_EMPTY_ERROR.into()));
                 }
                 state.profiles.retain(|(project, _), _| project != name);
                 state.projects.remove(name);
@@ -77,7 +78,7 @@ impl Change for ProjectCommand {
                 LEVEL_10
             }
             ProjectCommand::Add(Project { name, config, .. }) | ProjectCommand::Update { name, config, .. }
-                if !volume::has(name, config) =>
+                if !volume::has_own_volumes(name, config) =>
             {
                 LEVEL_9
             }
@@ -94,7 +95,9 @@ impl Change for ProjectCommand {
 
     fn scope(&self, _: &ClusterState) -> Scope {
         match self {
-            ProjectCommand::Add(Project { name, .. }) | ProjectCommand::Update { name, .. } => Scope::One(name.clone()),
+            ProjectCommand::Add(Project { name, .. }) | ProjectCommand::Update { name, .. } => {
+                Scope::Project(name.clone())
+            }
             ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) | ProjectCommand::SetTraffic { .. } => {
                 Scope::Nothing
             }
@@ -106,19 +109,19 @@ impl Change for ProjectCommand {
     }
 
     fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
-        let check = |name: &ProjectName| limits::check(state, state, &Scope::One(name.clone())).err();
+        let check = |name: &ProjectName| limits::check(state, state, &Scope::Project(name.clone())).err();
         violations.extend(state.projects.keys().filter_map(check).map(|error| error.to_string()));
     }
 }
 
 fn add(state: &mut ClusterState, project: &Project) -> Outcome {
     if state.projects.contains_key(&project.name) {
-        return Err(exists("project", &project.name));
+        return Err(already_exists("project", &project.name));
     }
     state
         .projects
         .insert(project.name.clone(), Project { generation: Generation(1), over_traffic: None, ..project.clone() });
-    if profile::has(&project.name, &project.config) {
+    if profile::has_own_profiles(&project.name, &project.config) {
         add_default_profile(state, &project.name);
     }
     Ok(())
@@ -160,10 +163,13 @@ fn update(state: &mut ClusterState, changed: Project, networks_change: bool, pro
         check_devices(&after, name, &profile.devices).map_err(refused)?;
     }
     // Owners apply the limits and filters that the project imposes when they see a new generation.
-    let is_switched = state.enforced_rates(name, Rates::default()) != after.enforced_rates(name, Rates::default());
+    let have_rates_changed =
+        state.enforced_rates(name, Rates::default()) != after.enforced_rates(name, Rates::default());
     for instance in state.instances.values().filter(|i| state.feature_level >= LEVEL_10 && i.project == *name) {
-        if is_switched || state.expanded_devices(name, &instance.spec) != after.expanded_devices(name, &instance.spec) {
-            super::lookup::find(&mut after, instance.id)?.generation = instance.generation.next();
+        if have_rates_changed
+            || state.expanded_devices(name, &instance.spec) != after.expanded_devices(name, &instance.spec)
+        {
+            super::lookup::find_instance_mut(&mut after, instance.id)?.generation = instance.generation.next();
         }
     }
     *state = after;
@@ -199,7 +205,7 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
     let objects = state.objects_in_project(name);
     match objects.iter().find(|object| matches!(object.section, Section::Instances | Section::Networks)) {
         Some(object) => {
-            let what = object.what;
+            let what = object.object_type;
             let name = &object.name;
             Err(Rejected::Busy(format!("{} cannot be changed: the project has {what} {name}", own::FEATURE)))
         }
@@ -208,7 +214,7 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
 }
 
 /// Reason for refusing to rename or remove a project.
-const NOT_EMPTY: &str = "only empty projects can be renamed or removed";
+const NOT_EMPTY_ERROR: &str = "only empty projects can be renamed or removed";
 
 /// Checks that a project may be renamed: it must not be the default one, and must contain nothing but its default
 /// profile and images. Images may stay because hosts do not identify them by project.
@@ -219,18 +225,22 @@ fn check_empty(state: &ClusterState, name: &ProjectName) -> Outcome {
     if !state.projects.contains_key(name) {
         return Err(not_found("project", name));
     }
-    let stays = |object: &ProjectObject<Command>| match object.section {
+    let prevents_removal = |object: &ProjectObject<Command>| match object.section {
         Section::Instances | Section::Zones | Section::Networks | Section::Volumes => true,
         Section::Profiles => object.name != ProfileName::default_profile().as_str(),
         Section::Images => false,
     };
-    if state.objects_in_project(name).iter().any(stays) { Err(Rejected::Busy(NOT_EMPTY.into())) } else { Ok(()) }
+    if state.objects_in_project(name).iter().any(prevents_removal) {
+        Err(Rejected::Busy(NOT_EMPTY_ERROR.into()))
+    } else {
+        Ok(())
+    }
 }
 
 fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Outcome {
     check_empty(state, name)?;
     if state.projects.contains_key(to) {
-        return Err(exists("project", to));
+        return Err(already_exists("project", to));
     }
     let Some(project) = state.projects.get(name).cloned() else { return Err(not_found("project", name)) };
     let default = ProfileName::default_profile();

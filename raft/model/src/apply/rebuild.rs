@@ -11,9 +11,9 @@
 //! a rebuild fails.
 
 use super::create::snapshots_to_copy;
-use super::lookup::{find, find_active, find_at_epoch};
-use super::spec::{check_spec, keep_volatile};
-use super::{Outcome, evacuation_mark, expect_generation, invalid, snapshot_stage};
+use super::lookup::{find_active_instance, find_at_epoch, find_instance_mut};
+use super::spec::{check_spec, with_volatile_keys};
+use super::{Outcome, check_generation, evacuation_mark, invalid, snapshot_stage};
 use crate::evacuation::Evacuation;
 use crate::instance::{FormerRoot, Instance, Intent, Origin, Phase, Placement, Report, Spec};
 use crate::level::LEVEL_9;
@@ -32,20 +32,23 @@ pub(super) fn begin(
     at: Timestamp,
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = find_active(state, id)?;
-    expect_generation("instance", expect, found.generation)?;
-    let Placement::On { node, epoch } = found.placement else {
-        return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
+    let old_instance = find_active_instance(state, id)?;
+    check_generation("instance", expect, old_instance.generation)?;
+    let Placement::On { node, epoch } = old_instance.placement else {
+        return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
-    check_idle(state, &found)?;
+    check_idle(state, &old_instance)?;
     if !snapshots_too && state.snapshots_of(id).next().is_some() {
-        return Err(Rejected::Busy(format!("instance {} has snapshots, which would be lost: delete them", found.name)));
+        return Err(Rejected::Busy(format!(
+            "instance {} has snapshots, which would be lost: delete them",
+            old_instance.name
+        )));
     }
-    let planned = instance_after_rebuild(state, &found, spec)?;
+    let planned = instance_after_rebuild(state, &old_instance, spec)?;
     let incoming = snapshots_to_copy(state, &planned)?;
     super::address::update_for_instance(state, &planned)?;
-    let former_root = former_root(state, &found, epoch);
-    snapshot_stage::advance(state, id.into(), |_, stage| match stage {
+    let former_root = former_root(state, &old_instance, epoch);
+    snapshot_stage::update_stages(state, id.into(), |_, stage| match stage {
         _ if former_root.is_none() => None,
         Stage::Ready => Some(Stage::Former),
         // The owner deletes the snapshot from whichever root file system the instance has after the rebuild.
@@ -59,8 +62,8 @@ pub(super) fn begin(
     if let Origin::Image(fingerprint) = &planned.spec.origin {
         super::image::record_use(state, &planned.project, fingerprint, at);
     }
-    let target_epoch = found.latest_epoch().next();
-    let mut instance = find(state, id)?;
+    let target_epoch = old_instance.latest_epoch().next();
+    let mut instance = find_instance_mut(state, id)?;
     instance.spec = planned.spec;
     instance.generation = instance.generation.next();
     instance.placement = Placement::On { node, epoch: target_epoch };
@@ -72,16 +75,16 @@ pub(super) fn begin(
     instance.run.intent = Intent::Stopped;
     instance.run.request += 1;
     drop(instance);
-    evacuation_mark::update_mark(state, id)
+    evacuation_mark::update_evacuation_mark(state, id)
 }
 
 /// Returns the root file system to keep until the new one is complete: the current one, or the one that an unfinished
 /// earlier rebuild was going to replace. Below feature level 9, none is kept.
-fn former_root(state: &ClusterState, found: &Instance, epoch: Epoch) -> Option<Box<FormerRoot>> {
-    match found.has_root_volume() {
+fn former_root(state: &ClusterState, instance: &Instance, epoch: Epoch) -> Option<Box<FormerRoot>> {
+    match instance.has_root_volume() {
         _ if state.feature_level < LEVEL_9 => None,
-        true => Some(Box::new(FormerRoot::of(&found.spec, found.pending.kept_root.unwrap_or(epoch)))),
-        false => found.pending.former_root.clone(),
+        true => Some(Box::new(FormerRoot::of(&instance.spec, instance.pending.kept_root.unwrap_or(epoch)))),
+        false => instance.pending.former_root.clone(),
     }
 }
 
@@ -96,7 +99,7 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     };
     instance.pending.kept_root = Some(former.epoch);
     instance.pending.rebuild = None;
-    former.describe(&mut instance.spec);
+    former.restore_description(&mut instance.spec);
     let generation = instance.generation.next();
     instance.generation = generation;
     // An earlier attempt may have been reported, and the request number and the time must not decrease.
@@ -112,48 +115,51 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
 
 /// Removes the snapshots of a root file system that was replaced.
 pub(super) fn remove_former_snapshots(state: &mut ClusterState, id: InstanceId) {
-    snapshot_stage::advance(state, id.into(), |_, stage| (stage != Stage::Former).then_some(stage));
+    snapshot_stage::update_stages(state, id.into(), |_, stage| (stage != Stage::Former).then_some(stage));
 }
 
 /// Checks that the instance is stopped and has no other work pending. If its root file system could not be created,
 /// another origin may be tried.
-pub(super) fn check_idle(state: &ClusterState, found: &Instance) -> Outcome {
-    let busy = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", found.name)));
-    if !found.settled() || !matches!(found.phase(), Some(Phase::Stopped | Phase::Failed)) {
+pub(super) fn check_idle(state: &ClusterState, instance: &Instance) -> Outcome {
+    let busy = |why: &str| Err(Rejected::Busy(format!("instance {} {why}", instance.name)));
+    if !instance.is_settled() || !matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed)) {
         return busy("must be stopped for its root file system to be made again");
     }
-    if let Some(work) = found.content_job_description() {
+    if let Some(work) = instance.content_job_description() {
         return busy(work);
     }
-    if found.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) {
+    if instance.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress) {
         return busy("is being evacuated");
     }
-    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
+    if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy_source::check_not_being_copied(state, found.id, None)
+    super::copy_source::check_not_being_copied(state, instance.id, None)
 }
 
 /// Returns the instance as it will be after the rebuild. Its kind and pool stay the same.
-fn instance_after_rebuild(state: &ClusterState, found: &Instance, spec: &Spec) -> Result<Instance, Rejected> {
-    if spec.kind != found.spec.kind {
-        return Err(invalid("type", format!("instance {} is a {}", found.name, found.spec.kind.as_str())));
+fn instance_after_rebuild(state: &ClusterState, old_instance: &Instance, spec: &Spec) -> Result<Instance, Rejected> {
+    if spec.kind != old_instance.spec.kind {
+        return Err(invalid(
+            "type",
+            format!("instance {} is a {}", old_instance.name, old_instance.spec.kind.as_str()),
+        ));
     }
     match &spec.origin {
-        Origin::Copy(copy) if copy.source == found.id => {
+        Origin::Copy(copy) if copy.source == old_instance.id => {
             return Err(invalid("source", "an instance cannot be made from itself"));
         }
         Origin::Copy(_) | Origin::Image(_) | Origin::Empty | Origin::External => {}
     }
-    check_spec(state, &found.project, spec)?;
-    if state.root_pool(&found.project, &found.spec) != state.root_pool(&found.project, spec) {
+    check_spec(state, &old_instance.project, spec)?;
+    if state.root_pool(&old_instance.project, &old_instance.spec) != state.root_pool(&old_instance.project, spec) {
         return Err(invalid("devices", "the root disk's pool cannot be changed: move the instance"));
     }
-    let mut kept = keep_volatile(&found.spec, spec);
+    let mut new_spec = with_volatile_keys(&old_instance.spec, spec);
     if !spec.config.contains_key(BASE_IMAGE_KEY) {
-        kept.config.remove(BASE_IMAGE_KEY);
+        new_spec.config.remove(BASE_IMAGE_KEY);
     }
-    let planned = Instance { spec: kept, ..found.clone() };
+    let planned = Instance { spec: new_spec, ..old_instance.clone() };
     super::volume::check_usable(state, &planned, false)?;
     Ok(planned)
 }

@@ -6,9 +6,9 @@
 //! ```
 //! The owner reports completion as for every other request. A report on an earlier request does not end the refresh.
 
-use super::lookup::{find, find_active};
+use super::lookup::{find_active_instance, find_instance_mut};
 use super::rebuild::check_idle;
-use super::{Outcome, exists, expect_generation, invalid, snapshot_stage};
+use super::{Outcome, already_exists, check_generation, invalid, snapshot_stage};
 use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};
 use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, InstanceId, Rejected, SnapshotId};
@@ -21,12 +21,12 @@ pub(super) fn begin(
     obsolete: &[SnapshotId],
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = find_active(state, id)?;
+    let found = find_active_instance(state, id)?;
     if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
         // The proposer retries because the first reply was lost.
         return Ok(());
     }
-    expect_generation("instance", expect, found.generation)?;
+    check_generation("instance", expect, found.generation)?;
     if source.source == id {
         return Err(invalid("source", "an instance cannot be refreshed from itself"));
     }
@@ -41,14 +41,14 @@ pub(super) fn begin(
 }
 
 /// Starts a refresh whose content comes from outside the cluster.
-pub(super) fn receive(
+pub(super) fn begin_external(
     state: &mut ClusterState,
     id: InstanceId,
     request: u64,
     snapshots: &[Snapshot],
     obsolete: &[SnapshotId],
 ) -> Outcome {
-    let found = find_active(state, id)?;
+    let found = find_active_instance(state, id)?;
     if found.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.is_none() && refresh.request == request) {
         // The proposer retries because the first reply was lost.
         return Ok(());
@@ -65,22 +65,22 @@ pub(super) fn receive(
 /// Starts a refresh of an idle instance. `source` is `None` if the content comes from outside the cluster.
 fn start(
     state: &mut ClusterState,
-    found: &Instance,
+    old_instance: &Instance,
     incoming: Vec<Snapshot>,
     obsolete: &[SnapshotId],
     source: Option<CopyOf>,
     image: Config,
 ) -> Outcome {
-    let id = found.id;
-    if !found.has_root_volume() {
-        return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
+    let id = old_instance.id;
+    if !old_instance.has_root_volume() {
+        return Err(Rejected::Busy(format!("instance {} has no root file system yet", old_instance.name)));
     }
-    check_snapshots_free(state, found, &incoming, obsolete)?;
+    check_snapshots_free(state, old_instance, &incoming, obsolete)?;
     for snapshot in incoming {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
     snapshot_stage::mark_obsolete(state, id.into(), obsolete);
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     let request = instance.run.request + 1;
     instance.run.intent = Intent::Stopped;
     instance.run.request = request;
@@ -98,27 +98,27 @@ fn check_snapshots_free(
 ) -> Outcome {
     for new in incoming {
         if state.snapshots.contains_key(&(found.id, new.id)) || state.snapshot_tombstones.contains_key(&new.id) {
-            return Err(exists("snapshot id", new.id));
+            return Err(already_exists("snapshot id", new.id));
         }
         let stays = |existing: &&Snapshot| existing.holds_name() && !obsolete.contains(&existing.id);
         if state.snapshots_of(found.id).filter(stays).any(|existing| existing.name == new.name) {
-            return Err(exists("snapshot", &new.name));
+            return Err(already_exists("snapshot", &new.name));
         }
     }
     Ok(())
 }
 
-/// Ends a refresh. `why` is the reason if it has failed.
-pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
-    let mut instance = find(state, id)?;
+/// Ends a refresh. `failure` is the reason if it has failed.
+pub(super) fn end(state: &mut ClusterState, id: InstanceId, failure: Option<&str>) -> Outcome {
+    let mut instance = find_instance_mut(state, id)?;
     let Some(refresh) = instance.pending.refresh.take() else { return Ok(()) };
-    match why {
+    match failure {
         None => {
             instance.spec.set_image_config(refresh.image);
             instance.generation = instance.generation.next();
         }
-        Some(why) => {
-            instance.pending.refresh_failed = Some(why.into());
+        Some(failure) => {
+            instance.pending.refresh_failed = Some(failure.into());
             // Nothing is wrong with the instance itself.
             if let Some(report) = instance.report.as_mut().filter(|report| report.phase == Phase::Stopped) {
                 report.reason = None;
@@ -127,6 +127,6 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
     }
     drop(instance);
     state.copies.remove(&id);
-    snapshot_stage::end_job(state, id.into(), why.is_none());
+    snapshot_stage::end_job(state, id.into(), failure.is_none());
     Ok(())
 }

@@ -7,11 +7,11 @@
 //! reused. The same applies to storage volumes that move along with the instance, and to the other instances of a group: see
 //! `group_move`.
 
-use super::evacuation_mark::update_mark;
-use super::lookup::{check_member_active, find, find_active};
-use super::spec::{check_same_kind_and_origin, check_spec, forget_interfaces, keep_volatile};
+use super::evacuation_mark::update_evacuation_mark;
+use super::lookup::{check_member_active, find_active_instance, find_instance_mut};
+use super::spec::{check_same_kind_and_origin, check_spec, remove_stale_interface_keys, with_volatile_keys};
 use super::volume::attached_move;
-use super::{Outcome, exists, expect_generation, not_found};
+use super::{Outcome, already_exists, check_generation, not_found};
 use crate::evacuation::Evacuation;
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placed, Placement, Report};
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
@@ -31,54 +31,62 @@ pub(super) fn begin(
     live: Option<Live>,
     expect: Option<Generation>,
 ) -> Outcome {
-    let found = find_active(state, id)?;
-    expect_generation("instance", expect, found.generation)?;
-    let Placement::On { node, epoch } = found.placement else {
-        return Err(Rejected::Busy(format!("instance {} has no home yet", found.name)));
+    let old_instance = find_active_instance(state, id)?;
+    check_generation("instance", expect, old_instance.generation)?;
+    let Placement::On { node, epoch } = old_instance.placement else {
+        return Err(Rejected::Busy(format!("instance {} has no home yet", old_instance.name)));
     };
-    check_can_move(state, &found, live.is_some())?;
+    check_can_move(state, &old_instance, live.is_some())?;
     // A restart would discard the memory of a paused VM, which may have been paused since the move was planned.
-    let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&found), ..live });
+    let live = live.map(|live| Live { may_restart: live.may_restart && !state.can_move_paused(&old_instance), ..live });
     if live.is_some() && to == Some(node) {
-        return Err(Rejected::Busy(format!("instance {} must be stopped, as it stays on its member", found.name)));
+        return Err(Rejected::Busy(format!(
+            "instance {} must be stopped, as it stays on its member",
+            old_instance.name
+        )));
     }
-    check_same_kind_and_origin(&found, &plan.spec)?;
+    check_same_kind_and_origin(&old_instance, &plan.spec)?;
     if let Some(to) = to {
         check_member_active(state, to)?;
     }
     if let Some(to) = to.filter(|to| *to != node && live.is_none())
-        && is_group_evacuation(state, &found, plan)
+        && is_group_evacuation(state, &old_instance, plan)
     {
-        return begin_group(state, &found, to);
+        return begin_group(state, &old_instance, to);
     }
-    check_plan(state, &found, plan)?;
-    let same_pool = state.root_pool(&found.project, &found.spec) == state.root_pool(&plan.project, &plan.spec);
+    check_plan(state, &old_instance, plan)?;
+    let same_pool =
+        state.root_pool(&old_instance.project, &old_instance.spec) == state.root_pool(&plan.project, &plan.spec);
     if same_pool {
-        state.check_root_not_shrunk(&found, state, &plan.project, &plan.spec)?;
+        state.check_root_not_shrunk(&old_instance, state, &plan.project, &plan.spec)?;
     }
-    let carried = if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, &plan.project, &plan.spec) };
+    let moving_volumes =
+        if to == Some(node) { Vec::new() } else { state.volumes_to_move(&old_instance, &plan.project, &plan.spec) };
     match to {
-        Some(to) => check_volumes_on_target(state, &found, plan, &carried, to)?,
-        None => attached_move::check(state, &found, &carried, None)?,
+        Some(to) => check_volumes_on_target(state, &old_instance, plan, &moving_volumes, to)?,
+        None => attached_move::check(state, &old_instance, &moving_volumes, None)?,
     }
-    attached_move::check_idle(state, &carried)?;
+    attached_move::check_idle(state, &moving_volumes)?;
     // The instance and its volumes get the same new epoch, higher than any that they have had.
-    let target_epoch =
-        carried.iter().map(|volume| state.latest_epoch_of(volume)).fold(found.latest_epoch(), Ord::max).next();
-    let carried: Vec<VolumeId> = carried.iter().map(|volume| volume.id).collect();
+    let target_epoch = moving_volumes
+        .iter()
+        .map(|volume| state.latest_epoch_of(volume))
+        .fold(old_instance.latest_epoch(), Ord::max)
+        .next();
+    let moving_volumes: Vec<VolumeId> = moving_volumes.iter().map(|volume| volume.id).collect();
     // Below level 9, even a move that fails ends the evacuation, so the instance will not be moved back.
-    if is_evacuated(&found) && state.feature_level < LEVEL_9 {
-        find(state, id)?.pending.evacuation = None;
-        update_mark(state, id)?;
+    if is_evacuated(&old_instance) && state.feature_level < LEVEL_9 {
+        find_instance_mut(state, id)?.pending.evacuation = None;
+        update_evacuation_mark(state, id)?;
     }
     if to == Some(node) && same_pool {
-        apply_plan(state, &found, plan)?;
+        apply_plan(state, &old_instance, plan)?;
         return Ok(());
     }
-    for volume in carried {
+    for volume in moving_volumes {
         state.volume_moves.insert(volume, (id, target_epoch));
     }
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     instance.pending.highest_epoch = target_epoch;
     instance.pending.move_failed = None;
     instance.placement =
@@ -88,10 +96,10 @@ pub(super) fn begin(
 
 /// Whether an evacuation or a restore moves the instance together with others that share its volumes.
 fn is_group_evacuation(state: &ClusterState, found: &Instance, plan: &MovePlan) -> bool {
-    let is_under_way = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::under_way);
+    let is_under_way = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
     let is_unchanged = (&plan.project, &plan.name, &plan.spec) == (&found.project, &found.name, &found.spec);
     let group = state.group_of(found);
-    is_unchanged && group.is_shared() && group.instances.iter().all(is_under_way)
+    is_unchanged && group.has_several_instances() && group.instances.iter().all(is_under_way)
 }
 
 /// Starts the move of all instances of a group, which must be stopped.
@@ -99,7 +107,7 @@ fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcom
     let before = state.clone();
     let group = before.group_of(found);
     for instance in &group.instances {
-        check_can_move(state, &find_active(state, instance.id)?, false)?;
+        check_can_move(state, &find_active_instance(state, instance.id)?, false)?;
     }
     attached_move::check_idle(state, &group.volumes)?;
     super::group_move::begin(state, &group, to, None, |instance| {
@@ -113,36 +121,36 @@ fn begin_group(state: &mut ClusterState, found: &Instance, to: NodeId) -> Outcom
     })
 }
 
-/// Checks that the instance is stopped, or runs if the move is a `live` one, and that it has no other work pending.
-fn check_can_move(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
-    let name = &found.name;
+/// Checks that the instance is stopped, or runs if the move is a `is_live` one, and that it has no other work pending.
+fn check_can_move(state: &ClusterState, instance: &Instance, is_live: bool) -> Outcome {
+    let name = &instance.name;
     let busy = |why: &str| Err(Rejected::Busy(format!("instance {name} {why}")));
-    if !found.has_root_volume() {
+    if !instance.has_root_volume() {
         return busy("has no root file system yet");
     }
-    let down = found.settled() && matches!(found.phase(), Some(Phase::Stopped | Phase::Failed));
-    match live {
-        true if !state.can_move_unstopped(found) => return busy("does not run"),
-        false if !down => return busy("must be stopped to be moved"),
+    let is_stopped = instance.is_settled() && matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed));
+    match is_live {
+        true if !state.can_move_unstopped(instance) => return busy("does not run"),
+        false if !is_stopped => return busy("must be stopped to be moved"),
         true | false => {}
     }
-    if let Some(work) = found.content_job_description() {
+    if let Some(work) = instance.content_job_description() {
         return busy(work);
     }
-    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
+    if state.snapshots_of(instance.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
-    super::copy_source::check_not_being_copied(state, found.id, None)
+    super::copy_source::check_not_being_copied(state, instance.id, None)
 }
 
 /// Checks that the project, name and spec of the plan are valid.
-fn check_plan(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
+fn check_plan(state: &ClusterState, instance: &Instance, plan: &MovePlan) -> Outcome {
     if !state.projects.contains_key(&plan.project) {
         return Err(not_found("project", &plan.project));
     }
     let key = (plan.project.clone(), plan.name.clone());
-    if state.instance_names.get(&key).is_some_and(|holder| *holder != found.id) {
-        return Err(exists("instance", &plan.name));
+    if state.instance_names.get(&key).is_some_and(|holder| *holder != instance.id) {
+        return Err(already_exists("instance", &plan.name));
     }
     check_spec(state, &plan.project, &plan.spec)
 }
@@ -158,7 +166,7 @@ pub(super) fn check_volumes_on_target(
 ) -> Outcome {
     attached_move::check(state, found, carried, Some(node))?;
     let mut after = state.clone();
-    attached_move::arrive(&mut after, carried, node, Epoch::default());
+    attached_move::change_owner(&mut after, carried, node, Epoch::default());
     let project = plan.project.clone();
     let spec = plan.spec.clone();
     let placement = Placement::On { node, epoch: Epoch::default() };
@@ -169,36 +177,39 @@ pub(super) fn check_volumes_on_target(
 
 /// Whether the instance is evacuated, and no evacuation or restore order is moving it now.
 fn is_evacuated(instance: &Instance) -> bool {
-    instance.pending.evacuation.as_ref().is_some_and(|evacuation| !evacuation.under_way())
+    instance.pending.evacuation.as_ref().is_some_and(|evacuation| !evacuation.is_in_progress())
 }
 
 /// Gives the instance its new project, name and spec.
-fn apply_plan(state: &mut ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
-    check_plan(state, found, plan)?;
-    let spec = keep_volatile(&found.spec, &plan.spec);
-    let mut planned = Instance { spec, project: plan.project.clone(), ..found.clone() };
-    forget_interfaces(state, found, state, &mut planned);
+fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan) -> Outcome {
+    check_plan(state, old_instance, plan)?;
+    let spec = with_volatile_keys(&old_instance.spec, &plan.spec);
+    let mut planned = Instance { spec, project: plan.project.clone(), ..old_instance.clone() };
+    remove_stale_interface_keys(state, old_instance, state, &mut planned);
     super::address::update_for_instance(state, &planned)?;
-    state.instance_names.remove(&(found.project.clone(), found.name.clone()));
-    state.instance_names.insert((plan.project.clone(), plan.name.clone()), found.id);
+    state.instance_names.remove(&(old_instance.project.clone(), old_instance.name.clone()));
+    state.instance_names.insert((plan.project.clone(), plan.name.clone()), old_instance.id);
     // A move to another pool or project on the same member does not cancel the return from an evacuation.
-    let returns = state.feature_level >= LEVEL_10
-        && found.placement.moving().map_or(plan.project != found.project, |moving| moving.to == Some(moving.from));
-    let mut instance = find(state, found.id)?;
+    let keeps_evacuation = state.feature_level >= LEVEL_10
+        && old_instance
+            .placement
+            .moving()
+            .map_or(plan.project != old_instance.project, |moving| moving.to == Some(moving.from));
+    let mut instance = find_instance_mut(state, old_instance.id)?;
     instance.project = plan.project.clone();
     instance.name = plan.name.clone();
     instance.spec = planned.spec;
     instance.target = plan.target.clone();
-    if is_evacuated(&instance) && !returns {
+    if is_evacuated(&instance) && !keeps_evacuation {
         // The user requested this move, so the instance belongs on the destination from now on.
         instance.pending.evacuation = None;
     }
     instance.generation = instance.generation.next();
     drop(instance);
-    if plan.name != found.name && !found.runs() {
-        super::renamed::instance(state, found.id);
+    if plan.name != old_instance.name && !old_instance.runs() {
+        super::renamed::instance(state, old_instance.id);
     }
-    update_mark(state, found.id)
+    update_evacuation_mark(state, old_instance.id)
 }
 
 /// Returns the move with this target epoch, and its instance.
@@ -215,32 +226,32 @@ pub(super) fn find_move(
 }
 
 /// Sets the target that the leader chose.
-pub(super) fn assign(
+pub(super) fn assign_target(
     state: &mut ClusterState,
     id: InstanceId,
     target_epoch: Epoch,
     node: NodeId,
     why: &str,
 ) -> Outcome {
-    let (found, mut current_move) = find_move(state, id, target_epoch)?;
+    let (old_instance, mut current_move) = find_move(state, id, target_epoch)?;
     check_member_active(state, node)?;
     // The move of a planned evacuation or restore starts with its destination, and only lacks the reason.
-    let lacks_reason = current_move.to == Some(node) && found.pending.chosen.is_none();
+    let lacks_reason = current_move.to == Some(node) && old_instance.pending.chosen.is_none();
     if lacks_reason && !why.is_empty() && state.feature_level >= LEVEL_11 {
-        find(state, id)?.pending.chosen = Some(why.to_owned());
+        find_instance_mut(state, id)?.pending.chosen = Some(why.to_owned());
         return Ok(());
     }
     if current_move.to.is_some() {
-        return Err(Rejected::Stale(format!("instance {} is already on its way", found.name)));
+        return Err(Rejected::Stale(format!("instance {} is already on its way", old_instance.name)));
     }
     if current_move.live.is_some() && node == current_move.from {
         return abort(state, id, target_epoch, &"it is on that member already".into());
     }
-    let carried = if node == current_move.from { Vec::new() } else { state.volumes_moving_with(id) };
-    check_volumes_on_target(state, &found, &current_move.plan, &carried, node)?;
+    let moving_volumes = if node == current_move.from { Vec::new() } else { state.volumes_moving_with(id) };
+    check_volumes_on_target(state, &old_instance, &current_move.plan, &moving_volumes, node)?;
     current_move.to = Some(node);
     let chosen = (state.feature_level >= LEVEL_10).then(|| why.to_owned());
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     instance.placement = Placement::Moving(Box::new(current_move));
     instance.pending.chosen = chosen;
     Ok(())
@@ -256,7 +267,7 @@ pub(super) fn advance(state: &mut ClusterState, id: InstanceId, target_epoch: Ep
         now if now.leads_to(stage) => live.stage = stage,
         _ => return stale(),
     }
-    find(state, id)?.placement = Placement::Moving(Box::new(current_move));
+    find_instance_mut(state, id)?.placement = Placement::Moving(Box::new(current_move));
     Ok(())
 }
 
@@ -280,11 +291,16 @@ pub(super) fn commit(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if stage == Some(LiveStage::Lost) {
         return Err(Rejected::Stale(format!("instance {id} is taken over from a lost member")));
     }
-    arrive(state, id, target_epoch, at)
+    transfer_ownership(state, id, target_epoch, at)
 }
 
 /// Makes the target the owner.
-pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, at: Timestamp) -> Outcome {
+pub(super) fn transfer_ownership(
+    state: &mut ClusterState,
+    id: InstanceId,
+    target_epoch: Epoch,
+    at: Timestamp,
+) -> Outcome {
     if state
         .instances
         .get(&id)
@@ -296,43 +312,44 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     let Some(node) = current_move.to else {
         return Err(Rejected::Stale(format!("no target has been chosen for the move of {}", found.name)));
     };
-    if current_move.stage().is_some_and(|stage| !stage.is_last()) {
+    if current_move.stage().is_some_and(|stage| !stage.can_commit()) {
         return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
     }
     let before = state.clone();
     let group = before.moving_group(&found);
     let moves = || group.instances.iter().filter_map(|instance| Some((*instance, instance.placement.moving()?)));
     // A group that moves as a whole keeps its devices, and the names of its volumes are reserved on the target.
-    let is_whole = group.is_shared() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
-    let verdict = if is_whole {
+    let is_whole =
+        group.has_several_instances() || current_move.stage() == Some(LiveStage::Lost) && !group.volumes.is_empty();
+    let volume_check = if is_whole {
         Ok(())
     } else {
         check_volumes_on_target(state, &found, &current_move.plan, &group.volumes, node)
     };
     let planned = |()| moves().try_for_each(|(instance, moving)| apply_plan(state, instance, &moving.plan));
-    if let Err(why) = verdict.and_then(planned) {
-        if group.is_shared() {
+    if let Err(why) = volume_check.and_then(planned) {
+        if group.has_several_instances() {
             state.clone_from(&before);
         }
         return abort(state, id, target_epoch, &why.to_string().into());
     }
-    attached_move::arrive(state, &group.volumes, node, target_epoch);
+    attached_move::change_owner(state, &group.volumes, node, target_epoch);
     moves().try_for_each(|(instance, moving)| change_owner(state, instance, moving, node, at))
 }
 
 fn change_owner(
     state: &mut ClusterState,
-    found: &Instance,
+    old_instance: &Instance,
     current_move: &Move,
     node: NodeId,
     at: Timestamp,
 ) -> Outcome {
-    let id = found.id;
+    let id = old_instance.id;
     let target_epoch = current_move.target_epoch;
     let is_explained = state.feature_level >= LEVEL_10 && node != current_move.from;
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     if is_explained {
-        instance.pending.placed = Some(Placed::moved(found, current_move));
+        instance.pending.placed = Some(Placed::after_move(old_instance, current_move));
     }
     instance.pending.chosen = None;
     instance.placement = Placement::On { node, epoch: target_epoch };
@@ -340,7 +357,7 @@ fn change_owner(
     instance.pending.kept_root = None;
     instance.pending.moves_with.clear();
     // Clocks differ, so make sure that the report is not older than the previous one.
-    let at = found.report.as_ref().map_or(at, |existing| existing.at.max(at));
+    let at = old_instance.report.as_ref().map_or(at, |existing| existing.at.max(at));
     let phase = if current_move.stage() == Some(LiveStage::Sent) { Phase::Frozen } else { Phase::Stopped };
     let report = |generation: Generation| Report {
         epoch: target_epoch,
@@ -371,7 +388,7 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoc
 
 fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &Reason) -> Outcome {
     let (_, current_move) = find_move(state, id, target_epoch)?;
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     instance.pending.moves_with.clear();
     instance.placement = Placement::On { node: current_move.from, epoch: current_move.epoch };
     instance.pending.move_failed = Some(reason.clone());
@@ -385,10 +402,12 @@ fn abort_one(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reas
 }
 
 /// Aborts the moves to a member that is being removed; their instances stay where they are.
-pub(super) fn abort_all(state: &mut ClusterState, node: NodeId, reason: &str) {
-    let bound: Vec<(InstanceId, Epoch)> =
-        state.concerning(node).filter_map(|i| i.placement.moving_to(node).map(|m| (i.id, m.target_epoch))).collect();
-    for (id, target_epoch) in bound {
+pub(super) fn abort_moves_to(state: &mut ClusterState, node: NodeId, reason: &str) {
+    let moves: Vec<(InstanceId, Epoch)> = state
+        .instances_on_or_moving_to(node)
+        .filter_map(|i| i.placement.moving_to(node).map(|m| (i.id, m.target_epoch)))
+        .collect();
+    for (id, target_epoch) in moves {
         // This fails only if the move was already aborted together with another instance of its group.
         let _ = abort(state, id, target_epoch, &reason.into());
     }

@@ -11,7 +11,7 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     state.copies.remove(&id);
     state.standbys.remove(&id);
     super::address::release(state, id);
-    super::backup::remove(state, id.into());
+    super::backup::remove_all_records(state, id.into());
     let snapshots: Vec<_> = state.snapshots_of(id).map(|s| s.id).collect();
     for snapshot in snapshots {
         state.snapshots.remove(&(id, snapshot));

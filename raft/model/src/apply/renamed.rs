@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::backup::Subject;
 use crate::device::{is_volume, set_volume};
-use crate::evacuation::MARK;
+use crate::evacuation::ORIGIN_KEY;
 use crate::instance::{Instance, Placement, Spec};
 use crate::keys::instance::VOLATILE_CLOUD_INIT_INSTANCE_ID;
 use crate::keys::nic::{NETWORK, PARENT, SECURITY_ACLS};
@@ -34,15 +34,17 @@ pub(super) fn group(state: &mut ClusterState, name: &GroupName, to: &GroupName) 
             state.projects.insert(project.name.clone(), project);
         }
     }
-    retarget(state, &Target::Group(name.clone()), &Target::Group(to.clone()));
+    replace_placement_target(state, &Target::Group(name.clone()), &Target::Group(to.clone()));
 }
 
 pub(super) fn member(state: &mut ClusterState, name: MemberName, to: &MemberName) {
     if state.feature_level >= LEVEL_11 {
-        change_instances(state, |instance| rename_in_list(&mut instance.spec.config, MARK, name.as_str(), to.as_str()));
+        change_instances(state, |instance| {
+            rename_in_list(&mut instance.spec.config, ORIGIN_KEY, name.as_str(), to.as_str())
+        });
     }
     if state.feature_level >= LEVEL_10 {
-        retarget(state, &Target::Member(name), &Target::Member(to.clone()));
+        replace_placement_target(state, &Target::Member(name), &Target::Member(to.clone()));
     }
 }
 
@@ -90,8 +92,8 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
         let own = before.resolve_network_name(user, &id.name);
         own == *id || (id.project.is_default() && !before.networks.contains_key(&own))
     };
-    for present in before.projects.values() {
-        let mut project = present.clone();
+    for old_project in before.projects.values() {
+        let mut project = old_project.clone();
         if is_affected(&project.name) {
             rename_in_list(&mut project.config, RESTRICTED_NETWORKS_ACCESS.name(), name, to.as_str());
         }
@@ -99,7 +101,7 @@ pub(super) fn network(state: &mut ClusterState, id: &NetworkKey, to: &NetworkNam
             rename_in_list(&mut project.config, RESTRICTED_NETWORKS_UPLINKS.name(), name, to.as_str());
             rename_in_list(&mut project.config, RESTRICTED_NETWORKS_SUBNETS.name(), name, to.as_str());
         }
-        if project != *present {
+        if project != *old_project {
             project.generation = project.generation.next();
             state.projects.insert(project.name.clone(), project);
         }
@@ -197,7 +199,7 @@ pub(super) fn instance(state: &mut ClusterState, id: InstanceId) {
     }
 }
 
-fn retarget(state: &mut ClusterState, target: &Target, to: &Target) {
+fn replace_placement_target(state: &mut ClusterState, target: &Target, to: &Target) {
     change_instances(state, |instance| {
         replace(std::slice::from_mut(&mut instance.target), target, to);
         if let Placement::Moving(moving) = &mut instance.placement {

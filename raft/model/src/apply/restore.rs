@@ -7,7 +7,7 @@
 //! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration
 //! after a failed restore, and stays stopped.
 
-use super::lookup::{find, find_active};
+use super::lookup::{find_active_instance, find_instance_mut};
 use super::spec::replace_spec;
 use super::{Outcome, not_found};
 use crate::instance::{Config, Intent, Memory, Phase, Restore, Spec, StopMode};
@@ -24,27 +24,29 @@ pub(super) fn begin(
     spec: &Spec,
     stop: StopMode,
 ) -> Outcome {
-    let found = find_active(state, id)?;
-    let name = &found.name;
-    let Some(wanted) = state.snapshots.get(&(id, snapshot)) else { return Err(not_found("snapshot", snapshot)) };
-    if !wanted.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not ready", wanted.name)));
+    let old_instance = find_active_instance(state, id)?;
+    let name = &old_instance.name;
+    let Some(source_snapshot) = state.snapshots.get(&(id, snapshot)) else {
+        return Err(not_found("snapshot", snapshot));
+    };
+    if !source_snapshot.is_ready() {
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", source_snapshot.name)));
     }
-    if let Some(work) = found.content_job_description() {
+    if let Some(work) = old_instance.content_job_description() {
         return Err(Rejected::Busy(format!("instance {name} {work}")));
     }
     if state.snapshots_of(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of instance {name} is being taken")));
     }
-    if !found.has_root_volume() {
+    if !old_instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
     super::copy_source::check_not_being_copied(state, id, None)?;
-    let spec = state.with_kept_root(&found, spec.clone());
-    replace_spec(state, &found, &spec)?;
+    let spec = state.with_root_size_kept(&old_instance, spec.clone());
+    replace_spec(state, &old_instance, &spec)?;
     // Members of earlier releases do not keep the former configuration.
-    let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(found.spec));
-    let instance = &mut *find(state, id)?;
+    let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(old_instance.spec));
+    let instance = &mut *find_instance_mut(state, id)?;
     let run = &mut instance.run;
     run.request += 1;
     run.stop = stop;
@@ -63,20 +65,20 @@ pub(super) fn begin(
 /// Ends a restore whose result the owner has reported. If `why` gives a reason for failure, the instance reverts to its
 /// previous configuration.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
-    let mut instance = find(state, id)?;
-    let (Some(former), Some(why)) = (instance.pending.former_spec.take(), why) else { return Ok(()) };
+    let mut instance = find_instance_mut(state, id)?;
+    let (Some(old_spec), Some(why)) = (instance.pending.former_spec.take(), why) else { return Ok(()) };
     if let Some(report) = instance.report.as_mut().filter(|report| report.phase != Phase::Failed) {
         // Nothing is wrong with the instance itself.
         report.reason = None;
     }
-    let mut found = instance.clone();
+    let mut restored_instance = instance.clone();
     drop(instance);
     // Otherwise the reverted configuration could keep the image keys of the snapshot.
-    found.spec.set_image_config(Config::new());
-    let why = match replace_spec(state, &found, &former) {
+    restored_instance.spec.set_image_config(Config::new());
+    let why = match replace_spec(state, &restored_instance, &old_spec) {
         Ok(()) => why.to_owned(),
         Err(lost) => format!("{why}; its configuration remains that of the snapshot: {lost}"),
     };
-    find(state, id)?.pending.restore_failed = Some(why);
+    find_instance_mut(state, id)?.pending.restore_failed = Some(why);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Requests to start and stop guests, and their owners' reports.
 
 use super::Outcome;
-use super::lookup::{find, find_at_epoch};
+use super::lookup::{find_at_epoch, find_instance_mut};
 use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
@@ -22,9 +22,9 @@ pub(super) fn set_run(
     {
         super::volume::check_usable(state, found, true)?;
     }
-    let mut instance = find(state, id)?;
+    let mut instance = find_instance_mut(state, id)?;
     if let Placement::Moving(to) = &instance.placement {
-        return Err(to.busy(&instance.name));
+        return Err(to.busy_error(&instance.name));
     }
     if instance.run.intent == Intent::Deleted {
         return match intent {
@@ -52,7 +52,7 @@ pub(super) fn set_run(
     // A guest that is running or about to start is kept: unfreezing it, or a start that races with another request,
     // must not replace it. Only a report on the latest request proves that no guest is running.
     let has_no_guest = match instance.phase() {
-        Some(Phase::Stopped | Phase::Failed) => instance.settled(),
+        Some(Phase::Stopped | Phase::Failed) => instance.is_settled(),
         Some(Phase::Running | Phase::Frozen) | None => false,
     };
     let needs_new_guest = intent == Intent::Running && (restart || has_no_guest || instance.run.start == 0);
@@ -89,7 +89,7 @@ pub(super) fn set_run_and_memory(
         None
     };
     set_run(state, id, intent, false, StopMode::default(), at)?;
-    if let Ok(mut instance) = find(state, id) {
+    if let Ok(mut instance) = find_instance_mut(state, id) {
         instance.run.memory = memory;
         if let Some(config) = config {
             instance.spec.config = config;
@@ -99,9 +99,9 @@ pub(super) fn set_run_and_memory(
 }
 
 /// Keeps the recorded size of saved memory consistent with the key that names it, which the owner sets.
-pub(super) fn update_memory_size(state: &mut ClusterState, id: InstanceId) -> Outcome {
+pub(super) fn update_saved_memory_size(state: &mut ClusterState, id: InstanceId) -> Outcome {
     if let Some(config) = state.instances.get(&id).and_then(|found| quota::with_memory_size(state, found)) {
-        find(state, id)?.spec.config = config;
+        find_instance_mut(state, id)?.spec.config = config;
     }
     Ok(())
 }
@@ -119,33 +119,33 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     if previous.is_some_and(|previous| previous.request > report.request || previous.at > report.at) {
         return Ok(());
     }
-    // Once set, `made` stays set: an agent that reports a failure may not have seen its own earlier report yet.
-    let made = report.made || previous.is_some_and(|previous| previous.made);
-    let is_new = made && !previous.is_some_and(|previous| previous.made);
-    instance.report = Some(Report { made, ..report.clone() });
+    // Once set, `has_root_volume` stays set: an agent that reports a failure may not have seen its own earlier report yet.
+    let has_root_volume = report.made || previous.is_some_and(|previous| previous.made);
+    let is_newly_created = has_root_volume && !previous.is_some_and(|previous| previous.made);
+    instance.report = Some(Report { made: has_root_volume, ..report.clone() });
     quota::release_retained(&mut instance);
     if !report.phase.runs() && !report.starts_by_itself() {
         super::relocate::handle_guest_exit(&mut instance);
     }
-    let rebuilt = made && instance.pending.former_root.take().is_some();
-    let refreshed = instance.pending.refresh.as_ref().map(|refresh| report.request >= refresh.request);
-    let restored = instance.pending.former_spec.is_some()
+    let is_rebuild_done = has_root_volume && instance.pending.former_root.take().is_some();
+    let is_refresh_done = instance.pending.refresh.as_ref().map(|refresh| report.request >= refresh.request);
+    let is_restore_done = instance.pending.former_spec.is_some()
         && instance.pending.restore.is_some_and(|restore| report.request >= restore.request);
     drop(instance);
-    if is_new && state.feature_level >= crate::level::LEVEL_10 {
+    if is_newly_created && state.feature_level >= crate::level::LEVEL_10 {
         super::snapshot_group::keep_restored_volumes(state, id);
     }
-    if restored {
+    if is_restore_done {
         super::restore::end(state, id, report.reason_text().as_deref())?;
     }
-    if rebuilt {
+    if is_rebuild_done {
         super::rebuild::remove_former_snapshots(state, id);
     }
-    match refreshed {
+    match is_refresh_done {
         Some(true) => return super::refresh::end(state, id, report.reason_text().as_deref()),
         // The refresh is unfinished, so its source stays protected.
         Some(false) => {}
-        None if made || report.phase == Phase::Failed => super::copy::end(state, id, made),
+        None if has_root_volume || report.phase == Phase::Failed => super::copy::end(state, id, has_root_volume),
         None => {}
     }
     Ok(())

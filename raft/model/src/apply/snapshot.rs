@@ -1,8 +1,8 @@
 //! Snapshots of instances.
 
-use super::lookup::{find_active, find_at_epoch};
+use super::lookup::{find_active_instance, find_at_epoch};
 use super::snapshot_stage::{self, check_name_free};
-use super::{Outcome, exists, not_found};
+use super::{Outcome, already_exists, not_found};
 use crate::change::{Change, ProjectObject, Scope};
 use crate::command::{SnapshotCommand, VolumeCommand};
 use crate::instance::Phase;
@@ -13,17 +13,19 @@ use crate::{ClusterState, Epoch, InstanceId, ProjectName, Rejected, SnapshotId, 
 
 impl Change for SnapshotCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
-        state.instances.touch(self.instance());
+        state.instances.mark_changed(self.instance());
         match self {
             SnapshotCommand::Create { .. }
             | SnapshotCommand::CreateWithMemory { .. }
             | SnapshotCommand::CreateWithVolumes { .. } => create(state, self),
             SnapshotCommand::Rename { instance, id, name } => rename(state, *instance, *id, name),
             SnapshotCommand::Update { instance, id, expires_at } => {
-                find(state, *instance, *id)?.expires_at = *expires_at;
+                find_snapshot_mut(state, *instance, *id)?.expires_at = *expires_at;
                 Ok(())
             }
-            SnapshotCommand::Delete { instance, id } => snapshot_stage::delete(state, ((*instance).into(), *id)),
+            SnapshotCommand::Delete { instance, id } => {
+                snapshot_stage::request_deletion(state, ((*instance).into(), *id))
+            }
             SnapshotCommand::Taken { instance, id, epoch, size } => {
                 find_at_epoch(state, *instance, *epoch)?;
                 record_result(state, *instance, *id, Stage::Ready, *size)
@@ -32,10 +34,10 @@ impl Change for SnapshotCommand {
                 find_at_epoch(state, *instance, *epoch)?;
                 record_result(state, *instance, *id, Stage::Failed { reason: reason.clone() }, 0)
             }
-            SnapshotCommand::Forget { instance, id, epoch } => forget(state, *instance, *id, *epoch),
+            SnapshotCommand::Forget { instance, id, epoch } => remove_deleted(state, *instance, *id, *epoch),
             SnapshotCommand::Quiesced { instance, id, epoch } => {
                 find_at_epoch(state, *instance, *epoch)?;
-                let snapshot = find(state, *instance, *id)?;
+                let snapshot = find_snapshot_mut(state, *instance, *id)?;
                 snapshot.spec.config.insert(VOLATILE_QUIESCED.to_string(), true.to_string());
                 Ok(())
             }
@@ -63,7 +65,7 @@ impl Change for SnapshotCommand {
         else {
             return Scope::Nothing;
         };
-        Scope::stored(state, *instance)
+        Scope::of_volume_data(state, *instance)
     }
 
     fn project_objects(_: &ClusterState, _: &ProjectName) -> Vec<ProjectObject<Self>> {
@@ -80,7 +82,11 @@ impl Change for SnapshotCommand {
     }
 }
 
-fn find(state: &mut ClusterState, instance: InstanceId, id: SnapshotId) -> Result<&mut Snapshot, Rejected> {
+fn find_snapshot_mut(
+    state: &mut ClusterState,
+    instance: InstanceId,
+    id: SnapshotId,
+) -> Result<&mut Snapshot, Rejected> {
     state.snapshots.get_mut(&(instance, id)).ok_or_else(|| not_found("snapshot", id))
 }
 
@@ -93,12 +99,12 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     };
     if let Some(same) = state.snapshots.get(&(*instance, *id)) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == *at { Ok(()) } else { Err(exists("snapshot id", id)) };
+        return if same.created_at == *at { Ok(()) } else { Err(already_exists("snapshot id", id)) };
     }
     if state.snapshot_tombstones.contains_key(id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
     }
-    let found = find_active(state, *instance)?;
+    let found = find_active_instance(state, *instance)?;
     if !found.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
@@ -158,7 +164,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
 }
 
 fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: &SnapshotName) -> Outcome {
-    let found = find(state, instance, id)?;
+    let found = find_snapshot_mut(state, instance, id)?;
     if !found.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
@@ -167,20 +173,20 @@ fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: 
         return Err(Rejected::Busy("the instance is being refreshed".into()));
     }
     check_name_free(state, instance.into(), name)?;
-    find(state, instance, id)?.name = name.clone();
+    find_snapshot_mut(state, instance, id)?.name = name.clone();
     Ok(())
 }
 
 fn record_result(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, stage: Stage, size: u64) -> Outcome {
     let key = (instance.into(), id);
     if !state.backups.contains_key(&key) {
-        find(state, instance, id)?;
+        find_snapshot_mut(state, instance, id)?;
     }
     snapshot_stage::record_result(state, key, stage, size);
     Ok(())
 }
 
-fn forget(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, epoch: Epoch) -> Outcome {
+fn remove_deleted(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, epoch: Epoch) -> Outcome {
     let key = (instance.into(), id);
     if !state.backups.contains_key(&key) && state.snapshot(key).is_none() {
         return Ok(());
@@ -189,6 +195,6 @@ fn forget(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, epoch:
     if let Some(snapshot) = state.snapshot(key).filter(|snapshot| snapshot.stage != Stage::Deleting) {
         return Err(Rejected::Busy(format!("snapshot {} is not being deleted", snapshot.name)));
     }
-    snapshot_stage::forget(state, key);
+    snapshot_stage::remove_deleted(state, key);
     Ok(())
 }

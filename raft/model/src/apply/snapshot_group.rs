@@ -15,7 +15,7 @@ pub(super) fn begin(
     create: impl Fn(&mut ClusterState, &GroupVolume) -> Outcome,
 ) -> Outcome {
     let Some(found) = state.instances.get(&instance) else { return Ok(()) };
-    let saved = state.saved_volumes(found).into_iter();
+    let saved = state.volumes_to_back_up(found).into_iter();
     let volumes: Vec<GroupVolume> = saved.map(|(volume, devices)| GroupVolume::new(id, volume.id, devices)).collect();
     if volumes.is_empty() {
         return Ok(());
@@ -34,30 +34,32 @@ pub(super) fn propagate_stages(state: &mut ClusterState) {
     for (key, volumes) in groups.iter() {
         let snapshot = state.snapshot(*key).map(|snapshot| snapshot.stage.clone());
         let is_taken = snapshot == Some(Stage::Ready);
-        let root = snapshot.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
+        let root_stage = snapshot.or_else(|| state.backups.get(key).map(|backup| backup.stage.clone()));
         for key in volumes.iter().map(GroupVolume::key) {
             let backup = state.backups.get(&key).map(|backup| &backup.stage);
             let own = backup.or_else(|| state.volume_snapshots.get(&key).map(|snapshot| &snapshot.stage));
-            let Some(stage) = own.and_then(|own| next_stage(root.as_ref(), own)) else { continue };
+            let Some(stage) = own.and_then(|own| next_stage(root_stage.as_ref(), own)) else { continue };
             if let Some(backup) = state.backups.get_mut(&key) {
                 backup.stage = stage;
             } else if let Some(snapshot) = state.volume_snapshots.get_mut(&key) {
                 snapshot.stage = stage;
             }
         }
-        if is_taken || root.is_none() {
+        if is_taken || root_stage.is_none() {
             state.snapshot_groups.remove(key);
         }
     }
 }
 
-fn next_stage(root: Option<&Stage>, own: &Stage) -> Option<Stage> {
-    match root {
+fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage> {
+    match root_stage {
         Some(Stage::Pending | Stage::Receiving | Stage::Former) => None,
-        Some(Stage::Ready) => (*own == Stage::Pending).then_some(Stage::Ready),
+        Some(Stage::Ready) => (*volume_stage == Stage::Pending).then_some(Stage::Ready),
         // The owner may still be taking the snapshot, and data on disk must always have a record.
-        Some(Stage::Deleting) if *own == Stage::Pending => None,
-        Some(Stage::Deleting | Stage::Failed { .. }) | None => (*own != Stage::Deleting).then_some(Stage::Deleting),
+        Some(Stage::Deleting) if *volume_stage == Stage::Pending => None,
+        Some(Stage::Deleting | Stage::Failed { .. }) | None => {
+            (*volume_stage != Stage::Deleting).then_some(Stage::Deleting)
+        }
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use super::backup::{self, Key};
 use super::lookup::add_tombstone;
-use super::{Outcome, exists, not_found};
+use super::{Outcome, already_exists, not_found};
 use crate::snapshot::{AnySnapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId, SnapshotName, VolumeId, volume};
 
 pub(super) fn check_name_free(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
     if state.snapshots_of_any(volume).any(|snapshot| snapshot.holds_name() && snapshot.name == *name) {
-        Err(exists("snapshot", name))
+        Err(already_exists("snapshot", name))
     } else {
         Ok(())
     }
@@ -27,13 +27,13 @@ pub(super) fn record_result(state: &mut ClusterState, key: Key, stage: Stage, si
 }
 
 /// Marks a snapshot for deletion by its owner.
-pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
+pub(super) fn request_deletion(state: &mut ClusterState, key: Key) -> Outcome {
     let (volume, id) = key;
     super::copy_source::check_not_being_copied(state, volume, Some(id))?;
-    if let Some(mover) = state.moving_with(volume) {
+    if let Some(mover) = state.instance_moving_volume(volume) {
         return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", mover.name)));
     }
-    let restored = state.volume(volume).and_then(|volume| volume.job()?.restores());
+    let restored = state.volume(volume).and_then(|volume| volume.job()?.restored_snapshot());
     let snapshot = state.snapshot_mut(key).ok_or_else(|| not_found("snapshot", id))?;
     if restored == Some(id) {
         return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
@@ -46,8 +46,10 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
 }
 
 /// Drops the record of a snapshot or backup that its owner has deleted.
-pub(super) fn forget(state: &mut ClusterState, key: Key) {
-    if !backup::forget(state, key) && state.snapshot(key).is_some_and(|snapshot| snapshot.stage == Stage::Deleting) {
+pub(super) fn remove_deleted(state: &mut ClusterState, key: Key) {
+    if !backup::remove_deleted_record(state, key)
+        && state.snapshot(key).is_some_and(|snapshot| snapshot.stage == Stage::Deleting)
+    {
         remove(state, key);
     }
 }
@@ -61,7 +63,11 @@ fn remove(state: &mut ClusterState, key: Key) {
 }
 
 /// Gives each snapshot of a volume the stage that `next` returns, oldest first. `None` drops its record.
-pub(super) fn advance(state: &mut ClusterState, volume: VolumeId, next: impl Fn(SnapshotId, Stage) -> Option<Stage>) {
+pub(super) fn update_stages(
+    state: &mut ClusterState,
+    volume: VolumeId,
+    next: impl Fn(SnapshotId, Stage) -> Option<Stage>,
+) {
     let changed = state.snapshots_of_any(volume).filter_map(|snapshot| {
         let next = next(snapshot.id, snapshot.stage.clone());
         (next.as_ref() != Some(&snapshot.stage)).then_some(((volume, snapshot.id), next))
@@ -76,14 +82,14 @@ pub(super) fn advance(state: &mut ClusterState, volume: VolumeId, next: impl Fn(
 
 /// Marks the snapshots that a refresh removes if it succeeds, which frees their names.
 pub(super) fn mark_obsolete(state: &mut ClusterState, volume: VolumeId, obsolete: &[SnapshotId]) {
-    advance(state, volume, |id, stage| {
+    update_stages(state, volume, |id, stage| {
         Some(if stage == Stage::Ready && obsolete.contains(&id) { Stage::Former } else { stage })
     });
 }
 
 /// Resolves the incoming and the obsolete snapshots of a job that replaces the content of a volume.
 pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded: bool) {
-    advance(state, volume, |_, stage| match stage {
+    update_stages(state, volume, |_, stage| match stage {
         Stage::Receiving => has_succeeded.then_some(Stage::Ready),
         Stage::Former => Some(if has_succeeded { Stage::Deleting } else { Stage::Ready }),
         Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting => Some(stage),
@@ -91,8 +97,8 @@ pub(super) fn end_job(state: &mut ClusterState, volume: VolumeId, has_succeeded:
 }
 
 /// Drops the snapshots that a failover has lost: the standby copy has only those that are `kept`.
-pub(super) fn forget_lost(state: &mut ClusterState, volume: VolumeId, kept: &BTreeSet<SnapshotId>) {
-    advance(state, volume, |id, stage| (stage != Stage::Ready || kept.contains(&id)).then_some(stage));
+pub(super) fn remove_lost(state: &mut ClusterState, volume: VolumeId, kept: &BTreeSet<SnapshotId>) {
+    update_stages(state, volume, |id, stage| (stage != Stage::Ready || kept.contains(&id)).then_some(stage));
 }
 
 /// Describes the invariants of snapshots that the state violates.
@@ -112,13 +118,13 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
             violations.push(format!("two snapshots of {volume} are called {name}"));
         }
         let is_complete =
-            volume.stage() == volume::Stage::Ready && volume.job().is_none_or(|job| job.restores().is_some());
+            volume.stage() == volume::Stage::Ready && volume.job().is_none_or(|job| job.restored_snapshot().is_some());
         if is_complete && matches!(snapshot.stage, Stage::Receiving | Stage::Former) {
             violations.push(format!("snapshot {name} waits for new content, but {volume} expects none"));
         }
     }
     for volume in state.ready_volumes() {
-        let restored = volume.job().and_then(|job| job.restores());
+        let restored = volume.job().and_then(|job| job.restored_snapshot());
         if restored.is_some_and(|id| !state.snapshot((volume.id, id)).is_some_and(AnySnapshot::is_ready)) {
             violations.push(format!("{volume} is being restored from a snapshot that is not ready"));
         }

@@ -1,7 +1,7 @@
 //! Specs of instances, and the devices in them and in profiles.
 
 use super::address::update_for_instance;
-use super::lookup::find;
+use super::lookup::find_instance_mut;
 use super::{Outcome, evacuation_mark, invalid, not_found};
 use crate::device::{self, Reference};
 use crate::instance::{Devices, Instance, Spec};
@@ -37,11 +37,13 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
         let device = device::parse(properties).map_err(refused)?;
         for reference in device.references() {
             match reference {
-                Reference::Pool(pool) if !state.has(project, reference) => return Err(not_found("storage pool", pool)),
-                Reference::Volume(_, volume) if !state.has(project, reference) => {
+                Reference::Pool(pool) if !state.has_referenced_object(project, reference) => {
+                    return Err(not_found("storage pool", pool));
+                }
+                Reference::Volume(_, volume) if !state.has_referenced_object(project, reference) => {
                     return Err(not_found("storage volume", volume));
                 }
-                Reference::Network(network) if !state.has(project, reference) => {
+                Reference::Network(network) if !state.has_referenced_object(project, reference) => {
                     return Err(not_found("network", network));
                 }
                 // The check of the interface below reports missing access control lists, because it names the key.
@@ -60,7 +62,7 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
             super::volume::check_disk(state, project, disk).map_err(refused)?;
         }
         if let Some(nic) = device.nic() {
-            match nic.network().and_then(|network| state.network_of(project, network)) {
+            match nic.network().and_then(|network| state.find_network(project, network)) {
                 Some(network) => nic::check_on_network(state, network, properties, nic),
                 None => nic::check_unmanaged(state, project, properties, nic),
             }
@@ -71,8 +73,8 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
 }
 
 /// Checks that `spec` keeps the kind and the origin of the instance, which an update cannot change.
-pub(super) fn check_same_kind_and_origin(found: &Instance, spec: &Spec) -> Outcome {
-    if found.spec.kind == spec.kind && found.spec.origin == spec.origin {
+pub(super) fn check_same_kind_and_origin(instance: &Instance, spec: &Spec) -> Outcome {
+    if instance.spec.kind == spec.kind && instance.spec.origin == spec.origin {
         Ok(())
     } else {
         Err(invalid("type", "an instance's type and origin cannot change"))
@@ -81,9 +83,10 @@ pub(super) fn check_same_kind_and_origin(found: &Instance, spec: &Spec) -> Outco
 
 /// Returns `spec` with the volatile keys that the owner has set since the user read the instance: users cannot drop
 /// those.
-pub(super) fn keep_volatile(found: &Spec, spec: &Spec) -> Spec {
+pub(super) fn with_volatile_keys(old_spec: &Spec, spec: &Spec) -> Spec {
     let mut spec = spec.clone();
-    for (key, value) in found.config.iter().filter(|(key, _)| keys::instance::VOLATILE.rest(key).is_some()) {
+    for (key, value) in old_spec.config.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
+    {
         spec.config.entry(key.clone()).or_insert_with(|| value.clone());
     }
     spec
@@ -91,15 +94,20 @@ pub(super) fn keep_volatile(found: &Spec, spec: &Spec) -> Spec {
 
 /// Removes the generated keys of interfaces that an instance no longer has, so that a new interface of the same name
 /// gets new values. The old state is needed because the interface may have been removed from a profile.
-pub(super) fn forget_interfaces(old_state: &ClusterState, before: &Instance, state: &ClusterState, now: &mut Instance) {
+pub(super) fn remove_stale_interface_keys(
+    old_state: &ClusterState,
+    old_instance: &Instance,
+    state: &ClusterState,
+    new_instance: &mut Instance,
+) {
     // Members of earlier releases keep these keys, and all members must have the same state.
     if state.feature_level < LEVEL_9 {
         return;
     }
-    let kept = state.interfaces(&now.project, &now.spec);
-    for lost in old_state.interfaces(&before.project, &before.spec).difference(&kept) {
-        for key in keys::instance::of_interface(lost) {
-            now.spec.config.remove(&key);
+    let kept = state.interfaces(&new_instance.project, &new_instance.spec);
+    for lost in old_state.interfaces(&old_instance.project, &old_instance.spec).difference(&kept) {
+        for key in keys::instance::interface_keys(lost) {
+            new_instance.spec.config.remove(&key);
         }
     }
 }
@@ -111,35 +119,35 @@ fn has_same_devices(state: &ClusterState, old: &Spec, new: &Spec) -> bool {
     state.feature_level >= LEVEL_9
         && old.devices == new.devices
         && old.profiles == new.profiles
-        && volatile(old).eq(volatile(new))
+        && volatile_entries(old).eq(volatile_entries(new))
 }
 
-fn volatile(spec: &Spec) -> impl Iterator<Item = (&String, &String)> {
-    spec.config.iter().filter(|(key, _)| keys::instance::VOLATILE.rest(key).is_some())
+fn volatile_entries(spec: &Spec) -> impl Iterator<Item = (&String, &String)> {
+    spec.config.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
 }
 
-/// Replaces the spec of `found`, if the instance can use the new one without being moved.
-pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Spec) -> Outcome {
-    check_same_kind_and_origin(found, spec)?;
-    let mut kept = keep_volatile(&found.spec, spec);
-    if !has_same_devices(state, &found.spec, &kept) {
-        let mut changed = Instance { spec: kept, ..found.clone() };
-        check_spec(state, &found.project, spec)?;
-        let old = state.root_pool(&found.project, &found.spec);
-        let new = state.root_pool(&found.project, spec);
+/// Replaces the spec of `old_instance`, if the instance can use the new one without being moved.
+pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, spec: &Spec) -> Outcome {
+    check_same_kind_and_origin(old_instance, spec)?;
+    let mut new_spec = with_volatile_keys(&old_instance.spec, spec);
+    if !has_same_devices(state, &old_instance.spec, &new_spec) {
+        let mut changed = Instance { spec: new_spec, ..old_instance.clone() };
+        check_spec(state, &old_instance.project, spec)?;
+        let old = state.root_pool(&old_instance.project, &old_instance.spec);
+        let new = state.root_pool(&old_instance.project, spec);
         if old != new {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
-        super::volume::check_usable(state, &changed, found.may_run())?;
-        forget_interfaces(state, found, state, &mut changed);
+        super::volume::check_usable(state, &changed, old_instance.may_run())?;
+        remove_stale_interface_keys(state, old_instance, state, &mut changed);
         update_for_instance(state, &changed)?;
-        kept = changed.spec;
+        new_spec = changed.spec;
     }
-    let mut instance = find(state, found.id)?;
-    instance.spec = kept;
+    let mut instance = find_instance_mut(state, old_instance.id)?;
+    instance.spec = new_spec;
     instance.generation = instance.generation.next();
     drop(instance);
-    evacuation_mark::update_mark(state, found.id)
+    evacuation_mark::update_evacuation_mark(state, old_instance.id)
 }
 
 /// Checks the objects that `devices` refer to, and returns the number of root disks.
@@ -157,7 +165,7 @@ pub(super) fn check_device_invariants(
                 roots += usize::from(device.root().is_some());
                 // Volumes are lost with a member that is removed by force, and recovered with its pools.
                 let references = device.references().into_iter().filter(|r| !matches!(r, Reference::Volume(..)));
-                let missing = references.filter(|reference| !state.has(project, *reference));
+                let missing = references.filter(|reference| !state.has_referenced_object(project, *reference));
                 violations.extend(missing.map(|missing| format!("{owner} refers to {missing}, which does not exist")));
             }
             Err(error) => violations.push(format!("{owner} has device {name}, which cannot be read: {error}")),
@@ -171,8 +179,9 @@ pub(super) fn check_device_invariants(
 /// # Errors
 /// Refuses the change if it invalidates an address that a user fixed.
 pub(super) fn update_addresses_on_network(state: &mut ClusterState, network: &Network) -> Outcome {
-    let on_it = |i: &&Instance| port::of(state, i).iter().any(|p| p.network.is(network));
-    let users: Vec<Instance> = state.instances.values().filter(on_it).cloned().collect();
+    let is_on_network =
+        |i: &&Instance| port::logical_ports_of(state, i).iter().any(|p| p.network.is_same_network(network));
+    let users: Vec<Instance> = state.instances.values().filter(is_on_network).cloned().collect();
     for user in users {
         check_spec(state, &user.project, &user.spec)?;
         update_for_instance(state, &user)?;
@@ -190,7 +199,7 @@ mod tests {
         let mut before = testing::instance("c1");
         for device in ["eth0", "eth1", "eth2"] {
             before.spec.devices.insert(device.into(), map(&[("type", "nic"), ("nictype", "p2p")]));
-            before.spec.config.extend(keys::instance::of_interface(device).map(|key| (key, "x".to_owned())));
+            before.spec.config.extend(keys::instance::interface_keys(device).map(|key| (key, "x".to_owned())));
         }
         // Set by the user for an interface that is still to come.
         let others = map(&[("volatile.eth9.hwaddr", "00:16:3e:00:00:09"), ("volatile.uuid", "x")]);
@@ -201,13 +210,13 @@ mod tests {
         for level in [2, LEVEL_9] {
             let state = ClusterState { feature_level: level, ..ClusterState::default() };
             let mut now = after.clone();
-            forget_interfaces(&state, &before, &state, &mut now);
+            remove_stale_interface_keys(&state, &before, &state, &mut now);
             if level < LEVEL_9 {
                 assert_eq!(now, after);
                 continue;
             }
             let mut left = others.clone();
-            left.extend(keys::instance::of_interface("eth2").map(|key| (key, "x".to_owned())));
+            left.extend(keys::instance::interface_keys("eth2").map(|key| (key, "x".to_owned())));
             assert_eq!(now.spec.config, left);
         }
     }

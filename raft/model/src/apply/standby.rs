@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::lookup::find_active;
+use super::lookup::find_active_instance;
 use super::{Outcome, not_found};
 use crate::{ClusterState, InstanceId, NodeId, Rejected};
 
 /// Sets the members that keep a copy of an instance, as the leader has chosen them.
 pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<NodeId>) -> Outcome {
-    let found = find_active(state, id)?;
+    let found = find_active_instance(state, id)?;
     if let Some(unknown_member) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
         return Err(not_found("member", unknown_member));
     }

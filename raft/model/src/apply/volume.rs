@@ -10,7 +10,7 @@ mod snapshot;
 mod user;
 
 use super::lookup::{add_tombstone, find_available_volume};
-use super::{Outcome, copy_source, exists, expect_generation, invalid, not_found};
+use super::{Outcome, already_exists, check_generation, copy_source, invalid, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
@@ -37,7 +37,9 @@ impl Change for VolumeCommand {
                 snapshot::update(state, (*volume, *id), name, description, *expires_at)
             }
             VolumeCommand::DeleteSnapshot { id, .. } if state.snapshot_tombstones.contains_key(id) => Ok(()),
-            VolumeCommand::DeleteSnapshot { volume, id } => super::snapshot_stage::delete(state, (*volume, *id)),
+            VolumeCommand::DeleteSnapshot { volume, id } => {
+                super::snapshot_stage::request_deletion(state, (*volume, *id))
+            }
             VolumeCommand::Report { id, epoch, report } => report::accept(state, *id, *epoch, report),
             VolumeCommand::Hand { id, epoch, to } => shared::hand_over(state, *id, *epoch, *to),
         }
@@ -66,12 +68,12 @@ impl Change for VolumeCommand {
             {
                 Scope::Recovered(volume.project.clone())
             }
-            VolumeCommand::Create { volume, .. } => Scope::One(volume.project.clone()),
+            VolumeCommand::Create { volume, .. } => Scope::Project(volume.project.clone()),
             VolumeCommand::Update { id, .. } => {
-                state.volumes.get(id).map_or(Scope::Nothing, |volume| Scope::One(volume.project.clone()))
+                state.volumes.get(id).map_or(Scope::Nothing, |volume| Scope::Project(volume.project.clone()))
             }
-            VolumeCommand::Begin { id, .. } => Scope::stored(state, *id),
-            VolumeCommand::AddSnapshot(snapshot) => Scope::stored(state, snapshot.volume),
+            VolumeCommand::Begin { id, .. } => Scope::of_volume_data(state, *id),
+            VolumeCommand::AddSnapshot(snapshot) => Scope::of_volume_data(state, snapshot.volume),
             VolumeCommand::Rename { .. }
             | VolumeCommand::Delete { .. }
             | VolumeCommand::UpdateSnapshot { .. }
@@ -84,7 +86,7 @@ impl Change for VolumeCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |volume: &CustomVolume| ProjectObject {
             section: Section::Volumes,
-            what: "storage volume",
+            object_type: "storage volume",
             collection: COLLECTION,
             name: volume.path(),
             removal: Some(VolumeCommand::Delete { id: volume.id }),
@@ -99,7 +101,7 @@ impl Change for VolumeCommand {
         }
         for (id, volume) in state.volumes.iter() {
             let name = &volume.name;
-            if volume.holds_name() && state.volume_names.get(&key(volume)) != Some(id) {
+            if volume.holds_name() && state.volume_names.get(&name_key(volume)) != Some(id) {
                 violations.push(format!("storage volume {id} is not found by its name {name}"));
             }
             if state.volume_tombstones.contains_key(id) {
@@ -114,18 +116,18 @@ impl Change for VolumeCommand {
             }
         }
 
-        user::check(state, violations);
+        user::check_invariants(state, violations);
         attached_move::check_invariants(state, violations);
         shared::check_invariants(state, violations);
     }
 }
 
 /// Key of a volume in the index of names.
-fn key(volume: &CustomVolume) -> (PoolName, ProjectName, VolumeName, NodeId) {
+fn name_key(volume: &CustomVolume) -> (PoolName, ProjectName, VolumeName, NodeId) {
     (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner)
 }
 
-fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut CustomVolume, Rejected> {
+fn find_volume_mut(state: &mut ClusterState, id: VolumeId) -> Result<&mut CustomVolume, Rejected> {
     state.volumes.get_mut(&id).ok_or_else(|| not_found("storage volume", id))
 }
 
@@ -135,11 +137,11 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
         return if (same.owner, same.created_at) == (volume.owner, volume.created_at) {
             Ok(())
         } else {
-            Err(exists("storage volume id", volume.id))
+            Err(already_exists("storage volume id", volume.id))
         };
     }
-    let returns = volume.origin == Origin::Recovered && state.lost_volumes.contains_key(&volume.id);
-    if state.volume_tombstones.contains_key(&volume.id) && !returns {
+    let is_recovered = volume.origin == Origin::Recovered && state.lost_volumes.contains_key(&volume.id);
+    if state.volume_tombstones.contains_key(&volume.id) && !is_recovered {
         return Err(Rejected::Stale(format!("storage volume {} was created before, and is deleted", volume.id)));
     }
     if !state.projects.contains_key(&volume.project) {
@@ -162,29 +164,32 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
         Origin::Empty if !snapshots.is_empty() => return Err(invalid("snapshots", "an empty volume has none")),
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
-    let incoming = snapshot::incoming(state, volume.id, snapshots)?;
+    let incoming = snapshot::incoming_snapshots(state, volume.id, snapshots)?;
     let new_volume =
         CustomVolume { generation: Generation(1), stage: Stage::Pending, job: JobRecord::default(), ..volume.clone() };
     let mut after = state.clone();
     if after.lost_volumes.remove(&new_volume.id) {
         after.volume_tombstones.remove(&new_volume.id);
     }
-    after.volume_names.insert(key(&new_volume), new_volume.id);
+    after.volume_names.insert(name_key(&new_volume), new_volume.id);
     after.volumes.insert(new_volume.id, new_volume);
     snapshot::insert(&mut after, incoming);
     // If it will replace another volume, the users of that volume must be able to use it.
     let mut complete = after.clone();
     copy::complete(&mut complete, volume.id)?;
     // A discovered volume is ready at once, so that an owner that cannot reach it now does not mark it as failed.
-    *state = if volume.origin.is_found() { complete } else { after };
+    *state = if volume.origin.is_already_on_disk() { complete } else { after };
     Ok(())
 }
 
 fn check_name_free(state: &ClusterState, volume: &CustomVolume) -> Outcome {
     let CustomVolume { pool, project, name, .. } = volume;
     let is_taken_anywhere = state.is_shared_pool(pool) && state.volumes_named(pool, project, name).next().is_some();
-    if is_taken_anywhere || state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
-        Err(exists("storage volume", &volume.name))
+    if is_taken_anywhere
+        || state.volume_names.contains_key(&name_key(volume))
+        || state.has_volume_of_same_name(volume.owner, volume)
+    {
+        Err(already_exists("storage volume", &volume.name))
     } else {
         Ok(())
     }
@@ -203,18 +208,18 @@ fn update(
     description: &str,
     config: &Config,
 ) -> Outcome {
-    let found = find_available_volume(state, id)?;
-    expect_generation("storage volume", expect, found.generation)?;
+    let old_volume = find_available_volume(state, id)?;
+    check_generation("storage volume", expect, old_volume.generation)?;
     check_config(state, config)?;
     let refused = |why: &str| Err(invalid("config.size", why));
-    let old = found.size();
-    let new = size(found.content, config);
-    match found.content {
-        Content::Files if new != old && state.is_shared_pool(&found.pool) => {
-            if shared::shrinks(old, new) {
+    let old = old_volume.size();
+    let new = size(old_volume.content, config);
+    match old_volume.content {
+        Content::Files if new != old && state.is_shared_pool(&old_volume.pool) => {
+            if shared::would_shrink(old, new) {
                 return refused("a file system on shared storage cannot shrink: copy its files to a smaller volume");
             }
-            if let Some(user) = state.instances_with(&found).find(|user| user.may_run()) {
+            if let Some(user) = state.instances_using(&old_volume).find(|user| user.may_run()) {
                 let name = &user.name;
                 return refused(&format!(
                     "a file system on shared storage cannot grow while it is in use: stop {name}"
@@ -229,30 +234,30 @@ fn update(
     let changed = CustomVolume {
         description: description.to_owned(),
         config: config.clone(),
-        generation: found.generation.next(),
-        ..found
+        generation: old_volume.generation.next(),
+        ..old_volume
     };
     user::check_sharing(state, &changed, None)?;
     // Wake the agents of the instances, so that running guests get the larger disk at once.
-    let users: Vec<_> = state.instances_with(&changed).map(|user| user.id).collect();
-    users.into_iter().for_each(|user| state.instances.touch(user));
-    *find(state, id)? = changed;
+    let users: Vec<_> = state.instances_using(&changed).map(|user| user.id).collect();
+    users.into_iter().for_each(|user| state.instances.mark_changed(user));
+    *find_volume_mut(state, id)? = changed;
     Ok(())
 }
 
 /// Renames a volume, and updates the devices of the instances and profiles that use it.
 fn rename(state: &mut ClusterState, id: VolumeId, name: &VolumeName) -> Outcome {
-    let found = find_available_volume(state, id)?;
-    if found.name == *name {
+    let old_volume = find_available_volume(state, id)?;
+    if old_volume.name == *name {
         return Ok(());
     }
-    let renamed = CustomVolume { name: name.clone(), generation: found.generation.next(), ..found.clone() };
+    let renamed = CustomVolume { name: name.clone(), generation: old_volume.generation.next(), ..old_volume.clone() };
     check_name_free(state, &renamed)?;
     let mut after = state.clone();
-    after.volume_names.remove(&key(&found));
-    after.volume_names.insert(key(&renamed), id);
+    after.volume_names.remove(&name_key(&old_volume));
+    after.volume_names.insert(name_key(&renamed), id);
     after.volumes.insert(id, renamed.clone());
-    user::redirect_users(&mut after, &found, &renamed)?;
+    user::redirect_users(&mut after, &old_volume, &renamed)?;
     *state = after;
     Ok(())
 }
@@ -265,9 +270,9 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
         return Ok(());
     }
     // A volume whose creation failed has no users: devices with its name refer to a volume on another member.
-    let was_made = !matches!(volume.stage, Stage::Failed { .. });
-    let has_users = || state.instances_with(volume).next().is_some() || state.profiles_with(volume).next().is_some();
-    if was_made && has_users() {
+    let was_created = !matches!(volume.stage, Stage::Failed { .. });
+    let has_users = || state.instances_using(volume).next().is_some() || state.profiles_using(volume).next().is_some();
+    if was_created && has_users() {
         return Err(Rejected::Busy("The storage volume is still in use".into()));
     }
     copy_source::check_not_being_copied(state, id, None)?;
@@ -280,7 +285,7 @@ fn mark_for_deletion(state: &mut ClusterState, id: VolumeId) {
     // A volume that is already being deleted may share its name with a new one.
     if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.holds_name()) {
         volume.stage = Stage::Deleting;
-        let key = key(volume);
+        let key = name_key(volume);
         state.volume_names.remove(&key);
     }
 }
@@ -291,7 +296,7 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     state.volumes.remove(&id);
     state.volume_moves.remove(&id);
     state.abandoned_volumes.remove(&id);
-    super::backup::remove(state, id);
+    super::backup::remove_all_records(state, id);
     let snapshots: Vec<_> = state.snapshots_of_volume(id).map(|s| s.id).collect();
     for snapshot in snapshots {
         state.volume_snapshots.remove(&(id, snapshot));
@@ -301,12 +306,12 @@ pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
 
 /// Refuses to change which project's volumes a project uses while it has or uses any.
 pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, config: &Config) -> Outcome {
-    if (state.volume_project(project) == *project) == crate::volume::has(project, config) {
+    if (state.volume_project(project) == *project) == crate::volume::has_own_volumes(project, config) {
         return Ok(());
     }
     let volume = state.volumes.values().find(|v| v.project == *project && v.holds_name());
     let holder = volume.map(|volume| format!("has storage volume {}", volume.name));
-    match holder.or_else(|| user::in_project(state, project).map(|user| format!("uses one in {user}"))) {
+    match holder.or_else(|| user::describe_user_in_project(state, project).map(|user| format!("uses one in {user}"))) {
         Some(why) => Err(Rejected::Busy(format!("{FEATURE} cannot be changed: the project {why}"))),
         None => Ok(()),
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Outcome, exists, invalid, not_found};
+use super::{Outcome, already_exists, invalid, not_found};
 use crate::change::{Change, ProjectObject};
 use crate::command::WarningCommand;
 use crate::warning::{Cause, Status, Warning};
@@ -13,14 +13,14 @@ impl Change for WarningCommand {
         match self {
             WarningCommand::Raise { id, cause, message, at } => raise(state, *id, cause, message.as_str(), *at),
             WarningCommand::Resolve { id, at } => {
-                let warning = find(state, *id)?;
+                let warning = find_warning_mut(state, *id)?;
                 warning.status = Status::Resolved;
                 warning.last_seen = warning.last_seen.max(*at);
                 Ok(())
             }
             WarningCommand::SetStatus { id, status } => match status {
                 Status::New | Status::Acknowledged => {
-                    find(state, *id)?.status = *status;
+                    find_warning_mut(state, *id)?.status = *status;
                     Ok(())
                 }
                 Status::Resolved => Err(invalid("status", "only the end of its cause resolves a warning")),
@@ -56,7 +56,7 @@ impl Change for WarningCommand {
     }
 }
 
-fn find(state: &mut ClusterState, id: WarningId) -> Result<&mut Warning, Rejected> {
+fn find_warning_mut(state: &mut ClusterState, id: WarningId) -> Result<&mut Warning, Rejected> {
     state.warnings.get_mut(&id).ok_or_else(|| not_found("warning", id))
 }
 
@@ -65,7 +65,7 @@ fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, 
     match existing {
         // Two producers reported the same problem around a change of leader: the second report adds nothing.
         Some(existing) => {
-            let warning = find(state, existing)?;
+            let warning = find_warning_mut(state, existing)?;
             if warning.status != Status::Resolved && warning.message == message {
                 return Ok(());
             }
@@ -76,7 +76,7 @@ fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, 
             warning.count += 1;
             warning.last_seen = warning.last_seen.max(at);
         }
-        None if state.warnings.contains_key(&id) => return Err(exists("warning", id)),
+        None if state.warnings.contains_key(&id) => return Err(already_exists("warning", id)),
         None => {
             let warning = Warning {
                 id,

@@ -9,8 +9,8 @@ use crate::level::LEVEL_9;
 use crate::network::zone::{self, Record, Zone};
 use crate::{ClusterState, ProjectName, Rejected, ZoneName};
 
-const WHAT: &str = "network zone";
-const RECORD: &str = "network zone record";
+const ZONE_TYPE: &str = "network zone";
+const RECORD_TYPE: &str = "network zone record";
 
 impl Change for ZoneCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -27,7 +27,7 @@ impl Change for ZoneCommand {
             ZoneCommand::PutRecord { zone, record, expect } => {
                 let mut zone = find(state, zone)?;
                 let found = zone.records.get(&record.name).map(|r| r.generation);
-                let generation = next_generation(RECORD, &record.name, found, *expect)?;
+                let generation = next_generation(RECORD_TYPE, &record.name, found, *expect)?;
                 zone.records.insert(record.name.clone(), Record { generation, ..record.as_ref().clone() });
                 check(state, &zone)?;
                 state.zones.insert(zone.name.clone(), zone);
@@ -35,7 +35,7 @@ impl Change for ZoneCommand {
             }
             ZoneCommand::RemoveRecord { zone, name } => {
                 let mut zone = find(state, zone)?;
-                zone.records.remove(name).ok_or_else(|| not_found(RECORD, name))?;
+                zone.records.remove(name).ok_or_else(|| not_found(RECORD_TYPE, name))?;
                 state.zones.insert(zone.name.clone(), zone);
                 Ok(())
             }
@@ -49,7 +49,7 @@ impl Change for ZoneCommand {
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             // Members of earlier releases know no restrictions on zones.
-            ZoneCommand::Put { zone, .. } if state.feature_level >= LEVEL_9 => Scope::One(zone.project.clone()),
+            ZoneCommand::Put { zone, .. } if state.feature_level >= LEVEL_9 => Scope::Project(zone.project.clone()),
             ZoneCommand::Put { .. }
             | ZoneCommand::Remove(_)
             | ZoneCommand::PutRecord { .. }
@@ -60,7 +60,7 @@ impl Change for ZoneCommand {
     fn project_objects(state: &ClusterState, project: &ProjectName) -> Vec<ProjectObject<Self>> {
         let to_object = |zone: &Zone| ProjectObject {
             section: Section::Zones,
-            what: WHAT,
+            object_type: ZONE_TYPE,
             collection: "network-zones",
             name: zone.name.to_string(),
             removal: Some(ZoneCommand::Remove(zone.name.clone())),
@@ -78,12 +78,12 @@ impl Change for ZoneCommand {
 }
 
 fn find(state: &ClusterState, name: &ZoneName) -> Result<Zone, Rejected> {
-    state.zones.get(name).cloned().ok_or_else(|| not_found(WHAT, name))
+    state.zones.get(name).cloned().ok_or_else(|| not_found(ZONE_TYPE, name))
 }
 
 fn put(state: &mut ClusterState, zone: &Zone, expect: Expect) -> Outcome {
     let found = state.zones.get(&zone.name);
-    let generation = next_generation(WHAT, &zone.name, found.map(|z| z.generation), expect)?;
+    let generation = next_generation(ZONE_TYPE, &zone.name, found.map(|z| z.generation), expect)?;
     let (project, records) = match found {
         Some(found) => (found.project.clone(), found.records.clone()),
         None => (zone.project.clone(), BTreeMap::new()),
@@ -114,9 +114,9 @@ pub(super) fn check_feature_change(
     project: &ProjectName,
     config: &BTreeMap<String, String>,
 ) -> Outcome {
-    let own = *project == ProjectName::default_project() || zone::FEATURE.of(config);
+    let has_own_zones = *project == ProjectName::default_project() || zone::FEATURE.of(config);
     match state.zones.values().find(|zone| zone.project == *project) {
-        Some(zone) if !own => Err(Rejected::Busy(format!(
+        Some(zone) if !has_own_zones => Err(Rejected::Busy(format!(
             "{} cannot be taken away: the project has zone {}",
             zone::FEATURE.name(),
             zone.name

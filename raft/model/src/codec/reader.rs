@@ -26,7 +26,7 @@ enum Token<'de> {
 }
 
 impl Token<'_> {
-    fn instead_of(self, expected: &str) -> DecodeError {
+    fn type_error(self, expected: &str) -> DecodeError {
         // The content of strings is left out of the message, because it may be secret.
         let found = match self {
             Token::Nil => Unexpected::Unit,
@@ -57,7 +57,7 @@ impl<'de> Reader<'de> {
         self.rest.split_off(..length).ok_or_else(|| DecodeError::custom("the data is truncated"))
     }
 
-    fn unsigned(&mut self, width: usize) -> Result<u64> {
+    fn read_unsigned(&mut self, width: usize) -> Result<u64> {
         let mut value = 0;
         for byte in self.take(width)? {
             value = value << 8 | u64::from(*byte);
@@ -65,73 +65,73 @@ impl<'de> Reader<'de> {
         Ok(value)
     }
 
-    fn signed(&mut self, width: usize) -> Result<i64> {
+    fn read_signed(&mut self, width: usize) -> Result<i64> {
         let unused = 64 - 8 * width;
-        Ok((self.unsigned(width)? << unused).cast_signed() >> unused)
+        Ok((self.read_unsigned(width)? << unused).cast_signed() >> unused)
     }
 
-    fn length(&mut self, width: usize) -> Result<usize> {
-        usize::try_from(self.unsigned(width)?).map_err(DecodeError::custom)
+    fn read_length(&mut self, width: usize) -> Result<usize> {
+        usize::try_from(self.read_unsigned(width)?).map_err(DecodeError::custom)
     }
 
-    fn sized(&mut self, width: usize) -> Result<&'de [u8]> {
-        let length = self.length(width)?;
+    fn read_sized_bytes(&mut self, width: usize) -> Result<&'de [u8]> {
+        let length = self.read_length(width)?;
         self.take(length)
     }
 
-    fn token(&mut self) -> Result<Token<'de>> {
+    fn read_token(&mut self) -> Result<Token<'de>> {
         let text = |bytes| std::str::from_utf8(bytes).map(Token::Text).map_err(DecodeError::custom);
         Ok(match Marker::from_u8(self.take(1)?[0]) {
             Marker::Null => Token::Nil,
             Marker::True => Token::Bool(true),
             Marker::False => Token::Bool(false),
             Marker::FixPos(value) => Token::Unsigned(value.into()),
-            Marker::U8 => Token::Unsigned(self.unsigned(1)?),
-            Marker::U16 => Token::Unsigned(self.unsigned(2)?),
-            Marker::U32 => Token::Unsigned(self.unsigned(4)?),
-            Marker::U64 => Token::Unsigned(self.unsigned(8)?),
+            Marker::U8 => Token::Unsigned(self.read_unsigned(1)?),
+            Marker::U16 => Token::Unsigned(self.read_unsigned(2)?),
+            Marker::U32 => Token::Unsigned(self.read_unsigned(4)?),
+            Marker::U64 => Token::Unsigned(self.read_unsigned(8)?),
             Marker::FixNeg(value) => Token::Signed(value.into()),
-            Marker::I8 => Token::Signed(self.signed(1)?),
-            Marker::I16 => Token::Signed(self.signed(2)?),
-            Marker::I32 => Token::Signed(self.signed(4)?),
-            Marker::I64 => Token::Signed(self.signed(8)?),
-            Marker::F32 => Token::Float(f32::from_bits(self.unsigned(4)? as u32).into()),
-            Marker::F64 => Token::Float(f64::from_bits(self.unsigned(8)?)),
+            Marker::I8 => Token::Signed(self.read_signed(1)?),
+            Marker::I16 => Token::Signed(self.read_signed(2)?),
+            Marker::I32 => Token::Signed(self.read_signed(4)?),
+            Marker::I64 => Token::Signed(self.read_signed(8)?),
+            Marker::F32 => Token::Float(f32::from_bits(self.read_unsigned(4)? as u32).into()),
+            Marker::F64 => Token::Float(f64::from_bits(self.read_unsigned(8)?)),
             Marker::FixStr(length) => text(self.take(length.into())?)?,
-            Marker::Str8 => text(self.sized(1)?)?,
-            Marker::Str16 => text(self.sized(2)?)?,
-            Marker::Str32 => text(self.sized(4)?)?,
-            Marker::Bin8 => Token::Bytes(self.sized(1)?),
-            Marker::Bin16 => Token::Bytes(self.sized(2)?),
-            Marker::Bin32 => Token::Bytes(self.sized(4)?),
+            Marker::Str8 => text(self.read_sized_bytes(1)?)?,
+            Marker::Str16 => text(self.read_sized_bytes(2)?)?,
+            Marker::Str32 => text(self.read_sized_bytes(4)?)?,
+            Marker::Bin8 => Token::Bytes(self.read_sized_bytes(1)?),
+            Marker::Bin16 => Token::Bytes(self.read_sized_bytes(2)?),
+            Marker::Bin32 => Token::Bytes(self.read_sized_bytes(4)?),
             Marker::FixArray(length) => Token::Array(length.into()),
-            Marker::Array16 => Token::Array(self.length(2)?),
-            Marker::Array32 => Token::Array(self.length(4)?),
+            Marker::Array16 => Token::Array(self.read_length(2)?),
+            Marker::Array32 => Token::Array(self.read_length(4)?),
             Marker::FixMap(length) => Token::Map(length.into()),
-            Marker::Map16 => Token::Map(self.length(2)?),
-            Marker::Map32 => Token::Map(self.length(4)?),
+            Marker::Map16 => Token::Map(self.read_length(2)?),
+            Marker::Map32 => Token::Map(self.read_length(4)?),
             other => return Err(DecodeError::custom(format_args!("the type {other:?} is not supported"))),
         })
     }
 
-    fn text(&mut self) -> Result<&'de str> {
-        match self.token()? {
+    fn read_text(&mut self) -> Result<&'de str> {
+        match self.read_token()? {
             Token::Text(text) => Ok(text),
-            other => Err(other.instead_of("a string")),
+            other => Err(other.type_error("a string")),
         }
     }
 
-    fn array(&mut self) -> Result<Elements<'_, 'de>> {
-        match self.token()? {
+    fn read_array(&mut self) -> Result<Elements<'_, 'de>> {
+        match self.read_token()? {
             Token::Array(length) => self.enter(length),
-            other => Err(other.instead_of("an array")),
+            other => Err(other.type_error("an array")),
         }
     }
 
-    fn map(&mut self) -> Result<Elements<'_, 'de>> {
-        match self.token()? {
+    fn read_map(&mut self) -> Result<Elements<'_, 'de>> {
+        match self.read_token()? {
             Token::Map(length) => self.enter(length),
-            other => Err(other.instead_of("a map")),
+            other => Err(other.type_error("a map")),
         }
     }
 
@@ -140,16 +140,16 @@ impl<'de> Reader<'de> {
             return Err(DecodeError::custom("the data is nested too deeply"));
         }
         self.depth += 1;
-        Ok(Elements { reader: self, left })
+        Ok(Elements { reader: self, remaining: left })
     }
 
     /// Returns the name of an enum variant, and whether content follows. A variant without content is encoded as its
     /// name, and any other as a map from its name to the content.
-    fn variant(&mut self) -> Result<(&'de str, bool)> {
-        match self.token()? {
+    fn read_variant(&mut self) -> Result<(&'de str, bool)> {
+        match self.read_token()? {
             Token::Text(name) => Ok((name, false)),
-            Token::Map(1) => Ok((self.text()?, true)),
-            other => Err(other.instead_of("a variant")),
+            Token::Map(1) => Ok((self.read_text()?, true)),
+            other => Err(other.type_error("a variant")),
         }
     }
 
@@ -160,7 +160,7 @@ impl<'de> Reader<'de> {
     fn skip_value(&mut self) -> Result<()> {
         let mut left = 1usize;
         while left > 0 {
-            left = (left - 1).saturating_add(match self.token()? {
+            left = (left - 1).saturating_add(match self.read_token()? {
                 Token::Array(length) => length,
                 Token::Map(length) => length.saturating_mul(2),
                 _ => 0,
@@ -173,7 +173,7 @@ impl<'de> Reader<'de> {
 /// The elements of an array, or the entries of a map, that have not been read yet.
 struct Elements<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'de> Elements<'_, 'de> {
@@ -191,7 +191,7 @@ impl<'de> Elements<'_, 'de> {
 
     fn leave(self) -> Result<()> {
         self.reader.depth -= 1;
-        if self.left == 0 { Ok(()) } else { Err(DecodeError::custom("an array or map has too many elements")) }
+        if self.remaining == 0 { Ok(()) } else { Err(DecodeError::custom("an array or map has too many elements")) }
     }
 }
 
@@ -199,15 +199,15 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
     type Error = DecodeError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return Ok(None);
         }
-        self.left -= 1;
+        self.remaining -= 1;
         Ok(Some(seed.deserialize(&mut *self.reader)?))
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left.min(self.reader.rest.len()))
+        Some(self.remaining.min(self.reader.rest.len()))
     }
 }
 
@@ -234,7 +234,7 @@ impl<'a, 'de> Variant<'a, 'de> {
         if self.has_content {
             Ok(self.reader)
         } else {
-            Err(Token::Text(self.name).instead_of("a variant with content"))
+            Err(Token::Text(self.name).type_error("a variant with content"))
         }
     }
 }
@@ -285,7 +285,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        match self.token()? {
+        match self.read_token()? {
             Token::Nil => visitor.visit_unit(),
             Token::Bool(value) => visitor.visit_bool(value),
             Token::Unsigned(value) => visitor.visit_u64(value),
@@ -299,15 +299,15 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_borrowed_str(self.text()?)
+        visitor.visit_borrowed_str(self.read_text()?)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.array()?.visit_seq(visitor)
+        self.read_array()?.visit_seq(visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.map()?.visit_map(visitor)
+        self.read_map()?.visit_map(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -315,9 +315,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
-        match self.token()? {
+        match self.read_token()? {
             Token::Nil | Token::Array(0) => visitor.visit_unit(),
-            other => Err(other.instead_of(name)),
+            other => Err(other.type_error(name)),
         }
     }
 
@@ -331,7 +331,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value> {
-        let (name, has_content) = self.variant()?;
+        let (name, has_content) = self.read_variant()?;
         visitor.visit_enum(Variant { reader: self, name, has_content })
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::project::{Crossing, Project};
+use crate::project::{Project, TrafficExcess};
 use crate::{Generation, ProjectName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,6 @@ pub enum ProjectCommand {
     SetTraffic {
         name: ProjectName,
         expect: Generation,
-        crossing: Option<Crossing>,
+        crossing: Option<TrafficExcess>,
     },
 }

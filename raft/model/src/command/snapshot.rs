@@ -97,7 +97,13 @@ impl SnapshotCommand {
 
 impl Volume<'_> {
     /// Returns the command that requests a snapshot of this volume alone.
-    pub fn take_snapshot(self, id: SnapshotId, name: SnapshotName, at: Timestamp, expires_at: Timestamp) -> Command {
+    pub fn take_snapshot_command(
+        self,
+        id: SnapshotId,
+        name: SnapshotName,
+        at: Timestamp,
+        expires_at: Timestamp,
+    ) -> Command {
         match self.record {
             Record::Root(instance) => {
                 Command::Snapshot(SnapshotCommand::Create { instance: instance.id, id, name, at, expires_at })
@@ -113,7 +119,7 @@ impl Volume<'_> {
     }
 
     /// Returns the command that requests the deletion of a snapshot.
-    pub fn delete_snapshot(self, id: SnapshotId) -> Command {
+    pub fn delete_snapshot_command(self, id: SnapshotId) -> Command {
         match self.record {
             Record::Root(instance) => Command::Snapshot(SnapshotCommand::Delete { instance: instance.id, id }),
             Record::Custom(_) => Command::Volume(VolumeCommand::DeleteSnapshot { volume: self.id, id }),

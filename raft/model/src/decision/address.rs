@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::command::{Allocation, NetworkCommand};
 use crate::keys::{self, bridge};
-use crate::network::free::Free;
+use crate::network::free::FreeAddresses;
 use crate::network::port::{self, Port};
 use crate::network::{NetworkKind, check, eui64, router_mac, subnet};
 use crate::{ClusterState, InstanceId, NetworkKey};
@@ -18,28 +18,29 @@ const MAX_TRIES: usize = 1 << 16;
 
 /// Returns the commands that give every router and every interface its missing addresses; empty if no missing address
 /// is available.
-pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
-    let mut commands = routers(state);
-    let mut free: BTreeMap<NetworkKey, Free<'_>> = BTreeMap::new();
-    let mut found = Vec::new();
-    for port in port::all(state) {
-        let choice = choose(state, &port, &mut free);
+pub fn allocation_commands(state: &ClusterState) -> Vec<NetworkCommand> {
+    let mut commands = router_commands(state);
+    let mut free: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
+    let mut allocations = Vec::new();
+    for port in port::all_logical_ports(state) {
+        let choice = choose_port_addresses(state, &port, &mut free);
         let current = port.address.filter(|a| port.network.has_id(&a.network)).map(|a| (a.ipv4, a.ipv6));
         if current != Some(choice) && (current.is_some() || choice != (None, None)) {
             let (ipv4, ipv6) = choice;
             let instance = port.instance.id;
             let network = port.network.id();
-            found.push(Allocation { instance, device: port.device, network, ipv4, ipv6 });
+            allocations.push(Allocation { instance, device: port.device, network, ipv4, ipv6 });
         }
     }
-    commands.extend(found.chunks(MAX_BATCH_SIZE).map(|batch| NetworkCommand::Allocate { addresses: batch.to_vec() }));
+    commands
+        .extend(allocations.chunks(MAX_BATCH_SIZE).map(|batch| NetworkCommand::Allocate { addresses: batch.to_vec() }));
     commands
 }
 
 /// Returns why the interface cannot be used yet: it is missing an address that its network provides.
-pub fn missing(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
+pub fn describe_missing_address(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
-    let port = port::of(state, instance).into_iter().find(|p| p.device == device)?;
+    let port = port::logical_ports_of(state, instance).into_iter().find(|p| p.device == device)?;
     let current = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
     let shortfall =
         |family: &str| Some(format!("device {device} has no {family} address of network {} yet", port.network.name));
@@ -51,30 +52,32 @@ pub fn missing(state: &ClusterState, instance: InstanceId, device: &str) -> Opti
 }
 
 /// Returns the addresses that the port has or can get.
-fn choose<'a>(
+fn choose_port_addresses<'a>(
     state: &'a ClusterState,
     port: &Port<'a>,
-    free: &mut BTreeMap<NetworkKey, Free<'a>>,
+    free: &mut BTreeMap<NetworkKey, FreeAddresses<'a>>,
 ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let network = port.network;
     let current = port.address.filter(|a| network.has_id(&a.network));
     let v4 = match (network.subnet4(), port.fixed.0, current.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),
-        (Some(subnet), None, Some(current)) if subnet::usable4(network, subnet, current) => Some(current),
-        (Some(subnet), None, _) => free.entry(network.id()).or_insert_with(|| Free::new(network, subnet)).take(state),
+        (Some(subnet), None, Some(current)) if subnet::is_usable4(network, subnet, current) => Some(current),
+        (Some(subnet), None, _) => {
+            free.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet)).take(state)
+        }
     };
     let holder = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
-    let mine = |(id, device): &(InstanceId, String)| *id == port.instance.id && *device == port.device;
+    let is_this_port = |(id, device): &(InstanceId, String)| *id == port.instance.id && *device == port.device;
     let v6 = network.subnet6().and_then(|subnet| {
         let own = port.fixed.1.or_else(|| eui64(subnet, port.mac?))?;
-        holder(own).is_none_or(mine).then_some(own)
+        holder(own).is_none_or(is_this_port).then_some(own)
     });
     (v4, v6)
 }
 
 /// Returns commands for routers that have no address on their uplink, or one that is no longer valid.
-fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
+fn router_commands(state: &ClusterState) -> Vec<NetworkCommand> {
     // Addresses chosen in this pass, by uplink.
     let mut given: BTreeSet<(NetworkKey, IpAddr)> = BTreeSet::new();
     let mut commands = Vec::new();
@@ -84,22 +87,22 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
         let free = |ip: IpAddr, given: &BTreeSet<(NetworkKey, IpAddr)>| {
             check::free_on_uplink(state, uplink, network, ip).is_ok() && !given.contains(&(uplink.id(), ip))
         };
-        if chosen.ipv4.is_none_or(|ip| subnet::router4(uplink, ip).is_err()) {
+        if chosen.ipv4.is_none_or(|ip| subnet::check_router_address4(uplink, ip).is_err()) {
             let all = uplink
                 .ranges(&bridge::IPV4_OVN_RANGES)
                 .into_iter()
                 .flat_map(|(a, b)| u32::from(a)..=u32::from(b))
                 .take(MAX_TRIES);
-            let fits = |ip: &Ipv4Addr| subnet::router4(uplink, *ip).is_ok() && free((*ip).into(), &given);
+            let fits = |ip: &Ipv4Addr| subnet::check_router_address4(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv4 = all.map(Ipv4Addr::from).find(fits);
         }
-        if chosen.ipv6.is_none_or(|ip| subnet::router6(uplink, ip).is_err()) {
+        if chosen.ipv6.is_none_or(|ip| subnet::check_router_address6(uplink, ip).is_err()) {
             let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
             let own = uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
             let own = if ranges.is_empty() { own } else { None };
             let all =
                 ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(MAX_TRIES).map(Ipv6Addr::from);
-            let fits = |ip: &Ipv6Addr| subnet::router6(uplink, *ip).is_ok() && free((*ip).into(), &given);
+            let fits = |ip: &Ipv6Addr| subnet::check_router_address6(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv6 = own.into_iter().chain(all).find(fits);
         }
         if chosen != network.router {

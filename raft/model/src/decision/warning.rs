@@ -19,7 +19,7 @@ const RESOLVED_RETENTION_SECS: u64 = 24 * 3600;
 const REPLICATION_GRACE_SECS: u64 = 300;
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
-pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMap<Cause, String> {
+pub fn find_problems(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMap<Cause, String> {
     let mut found = BTreeMap::new();
     for member in state.members.values().filter(|m| m.health != Health::Online) {
         let entity = format!("/1.0/cluster/members/{}", member.name);
@@ -35,7 +35,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         }
     }
     for instance in state.instances.values() {
-        let failure = failure(instance);
+        let failure = instance_failure(instance);
         let unusable_addresses = fixed::unusable_address_warnings(state, instance);
         let is_deferred = failure.as_ref().is_some_and(Reason::is_deferred) && unusable_addresses.is_empty();
         let why: Vec<String> = failure.iter().map(Reason::to_string).chain(unusable_addresses).collect();
@@ -50,7 +50,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
         let kind = if waits { Kind::DeferredChange } else { Kind::InstanceFailure };
         found.insert(Cause { kind, project, entity, node }, why);
     }
-    let online = voters.iter().filter(|node| state.online(**node)).count();
+    let online = voters.iter().filter(|node| state.is_online(**node)).count();
     if state.members.len() >= 3 && online < 3 {
         let cause = Cause { kind: Kind::LowVoters, project: None, entity: "/1.0/cluster".into(), node: None };
         let next = "one more failure stops the cluster. Bring back or replace the offline members";
@@ -61,7 +61,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
     add_lost_disks(state, &mut found);
     add_incomplete_copies(state, &mut found);
     add_traffic_limits(state, &mut found);
-    crate::exposed_keys::warn(state, &mut found);
+    crate::exposed_keys::add_warnings(state, &mut found);
     found
 }
 
@@ -113,18 +113,19 @@ fn add_lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
 
 /// Describes the instance or volume that a kept disk belonged to. Only the disk's name shows that, and it is ambiguous
 /// if an instance and a volume have the same name.
-fn describe_original(state: &ClusterState, kept: &CustomVolume) -> Option<String> {
-    let (name, _) = kept.name.as_str().rsplit_once("-lost-")?;
+fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<String> {
+    let (name, _) = lost_disk.name.as_str().rsplit_once("-lost-")?;
     let is_root = state
         .instances
         .values()
-        .any(|one| one.name.as_str() == name && state.volume_project(&one.project) == kept.project);
-    let mut volumes = state.volumes.values().filter(|one| one.pool == kept.pool && one.project == kept.project);
+        .any(|one| one.name.as_str() == name && state.volume_project(&one.project) == lost_disk.project);
+    let mut volumes =
+        state.volumes.values().filter(|one| one.pool == lost_disk.pool && one.project == lost_disk.project);
     let Some(volume) = volumes.find(|one| one.name.as_str() == name) else {
         return is_root.then(|| format!("the root disk of instance {name}"));
     };
     // The users of this project see the warning, and must not learn the names of instances in other projects.
-    let user = state.instances_with(volume).find(|user| user.project == kept.project);
+    let user = state.instances_using(volume).find(|user| user.project == lost_disk.project);
     let of = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
     (!is_root).then(|| format!("volume {name}{of}"))
 }
@@ -153,7 +154,7 @@ fn add_backup_failures(state: &ClusterState, found: &mut BTreeMap<Cause, String>
     }
 }
 
-fn failure(instance: &Instance) -> Option<Reason> {
+fn instance_failure(instance: &Instance) -> Option<Reason> {
     match (&instance.placement, instance.current_report()) {
         (Placement::Unplaced { refused: Some(why) }, _) => Some(why.as_str().into()),
         // A running guest has a reason if part of its configuration could not be applied, but also if it refused to
@@ -169,24 +170,24 @@ fn failure(instance: &Instance) -> Option<Reason> {
 }
 
 fn add_image_replicas(state: &ClusterState, at: Timestamp, found: &mut BTreeMap<Cause, String>) {
-    let online = state.members.keys().filter(|node| state.online(**node)).count();
+    let online = state.members.keys().filter(|node| state.is_online(**node)).count();
     let wanted = state.image_replicas().min(online);
     // New images are still being copied.
     for image in state.images.values().filter(|image| at > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
-        let there = image.holders.iter().filter(|node| state.online(**node)).count();
-        if there < wanted {
+        let online_copies = image.holders.iter().filter(|node| state.is_online(**node)).count();
+        if online_copies < wanted {
             let entity = format!("/1.0/images/{}", image.fingerprint);
             // Images of the default project concern all projects.
             let project = Some(&image.project).filter(|project| !project.is_default()).cloned();
             let cause = Cause { kind: Kind::ImageReplicas, project, entity, node: None };
-            found.insert(cause, format!("It is on {there} reachable members; {wanted} are wanted"));
+            found.insert(cause, format!("It is on {online_copies} reachable members; {wanted} are wanted"));
         }
     }
 }
 
 /// Returns the commands that make the recorded warnings match `found`, limited to the causes that `is_responsible`
 /// accepts. Empty if nothing has changed.
-pub fn updates(
+pub fn update_commands(
     state: &ClusterState,
     found: &BTreeMap<Cause, String>,
     is_responsible: impl Fn(&Cause) -> bool,

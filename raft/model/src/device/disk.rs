@@ -5,7 +5,7 @@ use basalt_schema::id::PoolName;
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{BACKUP, PATH, POOL, READONLY, REQUIRED, SIZE, SIZE_STATE, SOURCE};
 
-use super::{Device, MountOptions, Need, Properties, bad, disk_io, parsed, place, volume};
+use super::{Device, MountOptions, Properties, Requirement, disk_io, key_error, parse_value, place, volume};
 
 /// The disk at `/`: the instance's own volume in a pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,35 +36,35 @@ pub struct Drive {
 }
 
 /// The `source` of a generated disk with the data for cloud-init.
-const CLOUD_INIT: &str = "cloud-init:config";
+const CLOUD_INIT_SOURCE: &str = "cloud-init:config";
 /// The `source` of a generated disk with the guest agent, for systems that cannot mount the agent's share.
-const AGENT: &str = "agent:config";
+const AGENT_SOURCE: &str = "agent:config";
 
 impl Drive {
     /// Whether this is the generated disk with the data for cloud-init.
     pub fn is_for_cloud_init(&self) -> bool {
-        self.source == CLOUD_INIT
+        self.source == CLOUD_INIT_SOURCE
     }
 
     /// Whether this is the generated disk with the guest agent.
     pub fn is_for_agent(&self) -> bool {
-        self.source == AGENT
+        self.source == AGENT_SOURCE
     }
 }
 
-pub(super) const FOR_CLOUD_INIT: Need = Need {
+pub(super) const CLOUD_INIT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
     key: SOURCE.name(),
     refusal: "cloud-init:config is for virtual machines: containers get this data without a disk",
 };
 
-pub(super) const FOR_AGENT: Need = Need {
+pub(super) const AGENT_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
     key: SOURCE.name(),
     refusal: "agent:config is for virtual machines: containers need no agent",
 };
 
-pub(super) const DRIVE: Need = Need {
+pub(super) const DRIVE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Drives,
     key: PATH.name(),
     refusal: "is missing: it says where a container mounts the source",
@@ -77,32 +77,32 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     disk_io::check(properties, path)?;
     if path == Some("/") {
         if let Some(source) = source {
-            return Err(bad(PATH.name(), format!("/ is for the root disk: choose another path for {source}")));
+            return Err(key_error(PATH.name(), format!("/ is for the root disk: choose another path for {source}")));
         }
-        let pool = parsed(properties, &POOL)?;
-        let pool = pool.ok_or_else(|| bad(POOL.name(), "is missing: the root disk lies in a pool"))?;
+        let pool = parse_value(properties, &POOL)?;
+        let pool = pool.ok_or_else(|| key_error(POOL.name(), "is missing: the root disk lies in a pool"))?;
         return Ok(Device::Root(Root { pool, size: SIZE.checked(properties)? }));
     }
-    if path.is_some_and(|path| !is_plain(path)) {
-        return Err(bad(PATH.name(), "must be absolute and free of .."));
+    if path.is_some_and(|path| !is_absolute_without_parent(path)) {
+        return Err(key_error(PATH.name(), "must be absolute and free of .."));
     }
-    if let Some(pool) = parsed(properties, &POOL)? {
+    if let Some(pool) = parse_value(properties, &POOL)? {
         return volume::parse(properties, pool, path, options);
     }
     let source = match (source, path) {
         (Some(source), _) => source,
-        (None, Some(_)) => return Err(bad(SOURCE.name(), "is missing")),
-        (None, None) => return Err(bad(PATH.name(), "is missing")),
+        (None, Some(_)) => return Err(key_error(SOURCE.name(), "is missing")),
+        (None, None) => return Err(key_error(PATH.name(), "is missing")),
     };
-    if source == CLOUD_INIT || source == AGENT {
+    if source == CLOUD_INIT_SOURCE || source == AGENT_SOURCE {
         return match path {
             None => Ok(Device::Drive(Drive { source: source.to_owned(), readonly: true, required: true })),
-            Some(_) => Err(bad(PATH.name(), format!("must not be set: {source} is a disk"))),
+            Some(_) => Err(key_error(PATH.name(), format!("must not be set: {source} is a disk"))),
         };
     }
-    if !is_plain(source) {
-        let or = if path.is_none() { format!(", {AGENT} or {CLOUD_INIT}") } else { String::new() };
-        return Err(bad(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
+    if !is_absolute_without_parent(source) {
+        let or = if path.is_none() { format!(", {AGENT_SOURCE} or {CLOUD_INIT_SOURCE}") } else { String::new() };
+        return Err(key_error(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
     }
     // The first releases did not validate `readonly`. An invalid value counts as true, which protects the source.
     let source = source.to_owned();
@@ -115,7 +115,7 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
 }
 
 /// Returns the settings that the first releases accepted, although they have no effect or break a container.
-pub(super) fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
+pub(super) fn legacy_mistakes(device: &Device, properties: &Properties) -> Vec<InvalidKey> {
     [check_size(device, properties), check_mount_path(device), check_backup(device, properties)]
         .into_iter()
         .filter_map(Result::err)
@@ -124,7 +124,7 @@ pub(super) fn mistakes(device: &Device, properties: &Properties) -> Vec<InvalidK
 
 fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
     if BACKUP.text(properties).is_some() && device.volume().is_none() {
-        return Err(bad(
+        return Err(key_error(
             BACKUP.name(),
             "is for storage volumes: the root disk is always saved, and host paths never are",
         ));
@@ -136,10 +136,10 @@ fn check_backup(device: &Device, properties: &Properties) -> Result<(), InvalidK
 fn check_size(device: &Device, properties: &Properties) -> Result<(), InvalidKey> {
     match device {
         Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE.text(properties).is_some() => {
-            Err(bad(SIZE.name(), "is for the root disk only: the source of this disk decides on its size"))
+            Err(key_error(SIZE.name(), "is for the root disk only: the source of this disk decides on its size"))
         }
         Device::Mount(_) | Device::Drive(_) | Device::Volume(_) if SIZE_STATE.text(properties).is_some() => {
-            Err(bad(SIZE_STATE.name(), "is for the root disk only: saved memory lies beside that"))
+            Err(key_error(SIZE_STATE.name(), "is for the root disk only: saved memory lies beside that"))
         }
         Device::Root(_)
         | Device::Mount(_)
@@ -169,9 +169,9 @@ fn check_mount_path(device: &Device) -> Result<(), InvalidKey> {
         | Device::Passthrough(_)
         | Device::None => (None, ""),
     };
-    path.map_or(Ok(()), |path| place::check(path, source)).map_err(|why| bad(PATH.name(), why))
+    path.map_or(Ok(()), |path| place::check(path, source)).map_err(|why| key_error(PATH.name(), why))
 }
 
-pub(super) fn is_plain(path: &str) -> bool {
+pub(super) fn is_absolute_without_parent(path: &str) -> bool {
     path.starts_with('/') && path.split('/').all(|part| part != "..")
 }

@@ -6,7 +6,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{IO_BUS, IO_CACHE, TYPE};
 use serde::{Deserialize, Serialize};
 
-use super::{Properties, bad};
+use super::{Properties, key_error};
 
 /// Number of ports on a VM's SATA controller.
 pub const SATA_PORTS: usize = 6;
@@ -80,7 +80,7 @@ pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), I
     let set = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
     match set.into_iter().find(|(_, value)| value.is_some()) {
         Some((key, _)) if path.is_some_and(|path| path != "/") => {
-            Err(bad(key, "is only for disks of virtual machines: they have no path, or /"))
+            Err(key_error(key, "is only for disks of virtual machines: they have no path, or /"))
         }
         Some(_) | None => Ok(()),
     }

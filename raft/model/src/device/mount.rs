@@ -4,7 +4,7 @@ use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{PATH, PROPAGATION, RAW_MOUNT_OPTIONS, RECURSIVE, SHIFT};
 use basalt_schema::mount::MountFlag;
 
-use super::{Properties, bad};
+use super::{Properties, key_error};
 
 /// Options for mounting a host directory or file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -12,7 +12,7 @@ pub struct MountOptions {
     /// Mount propagation, as in mount(8). With `None`, later mounts of the host below the source appear in the guest.
     pub propagation: Option<&'static str>,
     /// Whether the mount is not recursive, so that the guest does not see file systems mounted below the source.
-    pub is_single: bool,
+    pub is_non_recursive: bool,
     pub flags: Vec<MountFlag>,
     /// Whether the mount is ID-mapped, so that files have the same numeric owners in the guest as on the host.
     /// Otherwise, an unprivileged guest sees them as owned by `nobody`.
@@ -24,22 +24,22 @@ impl MountOptions {
     pub(super) fn parse(properties: &Properties) -> Result<Self, InvalidKey> {
         let options = MountOptions {
             propagation: PROPAGATION.checked(properties)?,
-            is_single: !RECURSIVE.checked(properties)?,
+            is_non_recursive: !RECURSIVE.checked(properties)?,
             flags: RAW_MOUNT_OPTIONS.checked(properties)?.unwrap_or_default(),
             shift: SHIFT.checked(properties)?,
         };
         let is_mounted = PATH.text(properties).is_some_and(|path| path != "/");
-        if !is_mounted && let Some(key) = options.first_key() {
-            return Err(bad(key, "is only for folders that a container mounts: they have a path other than /"));
+        if !is_mounted && let Some(key) = options.first_changed_key() {
+            return Err(key_error(key, "is only for folders that a container mounts: they have a path other than /"));
         }
         Ok(options)
     }
 
     /// Returns the key of the first option that differs from its default.
-    fn first_key(&self) -> Option<&'static str> {
+    fn first_changed_key(&self) -> Option<&'static str> {
         match self {
             MountOptions { propagation: Some(_), .. } => Some(PROPAGATION.name()),
-            MountOptions { is_single: true, .. } => Some(RECURSIVE.name()),
+            MountOptions { is_non_recursive: true, .. } => Some(RECURSIVE.name()),
             MountOptions { shift: true, .. } => Some(SHIFT.name()),
             MountOptions { flags, .. } if !flags.is_empty() => Some(RAW_MOUNT_OPTIONS.name()),
             MountOptions { .. } => None,

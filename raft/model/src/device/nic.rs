@@ -19,7 +19,7 @@ use basalt_schema::keys::{InvalidKey, OptionalKey, nic};
 use basalt_schema::level::{LEVEL_9, LEVEL_10};
 use ipnet::IpNet;
 
-use super::{Device, Need, Properties, Reference, bad, parsed};
+use super::{Device, Properties, Reference, Requirement, key_error, parse_value};
 
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct Nic {
     pub filter: Filter,
     /// The VLANs of the interface's bridge port.
     pub vlans: Vlans,
-    pub logical: Logical,
+    pub managed: ManagedSettings,
 }
 
 impl Nic {
@@ -77,7 +77,7 @@ impl Nic {
     /// Returns the lowest feature level at which all members know such interfaces.
     pub(super) fn since(&self) -> u32 {
         let is_new = match self.parent {
-            Parent::Network(_) | Parent::Bridge(_) => self.filter.omitted().is_some(),
+            Parent::Network(_) | Parent::Bridge(_) => self.filter.disabled_address_key().is_some(),
             Parent::PointToPoint | Parent::Routed(_) => self.rates != Rates::default(),
             Parent::Macvlan(_) => !self.vlans.is_default(),
             Parent::Ipvlan(_) | Parent::Physical(_) => false,
@@ -92,12 +92,12 @@ impl Nic {
     }
 
     /// Returns the engine ability that the interface requires, if not all engines have it.
-    pub(super) fn need(&self) -> Option<&'static Need> {
-        self.parent.need()
+    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
+        self.parent.requirement()
     }
 
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
-        [self.parent.reference()].into_iter().chain(self.logical.acls.iter().map(Reference::Acl)).collect()
+        [self.parent.reference()].into_iter().chain(self.managed.acls.iter().map(Reference::Acl)).collect()
     }
 }
 
@@ -132,7 +132,7 @@ pub struct Filter {
 
 impl Filter {
     /// Returns the key of an address that is set to `none`.
-    pub fn omitted(&self) -> Option<&'static str> {
+    pub fn disabled_address_key(&self) -> Option<&'static str> {
         self.no_ipv4.then_some(nic::IPV4_ADDRESS.name()).or(self.no_ipv6.then_some(nic::IPV6_ADDRESS.name()))
     }
 
@@ -144,7 +144,7 @@ impl Filter {
 
 /// Settings that need a managed network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Logical {
+pub struct ManagedSettings {
     /// Subnets behind the instance, routed to it inside a logical network, or by its member on a bridge.
     pub routes: Vec<IpNet>,
     /// Like `routes`, but also known to the uplink: taken from the uplink's routes.
@@ -154,9 +154,9 @@ pub struct Logical {
     pub defaults: Defaults,
 }
 
-impl Logical {
+impl ManagedSettings {
     /// Whether access control lists, or defaults for them, are set.
-    pub fn is_guarded(&self) -> bool {
+    pub fn has_acls(&self) -> bool {
         !self.acls.is_empty() || self.defaults != Defaults::default()
     }
 }
@@ -165,35 +165,36 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     let parent = Parent::parse(properties)?;
     let name = nic::NAME.text(properties).map(str::to_owned);
     if let Some(name) = &name {
-        NetworkName::new(name.clone()).map_err(|e| bad(nic::NAME.name(), e.why))?;
+        NetworkName::new(name.clone()).map_err(|e| key_error(nic::NAME.name(), e.why))?;
     }
-    let filter = filter(properties)?;
+    let filter = parse_filter(properties)?;
     if !matches!(parent, Parent::Network(_) | Parent::Bridge(_))
-        && let Some(key) = filter.omitted()
+        && let Some(key) = filter.disabled_address_key()
     {
-        return Err(bad(key, "none only works on bridges: unset the key"));
+        return Err(key_error(key, "none only works on bridges: unset the key"));
     }
     Ok(Device::Nic(Box::new(Nic {
         parent,
         name,
         mtu: nic::MTU.checked(properties)?,
-        mac: parsed(properties, &nic::HWADDR)?,
-        ipv4: if filter.no_ipv4 { None } else { parsed(properties, &nic::IPV4_ADDRESS)? },
-        ipv6: if filter.no_ipv6 { None } else { parsed(properties, &nic::IPV6_ADDRESS)? },
-        rates: rates(properties)?,
+        mac: parse_value(properties, &nic::HWADDR)?,
+        ipv4: if filter.no_ipv4 { None } else { parse_value(properties, &nic::IPV4_ADDRESS)? },
+        ipv6: if filter.no_ipv6 { None } else { parse_value(properties, &nic::IPV6_ADDRESS)? },
+        rates: parse_rates(properties)?,
         filter,
         vlans: Vlans::parse(properties, filter)?,
-        logical: logical(properties)?,
+        managed: parse_managed_settings(properties)?,
     })))
 }
 
 /// Returns a setting that earlier releases accepted, although no instance can start with it.
-pub(super) fn mistake(device: &Device) -> Option<InvalidKey> {
+pub(super) fn legacy_mistake(device: &Device) -> Option<InvalidKey> {
     let name = device.nic()?.name.as_ref()?;
-    (name == "lo").then(|| bad(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))
+    (name == "lo")
+        .then(|| key_error(nic::NAME.name(), "lo is the instance's own loopback interface: choose another name"))
 }
 
-fn rates(properties: &Properties) -> Result<Rates, InvalidKey> {
+fn parse_rates(properties: &Properties) -> Result<Rates, InvalidKey> {
     let both = nic::LIMITS_MAX.checked(properties)?;
     Ok(Rates {
         ingress: both.or(nic::LIMITS_INGRESS.checked(properties)?),
@@ -202,7 +203,7 @@ fn rates(properties: &Properties) -> Result<Rates, InvalidKey> {
     })
 }
 
-fn filter(properties: &Properties) -> Result<Filter, InvalidKey> {
+fn parse_filter(properties: &Properties) -> Result<Filter, InvalidKey> {
     let [no_ipv4, no_ipv6] =
         [nic::IPV4_ADDRESS.text(properties), nic::IPV6_ADDRESS.text(properties)].map(|text| text == Some("none"));
     Ok(Filter {
@@ -215,17 +216,17 @@ fn filter(properties: &Properties) -> Result<Filter, InvalidKey> {
     })
 }
 
-fn logical(properties: &Properties) -> Result<Logical, InvalidKey> {
+fn parse_managed_settings(properties: &Properties) -> Result<ManagedSettings, InvalidKey> {
     let subnets = |key: &OptionalKey<Vec<IpNet>>, v4: bool| {
-        let nets = parse_networks(key.text(properties).unwrap_or_default()).map_err(|e| bad(key.name(), e))?;
+        let nets = parse_networks(key.text(properties).unwrap_or_default()).map_err(|e| key_error(key.name(), e))?;
         match nets.iter().find(|net| net.addr().is_ipv4() != v4 || net.trunc() != **net) {
-            Some(net) => Err(bad(key.name(), format!("{net} is not a subnet of IPv{}", if v4 { 4 } else { 6 }))),
+            Some(net) => Err(key_error(key.name(), format!("{net} is not a subnet of IPv{}", if v4 { 4 } else { 6 }))),
             None => Ok(nets),
         }
     };
     let both = |v4, v6| Ok([subnets(v4, true)?, subnets(v6, false)?].concat());
-    let (acls, defaults) = acl::assigned(properties)?;
-    Ok(Logical {
+    let (acls, defaults) = acl::parse_assignment(properties)?;
+    Ok(ManagedSettings {
         acls,
         defaults,
         routes: both(&nic::IPV4_ROUTES, &nic::IPV6_ROUTES)?,
@@ -240,12 +241,12 @@ mod tests {
 
     #[test]
     fn rates_are_read() {
-        let read = rates(&map(&[("limits.ingress", "10Mbit"), ("limits.priority", "7")])).unwrap();
+        let read = parse_rates(&map(&[("limits.ingress", "10Mbit"), ("limits.priority", "7")])).unwrap();
         assert_eq!(read, Rates { ingress: Some(10_000_000), egress: None, priority: Some(7) });
-        let read = rates(&map(&[("limits.ingress", "10Mbit"), ("limits.max", "1Gbit")])).unwrap();
+        let read = parse_rates(&map(&[("limits.ingress", "10Mbit"), ("limits.max", "1Gbit")])).unwrap();
         assert_eq!((read.ingress, read.egress), (Some(1_000_000_000), Some(1_000_000_000)));
         for (key, text) in [("limits.egress", "10MB"), ("limits.max", "0"), ("limits.priority", "-1")] {
-            assert_eq!(rates(&map(&[(key, text)])).unwrap_err().key, key);
+            assert_eq!(parse_rates(&map(&[(key, text)])).unwrap_err().key, key);
         }
     }
 
@@ -258,9 +259,10 @@ mod tests {
 
     #[test]
     fn filters_are_read() {
-        let read = filter(&map(&[("security.mac_filtering", "false"), ("security.ipv6_filtering", "yes")])).unwrap();
+        let read =
+            parse_filter(&map(&[("security.mac_filtering", "false"), ("security.ipv6_filtering", "yes")])).unwrap();
         assert_eq!(read, Filter { mac: Some(false), ipv6: true, ..Filter::default() });
         let key = "security.ipv4_filtering";
-        assert_eq!(filter(&map(&[(key, "perhaps")])).unwrap_err().key, key);
+        assert_eq!(parse_filter(&map(&[(key, "perhaps")])).unwrap_err().key, key);
     }
 }

@@ -5,7 +5,7 @@ use basalt_schema::hardware::{HardwareId, PciAddress};
 use basalt_schema::keys::{InvalidKey, gpu, pci, usb};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, Need, Properties, bad};
+use super::{Device, Properties, Requirement, key_error};
 
 /// Host hardware that is passed through. Only the member can check that it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,14 +38,15 @@ pub struct UsbFilter {
 }
 
 /// Passthrough needs an engine that emulates a machine with PCI and USB buses.
-pub(super) const NEEDS_EMULATED_BUS: Need = Need {
+pub(super) const NEEDS_EMULATED_BUS: Requirement = Requirement {
     ability: Ability::Drives,
     key: pci::TYPE.name(),
     refusal: "is for virtual machines: give a container the files of the device, such as /dev/dri/renderD128, as unix-char",
 };
 
 pub(super) fn parse_pci(properties: &Properties) -> Result<Device, InvalidKey> {
-    let missing = || bad(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
+    let missing =
+        || key_error(pci::ADDRESS.name(), "is missing: it names the device as lspci does, such as 0000:03:00.0");
     Ok(Device::Passthrough(Passthrough::Pci(pci::ADDRESS.checked(properties)?.ok_or_else(missing)?)))
 }
 
@@ -69,7 +70,7 @@ pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
     };
     // An empty filter would match every device, including the host's keyboard.
     if filter == (UsbFilter { required: filter.required, ..UsbFilter::default() }) {
-        return Err(bad(usb::VENDORID.name(), "is missing: lsusb shows it, and the productid after it"));
+        return Err(key_error(usb::VENDORID.name(), "is missing: lsusb shows it, and the productid after it"));
     }
     Ok(Device::Passthrough(Passthrough::Usb(filter)))
 }

@@ -7,7 +7,7 @@
 
 /// Files and directories that kernels have in `/proc`. A disk may replace them, as lxcfs does, or hide them.
 #[rustfmt::skip] // a list of words
-const PROC: &[&str] = &[
+const PROC_ENTRIES: &[&str] = &[
     "acpi", "asound", "buddyinfo", "bus", "cgroups", "cmdline", "config.gz", "consoles", "cpuinfo", "crypto",
     "devices", "diskstats", "dma", "driver", "execdomains", "fb", "filesystems", "fs", "interrupts", "iomem",
     "ioports", "irq", "kallsyms", "kcore", "key-users", "keys", "kmsg", "kpagecgroup", "kpagecount", "kpageflags",
@@ -17,24 +17,24 @@ const PROC: &[&str] = &[
 ];
 
 /// All directories in `/sys`.
-const SYS: &[&str] =
+const SYS_ENTRIES: &[&str] =
     &["block", "bus", "class", "dev", "devices", "firmware", "fs", "hypervisor", "kernel", "module", "power"];
 
 /// Checks that a container can have `source` at `path`. Both are absolute.
 pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
-    let place = names(path);
+    let components = path_components(path);
     // If the source is the same path on the host, the kernel provides that path in the container too.
-    let is_same = || names(source) == place;
-    match place[..] {
+    let is_same = || path_components(source) == components;
+    match components[..] {
         [] => Err("/ is for the root disk, which has no source".into()),
         ["dev" | "proc" | "sys"] | ["dev", "console" | "ptmx" | "pts", ..] | ["sys", "fs", "cgroup", ..] => {
             Err(format!("the container has its own {path}: choose another path"))
         }
         ["proc", name, ..] if is_process(name) => Err(format!("{path} belongs to a process: choose another path")),
-        ["proc", name, ..] if !PROC.contains(&name) && !is_same() => {
+        ["proc", name, ..] if !PROC_ENTRIES.contains(&name) && !is_same() => {
             Err(format!("{path} cannot be created: choose an existing path in /proc, or one elsewhere"))
         }
-        ["sys", name, ..] if !SYS.contains(&name) => {
+        ["sys", name, ..] if !SYS_ENTRIES.contains(&name) => {
             Err(format!("{path} cannot be created: choose an existing path in /sys, or one elsewhere"))
         }
         _ => Ok(()),
@@ -42,7 +42,7 @@ pub(super) fn check(path: &str, source: &str) -> Result<(), String> {
 }
 
 /// Returns the components of a path, without empty ones and `.`.
-fn names(path: &str) -> Vec<&str> {
+fn path_components(path: &str) -> Vec<&str> {
     path.split('/').filter(|name| !matches!(*name, "" | ".")).collect()
 }
 

@@ -11,7 +11,7 @@ use basalt_schema::keys::proxy::{
 use basalt_schema::keys::{InvalidKey, OptionalKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Device, Need, Properties, Reference, bad};
+use super::{Device, Properties, Reference, Requirement, key_error};
 
 pub use endpoint::{Endpoint, Ports, Socket};
 
@@ -56,12 +56,12 @@ impl Proxy {
     }
 
     /// Returns the engine ability that the proxy requires, if not all engines have it.
-    pub(super) fn need(&self) -> Option<&'static Need> {
-        (!self.nat).then_some(&PROCESS)
+    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
+        (!self.nat).then_some(&PROCESS_REQUIREMENT)
     }
 
     /// Returns each listen socket with the socket that it connects to.
-    pub fn routes(&self) -> Vec<(Socket, Socket)> {
+    pub fn socket_pairs(&self) -> Vec<(Socket, Socket)> {
         // `connect` has either as many sockets as `listen`, or a single one for all.
         self.listen.sockets().into_iter().zip(self.connect.sockets().into_iter().cycle()).collect()
     }
@@ -71,17 +71,17 @@ impl Proxy {
 const MAX_PORTS: usize = 1000;
 
 /// A proxy process must enter the guest's namespaces, which is only possible if the guest shares the host's kernel.
-const PROCESS: Need = Need {
+const PROCESS_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
     key: NAT.name(),
     refusal: "must be true for a virtual machine: only the firewall can reach it",
 };
 
 pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
-    let listen = endpoint(properties, &LISTEN)?;
-    let connect = endpoint(properties, &CONNECT)?;
+    let listen = parse_endpoint(properties, &LISTEN)?;
+    let connect = parse_endpoint(properties, &CONNECT)?;
     if matches!(listen, Endpoint::Udp(_)) != matches!(connect, Endpoint::Udp(_)) {
-        return Err(bad(CONNECT.name(), "must be udp if listen is, and only then"));
+        return Err(key_error(CONNECT.name(), "must be udp if listen is, and only then"));
     }
     let nat = NAT.checked(properties)?;
     if nat {
@@ -92,11 +92,11 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
     let of_file = [UID.text(properties), GID.text(properties), MODE.text(properties)];
     let named = [UID.name(), GID.name(), MODE.name()].into_iter().zip(of_file).find(|(_, value)| value.is_some());
     if !is_file && let Some((key, _)) = named {
-        return Err(bad(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
+        return Err(key_error(key, "is only for a socket that is a file, as in listen=unix:/run/web.sock"));
     }
     let tells_client = PROXY_PROTOCOL.checked(properties)?;
     if tells_client && !matches!(connect, Endpoint::Tcp(_)) {
-        return Err(bad(PROXY_PROTOCOL.name(), "is only for connections to tcp"));
+        return Err(key_error(PROXY_PROTOCOL.name(), "is only for connections to tcp"));
     }
     Ok(Device::Proxy(Proxy {
         bind: if BIND.checked(properties)? == "host" { Side::Member } else { Side::Instance },
@@ -114,19 +114,19 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
 /// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
 fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
     let Some(from) = listen.ports().map(|ports| ports.ip) else {
-        return Err(bad(LISTEN.name(), "must be tcp or udp with nat=true"));
+        return Err(key_error(LISTEN.name(), "must be tcp or udp with nat=true"));
     };
     let Some(to) = connect.ports().map(|ports| ports.ip) else {
-        return Err(bad(CONNECT.name(), "must be tcp or udp with nat=true"));
+        return Err(key_error(CONNECT.name(), "must be tcp or udp with nat=true"));
     };
     if from.is_unspecified() || from.is_loopback() || from.is_multicast() {
-        return Err(bad(LISTEN.name(), format!("must be one address of the member with nat=true, not {from}")));
+        return Err(key_error(LISTEN.name(), format!("must be one address of the member with nat=true, not {from}")));
     }
     if from.is_ipv4() != to.is_ipv4() {
-        return Err(bad(CONNECT.name(), format!("must be of the same family as {from} with nat=true")));
+        return Err(key_error(CONNECT.name(), format!("must be of the same family as {from} with nat=true")));
     }
     if BIND.checked(properties)? != "host" {
-        return Err(bad(BIND.name(), "must be host with nat=true"));
+        return Err(key_error(BIND.name(), "must be host with nat=true"));
     }
     let useless = [
         PROXY_PROTOCOL.checked(properties)?.then_some(PROXY_PROTOCOL.name()),
@@ -134,34 +134,38 @@ fn check_nat(properties: &Properties, listen: &Endpoint, connect: &Endpoint) -> 
         SECURITY_GID.text(properties).map(|_| SECURITY_GID.name()),
     ];
     match useless.into_iter().flatten().next() {
-        Some(key) => Err(bad(key, "has no effect with nat=true: the instance sees the client itself")),
+        Some(key) => Err(key_error(key, "has no effect with nat=true: the instance sees the client itself")),
         None => Ok(()),
     }
 }
 
 /// Checks that each port leads to one port, and that there are not too many.
 fn check_ports(listen: &Endpoint, connect: &Endpoint, nat: bool) -> Result<(), InvalidKey> {
-    let from = listen.count();
-    let to = connect.count();
+    let from = listen.socket_count();
+    let to = connect.socket_count();
     let ranges = |endpoint: &Endpoint| endpoint.ports().map(|ports| ports.ranges.clone());
     // One firewall rule covers a whole range if the ports stay the same, or all map to one port.
     let is_simple = nat && (to == 1 || ranges(listen) == ranges(connect));
     if from > MAX_PORTS && !is_simple {
-        return Err(bad(LISTEN.name(), format!("has {from} ports, but a proxy can have only {MAX_PORTS}")));
+        return Err(key_error(LISTEN.name(), format!("has {from} ports, but a proxy can have only {MAX_PORTS}")));
     }
     if to != 1 && to != from {
-        return Err(bad(CONNECT.name(), format!("has {to} ports for the {from} of listen: give as many, or one")));
+        return Err(key_error(
+            CONNECT.name(),
+            format!("has {to} ports for the {from} of listen: give as many, or one"),
+        ));
     }
     let mut taken = BTreeSet::new();
     let ranges = listen.ports().into_iter().flat_map(|ports| &ports.ranges);
     match ranges.flat_map(|(first, last)| *first..=*last).find(|port| !taken.insert(*port)) {
-        Some(port) => Err(bad(LISTEN.name(), format!("has port {port} twice"))),
+        Some(port) => Err(key_error(LISTEN.name(), format!("has port {port} twice"))),
         None => Ok(()),
     }
 }
 
-fn endpoint(properties: &Properties, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
-    let text =
-        key.text(properties).ok_or_else(|| bad(key.name(), "is missing: it is an address like tcp:0.0.0.0:80"))?;
-    text.parse().map_err(|why: String| bad(key.name(), why))
+fn parse_endpoint(properties: &Properties, key: &OptionalKey<String>) -> Result<Endpoint, InvalidKey> {
+    let text = key
+        .text(properties)
+        .ok_or_else(|| key_error(key.name(), "is missing: it is an address like tcp:0.0.0.0:80"))?;
+    text.parse().map_err(|why: String| key_error(key.name(), why))
 }

@@ -204,7 +204,7 @@ fn ports_of_a_proxy_lead_to_one_port_or_to_as_many() {
     let proxy = |listen, connect| parse(&map(&[("type", "proxy"), ("listen", listen), ("connect", connect)]));
     let routes = |listen, connect| {
         let Ok(Device::Proxy(proxy)) = proxy(listen, connect) else { panic!("{listen} leads to {connect}") };
-        proxy.routes().iter().map(|(from, to)| format!("{from} {to}")).collect::<Vec<_>>()
+        proxy.socket_pairs().iter().map(|(from, to)| format!("{from} {to}")).collect::<Vec<_>>()
     };
     assert_eq!(
         routes("tcp:0.0.0.0:80,90-91", "tcp:127.0.0.1:8000-8002"),

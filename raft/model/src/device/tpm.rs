@@ -3,8 +3,8 @@
 use basalt_schema::engine::Ability;
 use basalt_schema::keys::tpm::TYPE;
 
-use super::Need;
+use super::Requirement;
 
 /// A TPM needs an engine that emulates hardware, which are the engines that can attach drives.
-pub(super) const EMULATED: Need =
-    Need { ability: Ability::Drives, key: TYPE.name(), refusal: "only virtual machines can have a TPM" };
+pub(super) const TPM_REQUIREMENT: Requirement =
+    Requirement { ability: Ability::Drives, key: TYPE.name(), refusal: "only virtual machines can have a TPM" };

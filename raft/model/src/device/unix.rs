@@ -4,8 +4,8 @@ use basalt_schema::engine::Ability;
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::unix::{GID, MAJOR, MINOR, MODE, PATH, REQUIRED, SOURCE, TYPE, UID};
 
-use super::disk::is_plain;
-use super::{Device, Need, Properties, bad};
+use super::disk::is_absolute_without_parent;
+use super::{Device, Properties, Requirement, key_error};
 
 /// A device node in a container that gives access to a device of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum FileKind {
     Block,
 }
 
-pub(super) const FILE: Need = Need {
+pub(super) const DEVICE_FILE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
     key: TYPE.name(),
     refusal: "virtual machines cannot use device files of the host: a disk without path can be a block device",
@@ -42,20 +42,22 @@ pub(super) fn parse(kind: FileKind, properties: &Properties) -> Result<Device, I
     let (source, path) = match (SOURCE.text(properties), PATH.text(properties)) {
         (Some(source), Some(path)) => (source, path),
         (Some(both), None) | (None, Some(both)) => (both, both),
-        (None, None) => return Err(bad(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0")),
+        (None, None) => {
+            return Err(key_error(SOURCE.name(), "is missing: it is the path of the device, such as /dev/ttyS0"));
+        }
     };
     let number = match (MAJOR.checked(properties)?, MINOR.checked(properties)?) {
         (Some(major), Some(minor)) => Some((major, minor)),
         (None, None) => None,
-        (Some(_), None) => return Err(bad(MINOR.name(), "is missing: it goes with major")),
-        (None, Some(_)) => return Err(bad(MAJOR.name(), "is missing: it goes with minor")),
+        (Some(_), None) => return Err(key_error(MINOR.name(), "is missing: it goes with major")),
+        (None, Some(_)) => return Err(key_error(MAJOR.name(), "is missing: it goes with minor")),
     };
-    let is_file = |path: &str| is_plain(path) && !path.ends_with('/');
+    let is_file = |path: &str| is_absolute_without_parent(path) && !path.ends_with('/');
     if number.is_none() && !is_file(source) {
-        return Err(bad(SOURCE.name(), "must be the absolute path of a device, free of .."));
+        return Err(key_error(SOURCE.name(), "must be the absolute path of a device, free of .."));
     }
     if !is_file(path) {
-        return Err(bad(PATH.name(), "must be the absolute path of a file, free of .."));
+        return Err(key_error(PATH.name(), "must be the absolute path of a file, free of .."));
     }
     Ok(Device::Unix(DeviceFile {
         kind,

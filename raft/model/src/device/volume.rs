@@ -4,7 +4,7 @@ use basalt_schema::id::{PoolName, VolumeName};
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::disk::{POOL, READONLY, RECURSIVE, REQUIRED, SHIFT, SOURCE, TYPE};
 
-use super::{Device, MountOptions, Properties, bad};
+use super::{Device, MountOptions, Properties, key_error};
 
 /// A storage volume, or a directory or file in one. File system volumes are mounted in the guest; block and ISO volumes
 /// are attached to a virtual machine as additional disks.
@@ -13,7 +13,7 @@ pub struct VolumeDisk {
     pub pool: PoolName,
     pub volume: VolumeName,
     /// Path inside the volume; empty for the whole volume. It has no `..`, but symbolic links in it may point outside.
-    pub within: String,
+    pub subpath: String,
     /// Where the guest sees the files. `None` for a disk.
     pub path: Option<String>,
     pub readonly: bool,
@@ -30,24 +30,27 @@ pub(super) fn parse(
     options: MountOptions,
 ) -> Result<Device, InvalidKey> {
     let source = SOURCE.text(properties);
-    let source = source.ok_or_else(|| bad(SOURCE.name(), "is missing: it names a storage volume of the pool"))?;
+    let source = source.ok_or_else(|| key_error(SOURCE.name(), "is missing: it names a storage volume of the pool"))?;
     if source.starts_with('/') {
-        return Err(bad(SOURCE.name(), "must be the name of a storage volume: paths of the member need no pool"));
+        return Err(key_error(SOURCE.name(), "must be the name of a storage volume: paths of the member need no pool"));
     }
-    let (name, within) = split(source);
+    let (name, within) = split_source(source);
     if within.split('/').any(|part| part == "..") {
-        return Err(bad(SOURCE.name(), "must be free of .."));
+        return Err(key_error(SOURCE.name(), "must be free of .."));
     }
     if options.shift {
-        return Err(bad(SHIFT.name(), "is for folders of the member: all containers see the same owners in a volume"));
+        return Err(key_error(
+            SHIFT.name(),
+            "is for folders of the member: all containers see the same owners in a volume",
+        ));
     }
     if RECURSIVE.text(properties).is_some() && RECURSIVE.checked(properties)? {
-        return Err(bad(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
+        return Err(key_error(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
     }
     Ok(Device::Volume(VolumeDisk {
         pool,
-        volume: VolumeName::new(name).map_err(|e| bad(SOURCE.name(), e))?,
-        within: within.trim_matches('/').to_owned(),
+        volume: VolumeName::new(name).map_err(|e| key_error(SOURCE.name(), e))?,
+        subpath: within.trim_matches('/').to_owned(),
         path: path.map(str::to_owned),
         readonly: READONLY.checked(properties)?,
         required: REQUIRED.checked(properties)?,
@@ -56,13 +59,13 @@ pub(super) fn parse(
 }
 
 /// Splits a source into the name of the volume and the path inside it.
-fn split(source: &str) -> (&str, &str) {
+fn split_source(source: &str) -> (&str, &str) {
     source.split_once('/').unwrap_or((source, ""))
 }
 
 /// Whether a device is this volume, or a part of it. Much cheaper than parsing it.
 pub fn is_volume(properties: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
-    let has_name = |source: &str| split(source).0 == volume.as_str();
+    let has_name = |source: &str| split_source(source).0 == volume.as_str();
     POOL.text(properties) == Some(pool.as_str())
         && SOURCE.text(properties).is_some_and(has_name)
         && TYPE.of(properties).is_some()

@@ -12,7 +12,7 @@ use crate::{ClusterState, Fingerprint, ImageKey, ProjectName};
 pub const FEATURE: Key<bool> = project::FEATURES_IMAGES;
 
 /// Whether a project with this configuration has its own images.
-pub(crate) fn has(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
+pub(crate) fn has_own_images(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
     project.is_default() || FEATURE.of(config)
 }
 
@@ -20,7 +20,7 @@ impl ClusterState {
     /// Returns the project whose images and aliases `project` uses: itself, or the default project.
     pub fn image_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if has(project, &found.config) => project.clone(),
+            Some(found) if has_own_images(project, &found.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }

@@ -27,7 +27,7 @@ impl Instance {
     /// Whether the new root file system is being created. Anything written to the old one now will be lost.
     pub fn is_being_rebuilt(&self) -> bool {
         // After a failed rebuild that could not be aborted, nothing happens until the next request.
-        self.replaces_root() && !self.has_root_volume() && !self.settled()
+        self.replaces_root() && !self.has_root_volume() && !self.is_settled()
     }
 }
 
@@ -39,9 +39,9 @@ impl Spec {
     }
 
     /// Replaces the config keys that describe the image.
-    pub fn set_image_config(&mut self, about: Config) {
+    pub fn set_image_config(&mut self, image_config: Config) {
         self.config.retain(|key, _| !describes_image(key));
-        self.config.extend(about);
+        self.config.extend(image_config);
     }
 }
 
@@ -53,7 +53,7 @@ impl FormerRoot {
     }
 
     /// Restores the description of this root file system in `spec`. Other changes that a user made meanwhile are kept.
-    pub(crate) fn describe(self, spec: &mut Spec) {
+    pub(crate) fn restore_description(self, spec: &mut Spec) {
         spec.set_image_config(self.image);
         spec.architecture = self.architecture;
         spec.origin = self.origin;

@@ -68,7 +68,7 @@ impl LiveStage {
     }
 
     /// Whether everything is ready for the commit.
-    pub fn is_last(self) -> bool {
+    pub fn can_commit(self) -> bool {
         matches!(self, LiveStage::Stopped | LiveStage::Sent | LiveStage::Lost)
     }
 
@@ -82,7 +82,7 @@ impl Instance {
     /// Whether the guest can keep running while the instance is moved to another member.
     pub fn can_move_live(&self) -> bool {
         let runs = self.run.intent == Intent::Running && self.phase() == Some(Phase::Running);
-        runs && self.settled()
+        runs && self.is_settled()
     }
 }
 
@@ -90,7 +90,10 @@ impl ClusterState {
     /// Whether the instance is a VM that its user has paused, and that can be moved with its memory.
     pub fn can_move_paused(&self, instance: &Instance) -> bool {
         let is_paused = instance.run.intent == Intent::Frozen && instance.phase() == Some(Phase::Frozen);
-        is_paused && instance.settled() && instance.spec.kind == Kind::VirtualMachine && self.feature_level >= LEVEL_11
+        is_paused
+            && instance.is_settled()
+            && instance.spec.kind == Kind::VirtualMachine
+            && self.feature_level >= LEVEL_11
     }
 
     /// Whether the instance can be moved to another member without being stopped first.
@@ -101,7 +104,7 @@ impl ClusterState {
 
 impl Live {
     /// Returns a live migration in its first stage.
-    pub fn begun(budget_ms: Option<u64>, may_restart: bool) -> Self {
+    pub fn new(budget_ms: Option<u64>, may_restart: bool) -> Self {
         Live { stage: LiveStage::Copying, budget_ms, may_restart }
     }
 }

@@ -32,12 +32,12 @@ pub struct Placed {
 }
 
 impl Placed {
-    pub(crate) fn created(instance: &Instance, why: &str) -> Box<Self> {
+    pub(crate) fn at_creation(instance: &Instance, why: &str) -> Box<Self> {
         let cause = if matches!(instance.target, Target::Member(_)) { Cause::Target } else { Cause::Creation };
         Box::new(Placed { cause, from: None, why: why.to_owned() })
     }
 
-    pub(crate) fn moved(instance: &Instance, moving: &Move) -> Box<Self> {
+    pub(crate) fn after_move(instance: &Instance, moving: &Move) -> Box<Self> {
         let chosen = &instance.pending.chosen;
         let cause = match instance.pending.evacuation.as_ref().map(|evacuation| evacuation.stage) {
             _ if moving.stage() == Some(LiveStage::Lost) => Cause::Failover,

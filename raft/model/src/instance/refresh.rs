@@ -18,7 +18,7 @@ pub struct Refresh {
 
 impl Instance {
     /// Returns the source of the refresh in progress or, without one, the source that the instance was created from.
-    pub(crate) fn copied(&self) -> Option<&CopyOf> {
+    pub(crate) fn copy_source(&self) -> Option<&CopyOf> {
         match (&self.pending.refresh, &self.spec.origin) {
             (Some(refresh), _) => refresh.source.as_ref(),
             (None, Origin::Copy(copy)) => Some(copy),
@@ -28,6 +28,6 @@ impl Instance {
 
     /// Describes the job that is replacing the instance's content, if any, for use in a refusal.
     pub(crate) fn content_job_description(&self) -> Option<&'static str> {
-        self.job().map(|job| job.work.verb())
+        self.job().map(|job| job.work.busy_description())
     }
 }

@@ -42,8 +42,8 @@ pub struct Report {
 
 impl Report {
     /// Whether the reason includes a problem with this cause.
-    pub fn has(&self, cause: Cause) -> bool {
-        self.reason.as_ref().is_some_and(|reason| reason.has(cause))
+    pub fn has_cause(&self, cause: Cause) -> bool {
+        self.reason.as_ref().is_some_and(|reason| reason.has_cause(cause))
     }
 
     /// Returns the reason as users see it.

@@ -113,7 +113,7 @@ impl Instances {
     }
 
     /// Marks an instance as changed because one of its snapshots or profiles has changed.
-    pub(crate) fn touch(&mut self, id: InstanceId) {
+    pub(crate) fn mark_changed(&mut self, id: InstanceId) {
         self.changes.add(id);
     }
 
@@ -148,7 +148,7 @@ impl Instances {
 
 impl Instances {
     /// Whether the indexes are the same as if they were rebuilt from the instances now.
-    pub(crate) fn is_indexed(&self) -> bool {
+    pub(crate) fn is_index_consistent(&self) -> bool {
         self.index == Index::of(&self.rows)
     }
 }

@@ -22,12 +22,12 @@ use crate::{ClusterState, NodeId, keys};
 pub const MAX_LEARNERS: usize = 8;
 
 /// Cluster size from which five members vote by default, so that two may fail at the same time.
-const LARGE_CLUSTER: usize = 7;
+const LARGE_CLUSTER_MEMBERS: usize = 7;
 
 /// Returns how many members vote at most.
 pub fn max_voters(state: &ClusterState) -> usize {
     // A leader of level 10 would undo the change.
-    let is_large = state.members.len() >= LARGE_CLUSTER && state.feature_level >= LEVEL_11;
+    let is_large = state.members.len() >= LARGE_CLUSTER_MEMBERS && state.feature_level >= LEVEL_11;
     keys::cluster::MAX_VOTERS.of(&state.config).unwrap_or(if is_large { 5 } else { 3 })
 }
 
@@ -76,7 +76,7 @@ pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64
     if let Some(voters) = &group.joint_target {
         return Some(Change::SetVoters(voters.clone()));
     }
-    if !state.initialised() {
+    if !state.is_initialised() {
         return None;
     }
     let wanted = wanted_voters(state, group, me);
@@ -86,9 +86,9 @@ pub fn plan(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64
     if !missing.is_empty() {
         return Some(Change::AddLearners(missing));
     }
-    let stays = wanted.contains(&me);
-    let can_lead = |id: &&u64| group.voters.contains(id) && healthy(state, **id, me) && caught_up(**id);
-    if !stays && let Some(target) = wanted.iter().find(can_lead) {
+    let leader_keeps_vote = wanted.contains(&me);
+    let can_lead = |id: &&u64| group.voters.contains(id) && is_healthy(state, **id, me) && caught_up(**id);
+    if !leader_keeps_vote && let Some(target) = wanted.iter().find(can_lead) {
         return Some(Change::TransferLeadership(*target));
     }
     if wanted != group.voters && !wanted.is_empty() {
@@ -109,16 +109,19 @@ fn spare_members(state: &ClusterState, group: &Group, voters: &BTreeSet<u64>, me
     if state.feature_level < LEVEL_10 {
         return BTreeSet::new();
     }
-    let mut spare: Vec<&Member> =
-        state.members.values().filter(|m| !voters.contains(&m.id.0) && (m.id.0 == me || is_heard(m))).collect();
-    let mut used: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut spare: Vec<&Member> = state
+        .members
+        .values()
+        .filter(|m| !voters.contains(&m.id.0) && (m.id.0 == me || is_confirmed_online(m)))
+        .collect();
+    let mut learners_per_domain: BTreeMap<&str, usize> = BTreeMap::new();
     for _ in 0..MAX_LEARNERS {
         let cost = |m: &Member| {
-            let neighbours = used.get(m.failure_domain.as_str()).copied().unwrap_or(0);
+            let neighbours = learners_per_domain.get(m.failure_domain.as_str()).copied().unwrap_or(0);
             (m.roles.contains(&Role::DatabaseClient), neighbours, !group.contains(m.id.0), m.id)
         };
         let Some(best) = (0..spare.len()).min_by_key(|at| cost(spare[*at])) else { break };
-        *used.entry(&spare.swap_remove(best).failure_domain).or_default() += 1;
+        *learners_per_domain.entry(&spare.swap_remove(best).failure_domain).or_default() += 1;
     }
     spare.iter().map(|m| m.id.0).filter(|id| !group.lagging.contains(id)).collect()
 }
@@ -128,40 +131,45 @@ fn wanted_voters(state: &ClusterState, group: &Group, me: u64) -> BTreeSet<u64> 
     let eligible = |m: &&Member| !m.roles.contains(&Role::DatabaseClient);
     let members = || state.members.values();
     // If no eligible member remains, an ineligible voter is better than no quorum.
-    let best = choose(state, members().filter(stays).filter(eligible), group, me);
-    let best = if best.is_empty() { choose(state, members().filter(stays), group, me) } else { best };
-    if best.is_empty() { choose(state, members(), group, me) } else { best }
+    let best = choose_voters(state, members().filter(stays).filter(eligible), group, me);
+    let best = if best.is_empty() { choose_voters(state, members().filter(stays), group, me) } else { best };
+    if best.is_empty() { choose_voters(state, members(), group, me) } else { best }
 }
 
-fn healthy(state: &ClusterState, id: u64, me: u64) -> bool {
-    id == me || state.members.get(&NodeId(id)).is_some_and(is_heard)
+fn is_healthy(state: &ClusterState, id: u64, me: u64) -> bool {
+    id == me || state.members.get(&NodeId(id)).is_some_and(is_confirmed_online)
 }
 
 /// Whether a member is online. One that was admitted but never heard from may not exist, and must not count for a
 /// quorum.
-pub fn is_heard(member: &Member) -> bool {
+pub fn is_confirmed_online(member: &Member) -> bool {
     member.health == Health::Online && !member.awaited
 }
 
-fn choose<'a>(state: &ClusterState, among: impl Iterator<Item = &'a Member>, group: &Group, me: u64) -> BTreeSet<u64> {
+fn choose_voters<'a>(
+    state: &ClusterState,
+    among: impl Iterator<Item = &'a Member>,
+    group: &Group,
+    me: u64,
+) -> BTreeSet<u64> {
     let limit = max_voters(state);
     let mut candidates: Vec<(u64, &str, bool)> = among
-        .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == me || is_heard(m)))
+        .map(|m| (m.id.0, m.failure_domain.as_str(), m.id.0 == me || is_confirmed_online(m)))
         .filter(|(id, _, healthy)| group.voters.contains(id) || *healthy)
         .collect();
     // A majority of the voters must be online, so fewer members online mean fewer voters.
     let online = candidates.iter().filter(|(.., healthy)| *healthy).count();
     let size = largest_odd(candidates.len().min(limit)).min((online * 2).saturating_sub(1));
-    let mut used: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut voters_per_domain: BTreeMap<&str, usize> = BTreeMap::new();
     let mut chosen = BTreeSet::new();
     while chosen.len() < size {
         let cost = |(id, domain, healthy): &(u64, &str, bool)| {
-            let neighbours = used.get(domain).copied().unwrap_or(0);
+            let neighbours = voters_per_domain.get(domain).copied().unwrap_or(0);
             (*id != me, !healthy, neighbours, !group.voters.contains(id), !group.contains(*id), *id)
         };
         let Some(best) = candidates.iter().copied().min_by_key(cost) else { break };
         candidates.retain(|(id, ..)| *id != best.0);
-        *used.entry(best.1).or_default() += 1;
+        *voters_per_domain.entry(best.1).or_default() += 1;
         chosen.insert(best.0);
     }
     chosen

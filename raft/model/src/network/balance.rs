@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Network, subnet};
 use crate::Generation;
-use crate::keys::parse::ports;
+use crate::keys::parse::parse_ports;
 use crate::keys::{self, InvalidKey, Key, balancer};
 
 /// TCP or UDP.
@@ -92,7 +92,7 @@ pub struct Balancer {
 }
 
 /// Transport, listen port, and the addresses and ports of the targets.
-pub type Mapped = (Transport, u16, Vec<(IpAddr, u16)>);
+pub type PortMapping = (Transport, u16, Vec<(IpAddr, u16)>);
 
 /// Health check settings for backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,9 +118,9 @@ impl Forward {
     }
 
     /// Returns transport, listen port, target address and target port of each mapping.
-    pub fn mapped(&self) -> Vec<(Transport, u16, IpAddr, u16)> {
+    pub fn port_mappings(&self) -> Vec<(Transport, u16, IpAddr, u16)> {
         let each = |port: &ForwardPort| {
-            let pairs = pairs(&port.listen_port, &port.target_port).unwrap_or_default();
+            let pairs = port_pairs(&port.listen_port, &port.target_port).unwrap_or_default();
             let protocol = port.protocol;
             let target = port.target_address;
             pairs.into_iter().map(move |(listen, to)| (protocol, listen, target, to))
@@ -131,11 +131,11 @@ impl Forward {
 
 impl Balancer {
     /// Returns all targets of each transport and listen port.
-    pub fn mapped(&self) -> Vec<Mapped> {
+    pub fn port_mappings(&self) -> Vec<PortMapping> {
         let mut all: BTreeMap<(Transport, u16), Vec<(IpAddr, u16)>> = BTreeMap::new();
         for port in &self.ports {
             for backend in self.backends.iter().filter(|b| port.target_backend.contains(&b.name)) {
-                for (listen, to) in pairs(&port.listen_port, &backend.target_port).unwrap_or_default() {
+                for (listen, to) in port_pairs(&port.listen_port, &backend.target_port).unwrap_or_default() {
                     all.entry((port.protocol, listen)).or_default().push((backend.target_address, to));
                 }
             }
@@ -144,10 +144,10 @@ impl Balancer {
     }
 
     /// Returns the ports on which a backend is reached, in order.
-    pub fn reached(&self, backend: &Backend) -> BTreeSet<(Transport, u16)> {
+    pub fn backend_ports(&self, backend: &Backend) -> BTreeSet<(Transport, u16)> {
         let ports = self.ports.iter().filter(|port| port.target_backend.contains(&backend.name));
         let each = |port: &BalancerPort| {
-            let pairs = pairs(&port.listen_port, &backend.target_port).unwrap_or_default();
+            let pairs = port_pairs(&port.listen_port, &backend.target_port).unwrap_or_default();
             let protocol = port.protocol;
             pairs.into_iter().map(move |(_, to)| (protocol, to))
         };
@@ -167,13 +167,13 @@ impl Balancer {
 }
 
 /// Pairs each listen port with its target port.
-fn pairs(listen: &str, target: &str) -> Result<Vec<(u16, u16)>, String> {
+fn port_pairs(listen: &str, target: &str) -> Result<Vec<(u16, u16)>, String> {
     let flat = |ranges: Vec<(u16, u16)>| ranges.into_iter().flat_map(|(a, b)| a..=b).collect::<Vec<u16>>();
-    let from = flat(ports(listen)?);
+    let from = flat(parse_ports(listen)?);
     if target.is_empty() {
         return Ok(from.iter().map(|port| (*port, *port)).collect());
     }
-    match flat(ports(target)?) {
+    match flat(parse_ports(target)?) {
         to if to.len() == 1 => Ok(from.iter().map(|port| (*port, to[0])).collect()),
         to if to.len() == from.len() => Ok(from.into_iter().zip(to).collect()),
         to => {
@@ -182,21 +182,21 @@ fn pairs(listen: &str, target: &str) -> Result<Vec<(u16, u16)>, String> {
     }
 }
 
-fn bad(key: impl Into<String>, why: impl Into<String>) -> InvalidKey {
+fn field_error(key: impl Into<String>, why: impl Into<String>) -> InvalidKey {
     InvalidKey { key: key.into(), why: why.into() }
 }
 
 fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Result<(), InvalidKey> {
     let within = match target {
-        IpAddr::V4(ip) => network.subnet4().is_some_and(|net| subnet::usable4(network, net, ip)),
-        IpAddr::V6(ip) => network.subnet6().is_some_and(|net| subnet::usable6(net, ip)),
+        IpAddr::V4(ip) => network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, ip)),
+        IpAddr::V6(ip) => network.subnet6().is_some_and(|net| subnet::is_usable6(net, ip)),
     };
     match (listen.is_ipv4() == target.is_ipv4(), within) {
-        (false, _) => Err(bad(key, format!("{target} is of another family than {listen}"))),
+        (false, _) => Err(field_error(key, format!("{target} is of another family than {listen}"))),
         (true, false) => {
             // This error also refuses a change of the subnet, so it must name the listen address.
             let why = format!("{target} is not the address of an instance on network {}", network.name);
-            Err(bad(key, format!("{why}, and {listen} leads there")))
+            Err(field_error(key, format!("{why}, and {listen} leads there")))
         }
         (true, true) => Ok(()),
     }
@@ -205,21 +205,24 @@ fn check_target_address(network: &Network, listen: IpAddr, target: IpAddr, key: 
 /// Validates a forward for the network, apart from its listen address. An error names the invalid field.
 pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result<(), InvalidKey> {
     keys::validate(keys::forward::TABLE, &forward.config, level).map_err(|wrong| {
-        wrong.into_iter().next().map_or_else(|| bad("config", ""), |w| bad(format!("config.{}", w.key), w.why))
+        wrong
+            .into_iter()
+            .next()
+            .map_or_else(|| field_error("config", ""), |w| field_error(format!("config.{}", w.key), w.why))
     })?;
     if let Some(text) = forward.config.get(keys::forward::TARGET_ADDRESS.name()) {
         let key = "config.target_address";
-        let target = text.parse().map_err(|_| bad(key, format!("{text:?} is not an address")))?;
+        let target = text.parse().map_err(|_| field_error(key, format!("{text:?} is not an address")))?;
         check_target_address(network, forward.listen, target, key)?;
     }
     let mut taken = BTreeSet::new();
     for (at, port) in forward.ports.iter().enumerate() {
         let field = |name: &str| format!("ports[{at}].{name}");
         check_target_address(network, forward.listen, port.target_address, &field("target_address"))?;
-        let pairs = pairs(&port.listen_port, "").map_err(|why| bad(field("listen_port"), why))?;
-        self::pairs(&port.listen_port, &port.target_port).map_err(|why| bad(field("target_port"), why))?;
+        let pairs = port_pairs(&port.listen_port, "").map_err(|why| field_error(field("listen_port"), why))?;
+        port_pairs(&port.listen_port, &port.target_port).map_err(|why| field_error(field("target_port"), why))?;
         if let Some((twice, _)) = pairs.into_iter().find(|(listen, _)| !taken.insert((port.protocol, *listen))) {
-            return Err(bad(field("listen_port"), format!("{twice} is listened on twice")));
+            return Err(field_error(field("listen_port"), format!("{twice} is listened on twice")));
         }
     }
     Ok(())
@@ -228,35 +231,38 @@ pub fn check_forward(network: &Network, forward: &Forward, level: u32) -> Result
 /// Validates a load balancer for the network, apart from its listen address. An error names the invalid field.
 pub fn check_balancer(network: &Network, balancer: &Balancer, level: u32) -> Result<(), InvalidKey> {
     keys::validate(balancer::TABLE, &balancer.config, level).map_err(|wrong| {
-        wrong.into_iter().next().map_or_else(|| bad("config", ""), |w| bad(format!("config.{}", w.key), w.why))
+        wrong
+            .into_iter()
+            .next()
+            .map_or_else(|| field_error("config", ""), |w| field_error(format!("config.{}", w.key), w.why))
     })?;
     let mut names = BTreeSet::new();
     for (at, backend) in balancer.backends.iter().enumerate() {
         let field = |name: &str| format!("backends[{at}].{name}");
         if backend.name.is_empty() || !names.insert(backend.name.as_str()) {
-            return Err(bad(field("name"), format!("{:?} is empty, or there twice", backend.name)));
+            return Err(field_error(field("name"), format!("{:?} is empty, or there twice", backend.name)));
         }
         check_target_address(network, balancer.listen, backend.target_address, &field("target_address"))?;
         if !backend.target_port.is_empty() {
-            ports(&backend.target_port).map_err(|why| bad(field("target_port"), why))?;
+            parse_ports(&backend.target_port).map_err(|why| field_error(field("target_port"), why))?;
         }
     }
     let mut taken = BTreeSet::new();
     for (at, port) in balancer.ports.iter().enumerate() {
         let field = |name: &str| format!("ports[{at}].{name}");
-        let listens = pairs(&port.listen_port, "").map_err(|why| bad(field("listen_port"), why))?;
+        let listens = port_pairs(&port.listen_port, "").map_err(|why| field_error(field("listen_port"), why))?;
         if port.target_backend.is_empty() {
-            return Err(bad(field("target_backend"), "names nobody"));
+            return Err(field_error(field("target_backend"), "names nobody"));
         }
         for name in &port.target_backend {
             let backend = balancer.backends.iter().find(|b| b.name == *name);
             let backend =
-                backend.ok_or_else(|| bad(field("target_backend"), format!("there is no backend {name:?}")))?;
-            pairs(&port.listen_port, &backend.target_port)
-                .map_err(|why| bad(field("listen_port"), format!("backend {name}: {why}")))?;
+                backend.ok_or_else(|| field_error(field("target_backend"), format!("there is no backend {name:?}")))?;
+            port_pairs(&port.listen_port, &backend.target_port)
+                .map_err(|why| field_error(field("listen_port"), format!("backend {name}: {why}")))?;
         }
         if let Some((twice, _)) = listens.into_iter().find(|(listen, _)| !taken.insert((port.protocol, *listen))) {
-            return Err(bad(field("listen_port"), format!("{twice} is listened on twice")));
+            return Err(field_error(field("listen_port"), format!("{twice} is listened on twice")));
         }
     }
     Ok(())

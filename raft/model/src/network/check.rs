@@ -7,9 +7,9 @@ pub mod values;
 
 use std::net::IpAddr;
 
-use super::subnet::{health_check_address, subnet, usable4, usable6};
+use super::subnet::{health_check_address, is_usable4, is_usable6, parse_subnet};
 
-pub(crate) use routes::member_in;
+pub(crate) use routes::find_member_in_subnet;
 
 use super::peer::Peer;
 use super::{Network, NetworkKind, balance, listen, nat_key, own, span, zone};
@@ -18,7 +18,7 @@ use crate::rejected::{Outcome, invalid, not_found};
 use crate::{ClusterState, ZoneName, acl};
 
 /// Cluster configuration key for the address of the northbound database.
-pub const NORTHBOUND: &str = keys::cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.name();
+pub const NORTHBOUND_KEY: &str = keys::cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.name();
 
 /// Reason why rules that refer to access control lists or `@` subjects are refused on a bridge.
 pub(crate) const OVN_ONLY_REASON: &str =
@@ -27,15 +27,16 @@ pub(crate) const OVN_ONLY_REASON: &str =
 /// Checks that the router of `network` can have this address on the uplink: no other router has it, and no network
 /// listens on it. An error names the current holder.
 pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network, ip: IpAddr) -> Result<(), String> {
-    let has = |n: &&Network| n.router.ipv4.map(IpAddr::V4) == Some(ip) || n.router.ipv6.map(IpAddr::V6) == Some(ip);
+    let has_address =
+        |n: &&Network| n.router.ipv4.map(IpAddr::V4) == Some(ip) || n.router.ipv6.map(IpAddr::V6) == Some(ip);
     let id = uplink.id();
-    let shares_uplink = |n: &&Network| !n.is(network) && n.uplink().as_ref() == Some(&id);
+    let shares_uplink = |n: &&Network| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id);
     let others: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
-    if let Some(other) = others.iter().copied().find(has) {
-        return Err(format!("{ip} is taken by the router of {}", other.shown_to(network)));
+    if let Some(other) = others.iter().copied().find(has_address) {
+        return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
     }
-    match others.into_iter().chain([network]).find(|n| listen::listens(n, ip)) {
-        Some(other) => Err(format!("{ip} is listened on by {}", other.shown_to(network))),
+    match others.into_iter().chain([network]).find(|n| listen::listens_on(n, ip)) {
+        Some(other) => Err(format!("{ip} is listened on by {}", other.describe_for(network))),
         None => Ok(()),
     }
 }
@@ -50,7 +51,7 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
             known.accepts(value, state.feature_level).map_err(|why| invalid(key, why))?;
         }
     }
-    state.expect_own_networks(&network.project, "networks")?;
+    state.check_has_own_networks(&network.project, "networks")?;
     own::check_kind(network)?;
     check_no_overlap(state, network)?;
     check_zones(state, network)?;
@@ -66,21 +67,26 @@ pub(crate) fn network(state: &ClusterState, network: &Network) -> Outcome {
 fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     for v4 in [true, false] {
         let key = network.gateway_key(v4);
-        let Some(mine) = subnet(network, v4)? else { continue };
-        let others = state.networks.values().filter(|o| !o.is(network));
+        let Some(own_subnet) = parse_subnet(network, v4)? else { continue };
+        let others = state.networks.values().filter(|o| !o.is_same_network(network));
         // Two uplinks may lead into the same subnet.
         for other in others.filter(|o| (o.kind, network.kind) != (NetworkKind::Physical, NetworkKind::Physical)) {
-            if let Ok(Some(theirs)) = subnet(other, v4)
-                && (theirs.contains(&mine) || mine.contains(&theirs))
+            if let Ok(Some(other_subnet)) = parse_subnet(other, v4)
+                && (other_subnet.contains(&own_subnet) || own_subnet.contains(&other_subnet))
                 && !overlap::is_allowed(state, network, other, v4)
             {
-                return Err(invalid(key, format!("{mine} overlaps {theirs} of {}", other.shown_to(network))));
+                return Err(invalid(
+                    key,
+                    format!("{own_subnet} overlaps {other_subnet} of {}", other.describe_for(network)),
+                ));
             }
         }
-        let listens = |n: &Network| n.listening().find(|ip| network.kind != NetworkKind::Physical && mine.contains(ip));
+        let listens = |n: &Network| {
+            n.listen_addresses().find(|ip| network.kind != NetworkKind::Physical && own_subnet.contains(ip))
+        };
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
-            let other = other.shown_to(network);
-            return Err(invalid(key, format!("{mine} contains {ip}, on which {other} listens")));
+            let other = other.describe_for(network);
+            return Err(invalid(key, format!("{own_subnet} contains {ip}, on which {other} listens")));
         }
     }
     Ok(())
@@ -106,9 +112,9 @@ fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
     }
     let key = bridge::IPV4_OVN_RANGES.name();
     let Some(subnet) = network.subnet4() else { return Err(invalid(key, "the network has no ipv4.address")) };
-    check_ranges_within(key, &ovn, |ip| usable4(network, subnet, ip), subnet)?;
+    check_ranges_within(key, &ovn, |ip| is_usable4(network, subnet, ip), subnet)?;
     let dhcp = network.ranges(&bridge::IPV4_DHCP_RANGES);
-    if !network.dhcp() {
+    if !network.has_dhcp() {
         return Ok(());
     }
     if dhcp.is_empty() {
@@ -125,7 +131,7 @@ fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
 
 fn check_uplink(network: &Network) -> Outcome {
     let parent = keys::uplink::PARENT.name();
-    if network.text(parent).is_none() {
+    if network.config_value(parent).is_none() {
         return Err(invalid(parent, "is missing: the interface of the members that leads out"));
     }
     let key4 = keys::uplink::IPV4_OVN_RANGES;
@@ -133,12 +139,12 @@ fn check_uplink(network: &Network) -> Outcome {
     let v4 = network.ranges(&key4);
     let v6 = network.ranges(&key6);
     match network.subnet4() {
-        Some(subnet) => check_ranges_within(key4.name(), &v4, |ip| usable4(network, subnet, ip), subnet)?,
+        Some(subnet) => check_ranges_within(key4.name(), &v4, |ip| is_usable4(network, subnet, ip), subnet)?,
         None if v4.is_empty() => {}
         None => return Err(invalid(key4.name(), "needs ipv4.gateway")),
     }
     match network.subnet6() {
-        Some(subnet) => check_ranges_within(key6.name(), &v6, |ip| usable6(subnet, ip), subnet),
+        Some(subnet) => check_ranges_within(key6.name(), &v6, |ip| is_usable6(subnet, ip), subnet),
         None if v6.is_empty() => Ok(()),
         None => Err(invalid(key6.name(), "needs ipv6.gateway")),
     }
@@ -158,8 +164,8 @@ fn check_ranges_within<T: Copy + std::fmt::Display>(
 }
 
 fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
-    if state.config.get(NORTHBOUND).is_none_or(String::is_empty) {
-        return Err(invalid("type", format!("networks of type ovn need {NORTHBOUND} in the server configuration")));
+    if state.config.get(NORTHBOUND_KEY).is_none_or(String::is_empty) {
+        return Err(invalid("type", format!("networks of type ovn need {NORTHBOUND_KEY} in the server configuration")));
     }
     if network.subnet4().is_none() && network.subnet6().is_none() {
         return Err(invalid(
@@ -195,7 +201,7 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
     }
     overlap::check_peers(state, network)?;
     let Some(id) = network.uplink() else {
-        return match [true, false].into_iter().find(|v4| network.nat(*v4)) {
+        return match [true, false].into_iter().find(|v4| network.has_nat(*v4)) {
             Some(v4) => Err(invalid(nat_key(v4), "an isolated network (network=none) has nothing to be translated to")),
             None => Ok(()),
         };
@@ -208,23 +214,23 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
 /// of the default project may name zones of any project, because instances of other projects use these networks too.
 /// Networks of other projects may only name the zones that their own project uses.
 fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
-    let of = state.zone_project(&network.project);
-    let open = |zone: &&zone::Zone| network.project.is_default() || zone.project == of;
+    let zone_project = state.zone_project(&network.project);
+    let is_allowed = |zone: &&zone::Zone| network.project.is_default() || zone.project == zone_project;
     let find = |key: &'static str, name: &str| {
-        let zone = ZoneName::new(name.trim()).ok().and_then(|name| state.zones.get(&name)).filter(open);
+        let zone = ZoneName::new(name.trim()).ok().and_then(|name| state.zones.get(&name)).filter(is_allowed);
         zone.ok_or_else(|| invalid(key, format!("there is no network zone {:?}", name.trim())))
     };
     let mut seen: Vec<&zone::Zone> = Vec::new();
-    for name in network.text(zone::FORWARD).into_iter().flat_map(|names| names.split(',')) {
-        let zone = find(zone::FORWARD, name)?;
+    for name in network.config_value(zone::FORWARD_KEY).into_iter().flat_map(|names| names.split(',')) {
+        let zone = find(zone::FORWARD_KEY, name)?;
         if let Some(other) = seen.iter().find(|other| other.project == zone.project) {
             let why = format!("{} and {} are both zones of project {}", other.name, zone.name, zone.project);
-            return Err(invalid(zone::FORWARD, why));
+            return Err(invalid(zone::FORWARD_KEY, why));
         }
         seen.push(zone);
     }
-    for (key, top) in [(zone::REVERSE4, "in-addr.arpa"), (zone::REVERSE6, "ip6.arpa")] {
-        let Some(name) = network.text(key) else { continue };
+    for (key, top) in [(zone::REVERSE4_KEY, "in-addr.arpa"), (zone::REVERSE6_KEY, "ip6.arpa")] {
+        let Some(name) = network.config_value(key) else { continue };
         let zone = find(key, name)?;
         if !zone.name.as_str().ends_with(top) {
             return Err(invalid(key, format!("{} is not a zone under {top}", zone.name)));
@@ -235,7 +241,7 @@ fn check_zones(state: &ClusterState, network: &Network) -> Outcome {
 
 /// Checks that the access control lists named by the network exist.
 fn check_acls_exist(state: &ClusterState, network: &Network) -> Outcome {
-    let (names, _) = acl::assigned(&network.config).map_err(|e| invalid(&e.key, e.why))?;
+    let (names, _) = acl::parse_assignment(&network.config).map_err(|e| invalid(&e.key, e.why))?;
     match names.into_iter().find(|name| !state.acls.contains_key(&network.in_same_project(name.clone()))) {
         Some(missing) => Err(not_found("network ACL", missing)),
         None => Ok(()),
@@ -262,7 +268,7 @@ fn check_listeners(state: &ClusterState, network: &Network) -> Outcome {
 fn check_peering(state: &ClusterState, network: &Network, peer: &Peer) -> Outcome {
     let field = "target_network";
     let Some(target) = state.networks.get(&peer.target) else { return Err(not_found("network", &peer.target)) };
-    if target.kind != NetworkKind::Ovn || target.is(network) {
+    if target.kind != NetworkKind::Ovn || target.is_same_network(network) {
         return Err(invalid(field, format!("{} is not another network of type ovn", target.name)));
     }
     match network.peers.values().find(|p| p.target == peer.target && p.name != peer.name) {
@@ -277,7 +283,7 @@ fn check_uplink_capacity(state: &ClusterState, network: &Network, uplink: &Netwo
     if uplink.kind == NetworkKind::Ovn {
         return Err(invalid("network", format!("{name} is of type ovn: an uplink is of type physical or bridge")));
     }
-    if uplink.spans() {
+    if uplink.spans_cluster() {
         return Err(invalid("network", format!("{name} spans the cluster: use another bridge as the uplink")));
     }
     if uplink.subnet4().is_none() && uplink.subnet6().is_none() {
@@ -290,7 +296,8 @@ fn check_uplink_capacity(state: &ClusterState, network: &Network, uplink: &Netwo
         }
         let space: u64 = ranges.iter().map(|(a, b)| u64::from(u32::from(*b) - u32::from(*a)) + 1).sum();
         let id = uplink.id();
-        let others = state.networks.values().filter(|n| !n.is(network) && n.uplink().as_ref() == Some(&id));
+        let others =
+            state.networks.values().filter(|n| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id));
         if others.count() as u64 >= space {
             return Err(invalid("network", format!("all addresses in ipv4.ovn.ranges of {name} are taken")));
         }

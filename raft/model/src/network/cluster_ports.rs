@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use super::balance::Transport;
-use super::check::NORTHBOUND;
+use super::check::NORTHBOUND_KEY;
 use super::{span, tunnel};
 use crate::ClusterState;
 use crate::keys::member::{CORE_DNS_ADDRESS, CORE_METRICS_ADDRESS, CORE_WEB_ADDRESS, DNS_PORT, METRICS_PORT, WEB_PORT};
@@ -47,7 +47,7 @@ impl fmt::Display for ClusterPort {
 
 /// Returns all ports that the cluster uses with its present configuration.
 pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
-    let northbound = state.config.get(NORTHBOUND).map(String::as_str).unwrap_or_default();
+    let northbound = state.config.get(NORTHBOUND_KEY).map(String::as_str).unwrap_or_default();
     let mut tunnel_ports = BTreeSet::from([span::PORT]);
     if !northbound.is_empty() {
         tunnel_ports.insert(GENEVE_PORT);
@@ -60,7 +60,8 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     let mut ports: Vec<ClusterPort> =
         state.members.values().flat_map(|member| of_member(member, &tunnel_ports)).collect();
     // Each is `tcp:HOST:PORT` or `ssl:HOST:PORT`.
-    for (host, own_port) in northbound.split(',').filter_map(|remote| split(remote.trim().split_once(':')?.1)) {
+    for (host, own_port) in northbound.split(',').filter_map(|remote| split_host_port(remote.trim().split_once(':')?.1))
+    {
         for port in OVN_DATABASE_PORTS.into_iter().chain([own_port]) {
             let user = "the databases of OVN".to_owned();
             ports.push(ClusterPort { host: host.to_owned(), transport: Transport::Tcp, port, user });
@@ -79,7 +80,7 @@ fn of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> 
     let announced = &member.announced;
     for (address, purpose) in [(&announced.api_address, "the API"), (&announced.cluster_address, "the cluster traffic")]
     {
-        let Some((host, port)) = split(address) else { continue };
+        let Some((host, port)) = split_host_port(address) else { continue };
         add(host, Transport::Tcp, port, purpose);
         hosts.insert(host.to_owned());
     }
@@ -108,7 +109,7 @@ fn of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<ClusterPort> 
 }
 
 /// Splits `HOST:PORT`.
-fn split(address: &str) -> Option<(&str, u16)> {
+fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
@@ -129,7 +130,7 @@ mod tests {
         ]);
         let mut state = ClusterState::default();
         state.members.insert(node.id, node);
-        state.config.insert(NORTHBOUND.to_owned(), "tcp:192.0.2.2:6651".to_owned());
+        state.config.insert(NORTHBOUND_KEY.to_owned(), "tcp:192.0.2.2:6651".to_owned());
         let listed =
             all(&state).into_iter().map(|used| format!("{} {}:{}", used.transport.as_str(), used.host, used.port));
         let expected = [

@@ -14,16 +14,16 @@ use crate::keys::bridge;
 /// A released address is not reused while others are available: its neighbours may still send to the MAC address that
 /// had it (the Linux ARP cache asks again only after `base_reachable_time`, 15 to 45 s), and OVN answers ARP itself, so
 /// the neighbours do not learn the new MAC address.
-pub(crate) struct Free<'a> {
+pub(crate) struct FreeAddresses<'a> {
     network: &'a Network,
     subnet: Ipv4Net,
     /// Addresses that this search has returned, which may not be in the state yet.
     taken: BTreeSet<Ipv4Addr>,
     /// Addresses still to be tried.
-    rest: Box<dyn Iterator<Item = u32>>,
+    candidates: Box<dyn Iterator<Item = u32>>,
 }
 
-impl<'a> Free<'a> {
+impl<'a> FreeAddresses<'a> {
     pub(crate) fn new(network: &'a Network, subnet: Ipv4Net) -> Self {
         let ranges = match network.ranges(&bridge::IPV4_DHCP_RANGES) {
             ranges if ranges.is_empty() => vec![(subnet.network(), subnet.broadcast())],
@@ -31,10 +31,10 @@ impl<'a> Free<'a> {
         };
         let mut ranges: Vec<(u32, u32)> = ranges.into_iter().map(|(first, last)| (first.into(), last.into())).collect();
         ranges.sort_unstable();
-        let behind = network.given.map_or(0, |given| u32::from(given).saturating_add(1));
-        let upper = ranges.clone().into_iter().flat_map(move |(first, last)| first.max(behind)..=last);
+        let first_candidate = network.given.map_or(0, |given| u32::from(given).saturating_add(1));
+        let upper = ranges.clone().into_iter().flat_map(move |(first, last)| first.max(first_candidate)..=last);
         let all = ranges.into_iter().flat_map(|(first, last)| first..=last);
-        Free { network, subnet, taken: BTreeSet::new(), rest: Box::new(upper.chain(all)) }
+        FreeAddresses { network, subnet, taken: BTreeSet::new(), candidates: Box::new(upper.chain(all)) }
     }
 
     /// Returns the next address that no interface has.
@@ -43,7 +43,7 @@ impl<'a> Free<'a> {
         let subnet = self.subnet;
         let taken = &mut self.taken;
         let is_held = |ip: Ipv4Addr| state.address_holders.contains_key(&(network.id(), IpAddr::V4(ip)));
-        let mut candidates = self.rest.by_ref().map(Ipv4Addr::from);
-        candidates.find(|ip| subnet::usable4(network, subnet, *ip) && !is_held(*ip) && taken.insert(*ip))
+        let mut candidates = self.candidates.by_ref().map(Ipv4Addr::from);
+        candidates.find(|ip| subnet::is_usable4(network, subnet, *ip) && !is_held(*ip) && taken.insert(*ip))
     }
 }

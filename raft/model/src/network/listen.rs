@@ -18,33 +18,33 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
     };
     let Some(uplink) = state.networks.get(&id) else { return Err(format!("network {} does not exist", id.name)) };
     let name = &uplink.name;
-    let given = match ip {
-        IpAddr::V4(ip) => subnet::router4(uplink, ip).is_ok(),
-        IpAddr::V6(ip) => subnet::router6(uplink, ip).is_ok(),
+    let is_in_router_range = match ip {
+        IpAddr::V4(ip) => subnet::check_router_address4(uplink, ip).is_ok(),
+        IpAddr::V6(ip) => subnet::check_router_address6(uplink, ip).is_ok(),
     };
-    if !given && !uplink.routes().iter().any(|net| net.contains(&ip)) {
+    if !is_in_router_range && !uplink.routes().iter().any(|net| net.contains(&ip)) {
         return Err(format!("{ip} is neither in the ranges for routers nor in the routes of network {name}"));
     }
     let bridge = |n: &&Network| n.kind == NetworkKind::Bridge && n.forwards.contains_key(&ip);
     if let Some(other) = state.networks.values().find(bridge) {
-        return Err(format!("{ip} is listened on by {}", other.shown_to(network)));
+        return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
     }
     let behind = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
     for other in behind {
         let router = [other.router.ipv4.map(IpAddr::V4), other.router.ipv6.map(IpAddr::V6)];
         if router.contains(&Some(ip)) {
-            return Err(format!("{ip} is taken by the router of {}", other.shown_to(network)));
+            return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
         }
-        if !other.is(network) && listens(other, ip) {
-            return Err(format!("{ip} is listened on by {}", other.shown_to(network)));
+        if !other.is_same_network(network) && listens_on(other, ip) {
+            return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
         }
     }
     let has = |n: &&Network| n.kind == NetworkKind::Ovn && n.subnets().any(|net| net.contains(&ip));
     if let Some(other) = state.networks.values().find(has) {
-        return Err(format!("{ip} is in the subnet of {}", other.shown_to(network)));
+        return Err(format!("{ip} is in the subnet of {}", other.describe_for(network)));
     }
     for instance in state.instances.values() {
-        for port in port::of(state, instance) {
+        for port in port::logical_ports_of(state, instance) {
             if port.logical.external_routes.iter().any(|net| net.contains(&ip)) {
                 let device = &port.device;
                 let instance = &instance.name;
@@ -62,13 +62,13 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
 /// Checks that a bridge may have a forward on this address, regardless of other networks: it must be a unicast address
 /// that a member can have, outside the bridge's subnet.
 pub(super) fn check_bridge_address(network: &Network, ip: IpAddr) -> Result<(), String> {
-    let ordinary = match ip {
+    let is_unicast = match ip {
         IpAddr::V4(ip) => !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !ip.is_broadcast(),
         IpAddr::V6(ip) => {
             !ip.is_unspecified() && !ip.is_loopback() && !ip.is_multicast() && !ip.is_unicast_link_local()
         }
     };
-    match (ordinary, is_in_subnet(network, ip)) {
+    match (is_unicast, is_in_subnet(network, ip)) {
         (false, _) => Err(format!("{ip} is not an address that others can send to")),
         (true, true) => Err(format!("{ip} is in the subnet of network {} itself", network.name)),
         (true, false) => Ok(()),
@@ -85,13 +85,15 @@ fn is_in_subnet(network: &Network, ip: IpAddr) -> bool {
 /// Checks that the listen address and ports of a bridge's forward are unused elsewhere. An error names the holder.
 pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
     let ip = forward.listen;
-    for other in state.networks.values().filter(|other| !other.is(network)) {
-        let name = other.shown_to(network);
+    for other in state.networks.values().filter(|other| !other.is_same_network(network)) {
+        let name = other.describe_for(network);
         let routers = match ip {
-            IpAddr::V4(ip) => subnet::router4(other, ip).is_ok(),
-            IpAddr::V6(ip) => !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::router6(other, ip).is_ok(),
+            IpAddr::V4(ip) => subnet::check_router_address4(other, ip).is_ok(),
+            IpAddr::V6(ip) => {
+                !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::check_router_address6(other, ip).is_ok()
+            }
         };
-        if listens(other, ip) {
+        if listens_on(other, ip) {
             return Err(format!("{ip} is listened on by {name}"));
         }
         if routers {
@@ -107,7 +109,7 @@ pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, for
             let port = |(transport, listen, ..): &(Transport, u16, IpAddr, u16)| {
                 *transport == Transport::Tcp && *listen == own.port()
             };
-            if own.ip() == ip && (forward.default_target().is_some() || forward.mapped().iter().any(port)) {
+            if own.ip() == ip && (forward.default_target().is_some() || forward.port_mappings().iter().any(port)) {
                 return Err(format!("{own} is an address of member {}", member.name));
             }
         }
@@ -122,12 +124,12 @@ pub fn uses_l2_proxy(uplink: &Network) -> bool {
 }
 
 /// Maximum number of host bits in an external route that a router answers for address by address: 64 addresses.
-pub const PROXIED_BITS: u8 = 6;
+pub const MAX_PROXIED_HOST_BITS: u8 = 6;
 
 /// Returns every address of an external route, or none if the route is too large to answer for.
 pub fn proxied_addresses(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> {
     let bits = route.max_prefix_len() - route.prefix_len();
-    let count: u32 = if bits <= PROXIED_BITS { 1 << bits } else { 0 };
+    let count: u32 = if bits <= MAX_PROXIED_HOST_BITS { 1 << bits } else { 0 };
     let first = route.network();
     (0..count).map(move |at| match first {
         IpAddr::V4(ip) => Ipv4Addr::from(u32::from(ip) | at).into(),
@@ -136,7 +138,7 @@ pub fn proxied_addresses(route: &IpNet) -> impl Iterator<Item = IpAddr> + use<> 
 }
 
 /// Whether the network listens on an address.
-pub fn listens(network: &Network, ip: IpAddr) -> bool {
+pub fn listens_on(network: &Network, ip: IpAddr) -> bool {
     network.forwards.contains_key(&ip) || network.balancers.contains_key(&ip)
 }
 

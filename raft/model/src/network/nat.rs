@@ -47,8 +47,8 @@ pub fn target(
 fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, ipv4: bool) -> Option<Target> {
     let ip = if ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
     let network = match &nic.parent {
-        Parent::Network(_) => Some(state.network_on(project, nic)?),
-        Parent::Bridge(_) => state.network_on(project, nic),
+        Parent::Network(_) => Some(state.network_of_nic(project, nic)?),
+        Parent::Bridge(_) => state.network_of_nic(project, nic),
         Parent::Routed(_) => None,
         Parent::PointToPoint | Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) => return None,
     };

@@ -10,10 +10,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::check::OVN_ONLY_REASON;
-use super::subnet::{usable4, usable6};
+use super::subnet::{is_usable4, is_usable6};
 use super::{Network, NetworkKind, listen};
 use crate::acl::KEYS;
-use crate::device::{Logical, Nic, Parent};
+use crate::device::{ManagedSettings, Nic, Parent};
 use crate::keys::{InvalidKey, nic};
 use crate::level::LEVEL_10;
 use crate::{ClusterState, NetworkName, ProjectName};
@@ -54,11 +54,11 @@ pub(crate) fn check_on_network(
         }
         NetworkKind::Ovn => check_keys_unset(BRIDGED_KEYS, properties, "only works on bridges")?,
     }
-    if let Some(key) = device.filter.omitted() {
+    if let Some(key) = device.filter.disabled_address_key() {
         return bad(key, "none only works on bridges: use a network without such addresses".into());
     }
     check_fixed_addresses(network, device.ipv4, device.ipv6)?;
-    let logical = &device.logical;
+    let logical = &device.managed;
     if let Some(missing) =
         logical.acls.iter().find(|name| !state.acls.contains_key(&network.in_same_project((*name).clone())))
     {
@@ -74,7 +74,7 @@ fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option
     if let Some(ip) = ipv4 {
         match network.subnet4() {
             None => return bad(nic::IPV4_ADDRESS.name(), format!("network {name} has no IPv4")),
-            Some(subnet) if usable4(network, subnet, ip) => {}
+            Some(subnet) if is_usable4(network, subnet, ip) => {}
             Some(subnet) if subnet.addr() == ip => {
                 return bad(nic::IPV4_ADDRESS.name(), format!("{ip} is the gateway of network {name}"));
             }
@@ -89,7 +89,7 @@ fn check_fixed_addresses(network: &Network, ipv4: Option<Ipv4Addr>, ipv6: Option
     if let Some(ip) = ipv6 {
         match network.subnet6() {
             None => return bad(nic::IPV6_ADDRESS.name(), format!("network {name} has no IPv6")),
-            Some(subnet) if usable6(subnet, ip) => {}
+            Some(subnet) if is_usable6(subnet, ip) => {}
             Some(subnet) => {
                 return bad(
                     nic::IPV6_ADDRESS.name(),
@@ -118,13 +118,13 @@ pub(crate) fn check_unmanaged(
 ) -> Result<(), InvalidKey> {
     if let Parent::Macvlan(parent) = &device.parent
         && let Ok(name) = NetworkName::new(parent.as_str())
-        && state.network_of(project, &name).is_some_and(|network| network.kind == NetworkKind::Ovn)
+        && state.find_network(project, &name).is_some_and(|network| network.kind == NetworkKind::Ovn)
     {
         let why = format!("{name} is a network of type ovn: use network={name}, without nictype and parent");
         return Err(InvalidKey { key: nic::PARENT.name().into(), why });
     }
     check_bridged(state, None, properties, device)?;
-    match state.network_on(project, device) {
+    match state.network_of_nic(project, device) {
         Some(_) => Ok(()),
         None => check_keys_unset(ROUTE_KEYS, properties, "only works on managed networks: add the route on the host"),
     }
@@ -145,11 +145,11 @@ fn check_bridged(
         check_keys_unset(&KEYS, properties, "only works on managed networks")?;
     }
     let bad = |key: &str, why: &str| Err(InvalidKey { key: key.into(), why: why.into() });
-    let derived = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
+    let has_derived_ipv6 = network.and_then(Network::subnet6).is_some_and(|net| net.prefix_len() <= 64);
     if filter.ipv4 && !device.fixes_ipv4() && !network.is_some_and(Network::assigns_ipv4) {
         return bad(nic::SECURITY_IPV4_FILTERING.name(), "needs ipv4.address");
     }
-    if filter.ipv6 && !device.fixes_ipv6() && !derived {
+    if filter.ipv6 && !device.fixes_ipv6() && !has_derived_ipv6 {
         return bad(
             nic::SECURITY_IPV6_FILTERING.name(),
             "needs ipv6.address, or a network with an IPv6 subnet of up to /64",
@@ -161,9 +161,9 @@ fn check_bridged(
 /// Checks the ACLs of an interface on a bridge. Rules identify the interface by its addresses, so these must not
 /// change.
 fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> Result<(), InvalidKey> {
-    let Nic { filter, logical, .. } = device;
+    let Nic { filter, managed: logical, .. } = device;
     let bad = |why: String| Err(InvalidKey { key: KEYS[0].into(), why });
-    if !logical.is_guarded() {
+    if !logical.has_acls() {
         return Ok(());
     }
     for name in &logical.acls {
@@ -189,7 +189,7 @@ fn check_bridge_acls(state: &ClusterState, network: &Network, device: &Nic) -> R
 
 /// Checks subnets behind an instance: they must not overlap the subnet of any network, and external routes must be
 /// within the subnets that are routed to the uplink.
-fn check_routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<(), InvalidKey> {
+fn check_routes(state: &ClusterState, network: &Network, logical: &ManagedSettings) -> Result<(), InvalidKey> {
     let key = |net: &IpNet, external: bool| {
         let key = match (net.addr().is_ipv4(), external) {
             (true, false) => nic::IPV4_ROUTES,
@@ -204,7 +204,7 @@ fn check_routes(state: &ClusterState, network: &Network, logical: &Logical) -> R
         let overlaps =
             |n: &&Network| n.subnets().any(|net| net.contains(&route.network()) || route.contains(&net.network()));
         if let Some(other) = state.networks.values().find(overlaps) {
-            let why = format!("{route} overlaps the subnet of {}", other.shown_to(network));
+            let why = format!("{route} overlaps the subnet of {}", other.describe_for(network));
             return Err(InvalidKey { key: key(route, external), why });
         }
     }
@@ -212,23 +212,23 @@ fn check_routes(state: &ClusterState, network: &Network, logical: &Logical) -> R
         return Ok(());
     }
     let uplink = network.uplink().and_then(|name| state.networks.get(&name));
-    let open = uplink.map(Network::routes).unwrap_or_default();
-    let answered = uplink.is_some_and(listen::uses_l2_proxy);
+    let uplink_routes = uplink.map(Network::routes).unwrap_or_default();
+    let uses_proxy = uplink.is_some_and(listen::uses_l2_proxy);
     for route in &logical.external_routes {
         let bad = |why: String| Err(InvalidKey { key: key(route, true), why });
-        if !open.iter().any(|net| net.contains(route)) {
+        if !uplink_routes.iter().any(|net| net.contains(route)) {
             let name = &network.name;
             return bad(format!("{route} is not within ipv4.routes or ipv6.routes of the uplink of network {name}"));
         }
-        if answered && listen::proxied_addresses(route).next().is_none() {
-            let least = route.max_prefix_len() - listen::PROXIED_BITS;
+        if uses_proxy && listen::proxied_addresses(route).next().is_none() {
+            let least = route.max_prefix_len() - listen::MAX_PROXIED_HOST_BITS;
             return bad(format!(
                 "{route} is too large: at most /{least}, unless the uplink has ovn.ingress_mode=routed"
             ));
         }
-        let listens = |n: &Network| n.listening().find(|ip| route.contains(ip));
+        let listens = |n: &Network| n.listen_addresses().find(|ip| route.contains(ip));
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
-            return bad(format!("{route} contains {ip}, on which {} listens", other.shown_to(network)));
+            return bad(format!("{route} contains {ip}, on which {} listens", other.describe_for(network)));
         }
     }
     Ok(())

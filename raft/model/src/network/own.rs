@@ -14,7 +14,7 @@ use crate::{ClusterState, InProject, NetworkKey, NetworkName, ProjectName};
 pub const FEATURE: Key<bool> = project::FEATURES_NETWORKS;
 
 /// Whether a project with this configuration has its own networks.
-pub(crate) fn has(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
+pub(crate) fn has_own_networks(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
     project.is_default() || FEATURE.of(config)
 }
 
@@ -23,7 +23,7 @@ impl ClusterState {
     /// project.
     pub fn network_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if has(project, &found.config) => project.clone(),
+            Some(found) if has_own_networks(project, &found.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }
@@ -34,15 +34,15 @@ impl ClusterState {
     }
 
     /// Returns the network that `name` refers to in a project.
-    pub fn network_of(&self, project: &ProjectName, name: &NetworkName) -> Option<&Network> {
+    pub fn find_network(&self, project: &ProjectName, name: &NetworkName) -> Option<&Network> {
         self.networks.get(&self.resolve_network_name(project, name))
     }
 
     /// Returns the managed network that an interface in a project is on. A managed bridge can also be named as a bridge
     /// of the host, with `nictype=bridged`, as in profiles made by old clients.
-    pub fn network_on(&self, project: &ProjectName, nic: &Nic) -> Option<&Network> {
+    pub fn network_of_nic(&self, project: &ProjectName, nic: &Nic) -> Option<&Network> {
         match &nic.parent {
-            Parent::Network(name) => self.network_of(project, name),
+            Parent::Network(name) => self.find_network(project, name),
             Parent::Bridge(name) => {
                 let network = self.networks.get(&NetworkKey::in_default(NetworkName::new(name.as_str()).ok()?))?;
                 Some(network).filter(|network| network.kind == NetworkKind::Bridge)
@@ -54,7 +54,7 @@ impl ClusterState {
     }
 
     /// Checks that a project exists and has its own networks, so that it may own objects of the kind `what`.
-    pub(crate) fn expect_own_networks(&self, project: &ProjectName, what: &str) -> Outcome {
+    pub(crate) fn check_has_own_networks(&self, project: &ProjectName, what: &str) -> Outcome {
         if !self.projects.contains_key(project) {
             return Err(not_found("project", project));
         }

@@ -19,7 +19,7 @@ pub struct Peer {
 }
 
 /// Returns the network on the other side, if it has a peer that points back.
-pub fn joined<'a>(state: &'a ClusterState, network: &Network, peer: &Peer) -> Option<&'a Network> {
+pub fn established_target<'a>(state: &'a ClusterState, network: &Network, peer: &Peer) -> Option<&'a Network> {
     let other = state.networks.get(&peer.target)?;
     other.peers.values().any(|back| network.has_id(&back.target)).then_some(other)
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::subnet::{usable4, usable6};
+use super::subnet::{is_usable4, is_usable6};
 use super::{Network, NetworkKind, NicAddress, eui64};
-use crate::device::{self, Device, Filter, Logical, Nic, Rates};
+use crate::device::{self, Device, Filter, ManagedSettings, Nic, Rates};
 use crate::instance::{Devices, Instance, Intent};
 use crate::keys::bridge;
-use crate::keys::instance::inside_name;
+use crate::keys::instance::guest_name_key;
 use crate::{ClusterState, Mac, ProfileName, ProjectName};
 
 /// An instance interface on such a network.
@@ -25,7 +25,7 @@ pub struct Port<'a> {
     pub fixed: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     pub rates: Rates,
     pub filter: Filter,
-    pub logical: Logical,
+    pub logical: ManagedSettings,
     /// Allocated addresses.
     pub address: Option<&'a NicAddress>,
 }
@@ -40,7 +40,8 @@ impl Port<'_> {
     /// and is not stored.
     pub fn addresses(&self) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
         let (ipv4, ipv6) = self.address.map_or((None, None), |held| (held.ipv4, held.ipv6));
-        let is_derived = self.network.spans() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
+        let is_derived =
+            self.network.spans_cluster() && !self.filter.no_ipv6 && bridge::IPV6_DHCP.of(&self.network.config);
         if !is_derived {
             return (ipv4, ipv6);
         }
@@ -50,88 +51,92 @@ impl Port<'_> {
 
 /// Whether a device is the guest's `eth0`, the only interface that most images configure.
 pub fn is_primary(instance: &Instance, device: &str, nic: &Nic) -> bool {
-    let name = nic.name.as_ref().or_else(|| instance.spec.config.get(&inside_name(device)));
+    let name = nic.name.as_ref().or_else(|| instance.spec.config.get(&guest_name_key(device)));
     name.map_or(device, String::as_str) == "eth0"
 }
 
 /// Predicate that selects networks.
-type Networks = fn(&Network) -> bool;
+type NetworkFilter = fn(&Network) -> bool;
 
 fn is_logical(network: &Network) -> bool {
     network.kind == NetworkKind::Ovn
 }
 
 /// Whether the addresses of the network's interfaces are in the state.
-pub(crate) fn has_ports(network: &Network) -> bool {
-    is_logical(network) || network.spans()
+pub(crate) fn has_stored_addresses(network: &Network) -> bool {
+    is_logical(network) || network.spans_cluster()
 }
 
 /// Returns the ports of one instance on logical networks, in device order.
-pub fn of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
+pub fn logical_ports_of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
     instance_ports_on(state, instance, is_logical)
 }
 
 /// Returns the ports of one instance on logical networks and on bridges that span the cluster.
-pub fn addressed<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
-    instance_ports_on(state, instance, has_ports)
+pub fn addressed_ports_of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
+    instance_ports_on(state, instance, has_stored_addresses)
 }
 
-fn instance_ports_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: Networks) -> Vec<Port<'a>> {
+fn instance_ports_on<'a>(state: &'a ClusterState, instance: &'a Instance, on: NetworkFilter) -> Vec<Port<'a>> {
     let devices = state.expanded_devices(&instance.project, &instance.spec);
-    devices.into_iter().filter_map(|(name, p)| port(state, instance, &name, &device::parse(&p).ok()?, on)).collect()
+    devices
+        .into_iter()
+        .filter_map(|(name, p)| build_port(state, instance, &name, &device::parse(&p).ok()?, on))
+        .collect()
 }
 
 /// Returns the ports on logical networks of all instances that have an owner and are not being deleted, in instance
 /// order.
-pub fn all(state: &ClusterState) -> Vec<Port<'_>> {
+pub fn all_logical_ports(state: &ClusterState) -> Vec<Port<'_>> {
     all_ports_on(state, is_logical)
 }
 
-/// Like [`all`], for bridges that span the cluster.
-pub fn spanning(state: &ClusterState) -> Vec<Port<'_>> {
-    all_ports_on(state, Network::spans)
+/// Like [`all_logical_ports`], for bridges that span the cluster.
+pub fn all_spanning_ports(state: &ClusterState) -> Vec<Port<'_>> {
+    all_ports_on(state, Network::spans_cluster)
 }
 
 /// Most instances take their interfaces from the same few profiles, so each combination of profiles is parsed only once.
-fn all_ports_on(state: &ClusterState, on: Networks) -> Vec<Port<'_>> {
-    let mut known: BTreeMap<(&ProjectName, &[ProfileName]), BTreeMap<String, Device>> = BTreeMap::new();
+fn all_ports_on(state: &ClusterState, on: NetworkFilter) -> Vec<Port<'_>> {
+    let mut devices_by_profiles: BTreeMap<(&ProjectName, &[ProfileName]), BTreeMap<String, Device>> = BTreeMap::new();
     let mut ports = Vec::new();
     if !state.networks.values().any(on) {
         return ports;
     }
     let placed = |i: &&Instance| i.placement.owner().is_some() && i.run.intent != Intent::Deleted;
     for instance in state.instances.values().filter(placed) {
-        let shared = known.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
+        let shared = devices_by_profiles.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
             let spec = crate::instance::Spec { devices: Devices::new(), ..instance.spec.clone() };
             state.parsed_devices(&instance.project, &spec).into_iter().collect()
         });
         let mut own = instance.spec.devices.clone();
-        state.impose(&instance.project, &mut own);
-        let mut mine: Vec<Port<'_>> = shared
+        state.impose_project_limits(&instance.project, &mut own);
+        let mut instance_ports: Vec<Port<'_>> = shared
             .iter()
             .filter(|(name, _)| !own.contains_key(*name))
-            .filter_map(|(name, device)| port(state, instance, name, device, on))
+            .filter_map(|(name, device)| build_port(state, instance, name, device, on))
             .collect();
         let parsed = own.iter().filter_map(|(name, p)| Some((name, device::parse(p).ok()?)));
-        mine.extend(parsed.filter_map(|(name, device)| port(state, instance, name, &device, on)));
-        mine.sort_by(|a, b| a.device.cmp(&b.device));
-        ports.append(&mut mine);
+        instance_ports.extend(parsed.filter_map(|(name, device)| build_port(state, instance, name, &device, on)));
+        instance_ports.sort_by(|a, b| a.device.cmp(&b.device));
+        ports.append(&mut instance_ports);
     }
     ports
 }
 
-fn port<'a>(
+fn build_port<'a>(
     state: &'a ClusterState,
     instance: &'a Instance,
     name: &str,
     device: &Device,
-    on: Networks,
+    on: NetworkFilter,
 ) -> Option<Port<'a>> {
     let nic = device.nic()?;
-    let network = state.network_on(&instance.project, nic).filter(|network| on(network))?;
+    let network = state.network_of_nic(&instance.project, nic).filter(|network| on(network))?;
     // After a bridge's subnet has changed, fixed addresses that no longer fit are ignored, and new ones are assigned.
-    let fits4 = |ip: &Ipv4Addr| is_logical(network) || network.subnet4().is_some_and(|net| usable4(network, net, *ip));
-    let fits6 = |ip: &Ipv6Addr| is_logical(network) || network.subnet6().is_some_and(|net| usable6(net, *ip));
+    let fits4 =
+        |ip: &Ipv4Addr| is_logical(network) || network.subnet4().is_some_and(|net| is_usable4(network, net, *ip));
+    let fits6 = |ip: &Ipv6Addr| is_logical(network) || network.subnet6().is_some_and(|net| is_usable6(net, *ip));
     Some(Port {
         instance,
         device: name.to_owned(),
@@ -141,7 +146,7 @@ fn port<'a>(
         fixed: (nic.ipv4.filter(fits4), nic.ipv6.filter(fits6)),
         rates: state.enforced_rates(&instance.project, nic.rates),
         filter: nic.filter,
-        logical: nic.logical.clone(),
+        logical: nic.managed.clone(),
         address: state.addresses.get(&(instance.id, name.to_owned())),
     })
 }

@@ -15,7 +15,7 @@ use crate::rejected::{Outcome, invalid};
 pub const PORT: u16 = 8444;
 
 /// The value of `bridge.scope` for such a bridge.
-pub const CLUSTER: &str = "cluster";
+pub const CLUSTER_SCOPE: &str = "cluster";
 
 /// Returns the bytes that a tunnel from this address adds to each packet.
 pub fn overhead(address: IpAddr) -> u32 {
@@ -23,30 +23,30 @@ pub fn overhead(address: IpAddr) -> u32 {
 }
 
 /// Whether a bridge with this configuration spans the cluster.
-pub fn is_set(config: &std::collections::BTreeMap<String, String>) -> bool {
-    bridge::BRIDGE_SCOPE.text(config) == Some(CLUSTER)
+pub fn has_cluster_scope(config: &std::collections::BTreeMap<String, String>) -> bool {
+    bridge::BRIDGE_SCOPE.text(config) == Some(CLUSTER_SCOPE)
 }
 
 impl Network {
     /// Whether it is a bridge that spans the cluster.
-    pub fn spans(&self) -> bool {
-        self.kind == NetworkKind::Bridge && is_set(&self.config)
+    pub fn spans_cluster(&self) -> bool {
+        self.kind == NetworkKind::Bridge && has_cluster_scope(&self.config)
     }
 
     /// Whether it is a bridge on which the state has an IPv4 address for every interface.
     pub fn assigns_ipv4(&self) -> bool {
-        self.spans() && self.dhcp() && self.subnet4().is_some()
+        self.spans_cluster() && self.has_dhcp() && self.subnet4().is_some()
     }
 }
 
 /// Refuses keys that would give frames a second path between two members, and so a loop.
 pub(super) fn check(network: &Network) -> Outcome {
-    if !network.spans() {
+    if !network.spans_cluster() {
         return Ok(());
     }
     let keys = [bridge::BRIDGE_EXTERNAL_INTERFACES.name(), bridge::IPV4_OVN_RANGES.name()];
     let tunnels = || (!super::tunnel::of(network).is_empty()).then_some("a tunnel");
-    match keys.into_iter().find(|key| network.text(key).is_some()).or_else(tunnels) {
+    match keys.into_iter().find(|key| network.config_value(key).is_some()).or_else(tunnels) {
         Some(what) => {
             Err(invalid(bridge::BRIDGE_SCOPE.name(), format!("cluster does not work with {what}: use another bridge")))
         }

@@ -13,7 +13,7 @@ pub fn health_check_address(subnet: Ipv4Net) -> Ipv4Addr {
 }
 
 /// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
-pub fn usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
+pub fn is_usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
     let special = [subnet.network(), subnet.broadcast(), subnet.addr()];
     subnet.contains(&ip)
         && !special.contains(&ip)
@@ -21,18 +21,18 @@ pub fn usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
 }
 
 /// Whether an interface may have this IPv6 address: in the subnet, not the gateway's, and not reserved.
-pub fn usable6(subnet: Ipv6Net, ip: Ipv6Addr) -> bool {
+pub fn is_usable6(subnet: Ipv6Net, ip: Ipv6Addr) -> bool {
     subnet.contains(&ip) && ip != subnet.network() && ip != subnet.addr()
 }
 
-pub(super) fn within<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
+pub(super) fn is_in_ranges<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
     ranges.iter().any(|(first, last)| *first <= ip && ip <= *last)
 }
 
 /// Checks that a router may have this IPv4 address on the uplink.
-pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
+pub fn check_router_address4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
-    if within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
+    if is_in_ranges(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && is_usable4(uplink, subnet, ip) {
         Ok(())
     } else {
         Err(format!("{ip} is not in ipv4.ovn.ranges of network {}", uplink.name))
@@ -40,19 +40,19 @@ pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
 }
 
 /// Checks that a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
-pub fn router6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
+pub fn check_router_address6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
     let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
-    if usable6(subnet, ip) && (ranges.is_empty() || within(&ranges, ip)) {
+    if is_usable6(subnet, ip) && (ranges.is_empty() || is_in_ranges(&ranges, ip)) {
         Ok(())
     } else {
         Err(format!("{ip} is not in ipv6.ovn.ranges of network {}", uplink.name))
     }
 }
 
-pub(super) fn subnet(network: &Network, v4: bool) -> Result<Option<IpNet>, Rejected> {
+pub(super) fn parse_subnet(network: &Network, v4: bool) -> Result<Option<IpNet>, Rejected> {
     let key = network.gateway_key(v4);
-    match network.text(key) {
+    match network.config_value(key) {
         None => Ok(None),
         Some(text) => text
             .parse::<IpNet>()

@@ -53,52 +53,53 @@ type Config = BTreeMap<String, String>;
 
 /// Returns the tunnels of a bridge by interface name, except those that are still missing a key.
 pub fn of(network: &Network) -> BTreeMap<String, Tunnel> {
-    let complete = |keys: Keys<'_>| Some((interface(network, keys.name), keys.read().ok()?));
-    all(&network.config).filter_map(complete).collect()
+    let complete = |keys: TunnelKeys<'_>| Some((interface_name(network, keys.name), keys.read().ok()?));
+    keys_by_tunnel(&network.config).filter_map(complete).collect()
 }
 
 /// Whether the configuration has a key of any tunnel.
-pub fn is_named(config: &Config) -> bool {
-    all(config).next().is_some()
+pub fn has_tunnel_keys(config: &Config) -> bool {
+    keys_by_tunnel(config).next().is_some()
 }
 
 /// Returns a warning for each tunnel that is still missing a key.
-pub fn incomplete(config: &Config) -> Vec<String> {
-    let warning = |keys: Keys<'_>| Some(format!("there is no tunnel {} yet: set {}", keys.name, keys.read().err()?));
-    all(config).filter_map(warning).collect()
+pub fn incomplete_warnings(config: &Config) -> Vec<String> {
+    let warning =
+        |keys: TunnelKeys<'_>| Some(format!("there is no tunnel {} yet: set {}", keys.name, keys.read().err()?));
+    keys_by_tunnel(config).filter_map(warning).collect()
 }
 
 /// Checks the tunnels of a bridge. Refuses conflicting keys, and a name that is too long for an interface.
 pub(crate) fn check(network: &Network) -> Outcome {
-    all(&network.config).try_for_each(|keys| {
+    keys_by_tunnel(&network.config).try_for_each(|keys| {
         keys.check_name(network)?;
         keys.check_ends()
     })
 }
 
-fn interface(network: &Network, tunnel: &str) -> String {
+fn interface_name(network: &Network, tunnel: &str) -> String {
     format!("{}-{tunnel}", network.name)
 }
 
 /// Returns the keys of each tunnel.
-fn all(config: &Config) -> impl Iterator<Item = Keys<'_>> {
+fn keys_by_tunnel(config: &Config) -> impl Iterator<Item = TunnelKeys<'_>> {
     let set = COMMON_KEYS.into_iter().chain(VXLAN_KEYS).flat_map(|key| key.of(config).map(move |found| (key, found)));
     let named = set.filter(|(_, (_, value))| !value.is_empty()).map(|(key, (name, _))| (name, key));
     let tunnels: BTreeMap<&str, &'static Family> = named.collect();
-    tunnels.into_iter().map(move |(name, any)| Keys { name, any, config })
+    tunnels.into_iter().map(move |(name, any)| TunnelKeys { name, example_key: any, config })
 }
 
 /// The keys of one tunnel.
-struct Keys<'a> {
+struct TunnelKeys<'a> {
     name: &'a str,
     /// Any key of the tunnel that is set, to be named in errors.
-    any: &'static Family,
+    example_key: &'static Family,
     config: &'a Config,
 }
 
-impl Keys<'_> {
+impl TunnelKeys<'_> {
     fn text(&self, key: &Family) -> Option<&str> {
-        self.config.get(&key.with(self.name)).map(String::as_str).filter(|text| !text.is_empty())
+        self.config.get(&key.key_for(self.name)).map(String::as_str).filter(|text| !text.is_empty())
     }
 
     fn get<T: FromStr>(&self, key: &Family) -> Option<T> {
@@ -109,7 +110,7 @@ impl Keys<'_> {
     fn read(&self) -> Result<Tunnel, String> {
         let local = self.get::<IpAddr>(&bridge::TUNNEL_LOCAL);
         let protocol = match self.text(&bridge::TUNNEL_PROTOCOL) {
-            None => return Err(bridge::TUNNEL_PROTOCOL.with(self.name)),
+            None => return Err(bridge::TUNNEL_PROTOCOL.key_for(self.name)),
             Some("gre") => Protocol::Gre,
             Some(_) => Protocol::Vxlan {
                 id: self.get(&bridge::TUNNEL_ID).unwrap_or(DEFAULT_VNI),
@@ -120,9 +121,9 @@ impl Keys<'_> {
         let end = self.get(&bridge::TUNNEL_REMOTE).or_else(|| self.get(&bridge::TUNNEL_GROUP));
         let remote = match (end, &protocol, local) {
             (Some(end), _, _) => end,
-            (None, Protocol::Gre, _) => return Err(bridge::TUNNEL_REMOTE.with(self.name)),
+            (None, Protocol::Gre, _) => return Err(bridge::TUNNEL_REMOTE.key_for(self.name)),
             // There is no default multicast group for IPv6.
-            (None, Protocol::Vxlan { .. }, Some(IpAddr::V6(_))) => return Err(bridge::TUNNEL_GROUP.with(self.name)),
+            (None, Protocol::Vxlan { .. }, Some(IpAddr::V6(_))) => return Err(bridge::TUNNEL_GROUP.key_for(self.name)),
             (None, Protocol::Vxlan { .. }, Some(IpAddr::V4(_)) | None) => DEFAULT_GROUP,
         };
         let ttl = self.get(&bridge::TUNNEL_TTL).unwrap_or(if remote.is_multicast() { 1 } else { UNICAST_TTL });
@@ -130,8 +131,8 @@ impl Keys<'_> {
     }
 
     fn check_name(&self, network: &Network) -> Outcome {
-        let wrong = |why: String| Err(invalid(&self.any.with(self.name), why));
-        match NetworkName::new(interface(network, self.name)) {
+        let wrong = |why: String| Err(invalid(&self.example_key.key_for(self.name), why));
+        match NetworkName::new(interface_name(network, self.name)) {
             Ok(_) if self.name.contains('.') => wrong(format!("the name {:?} has a dot in it", self.name)),
             Ok(_) => Ok(()),
             Err(e) => wrong(format!("the tunnel's interface {:?} {}", e.given, e.why)),
@@ -139,7 +140,7 @@ impl Keys<'_> {
     }
 
     fn check_ends(&self) -> Outcome {
-        let wrong = |key: &Family, why: String| Err(invalid(&key.with(self.name), why));
+        let wrong = |key: &Family, why: String| Err(invalid(&key.key_for(self.name), why));
         let [local, remote, group] =
             [&bridge::TUNNEL_LOCAL, &bridge::TUNNEL_REMOTE, &bridge::TUNNEL_GROUP].map(|key| self.get::<IpAddr>(key));
         if self.text(&bridge::TUNNEL_PROTOCOL) == Some("gre")
@@ -215,7 +216,7 @@ mod tests {
         let single = Tunnel { protocol, local: None, remote: ip("2001:db8::2"), ttl: 9 };
         let all = [("lab-a", gre), ("lab-b", group), ("lab-c", single)];
         assert_eq!(of(&lab), BTreeMap::from(all.map(|(name, tunnel)| (name.to_owned(), tunnel))));
-        assert_eq!((check(&lab), incomplete(&lab.config)), (Ok(()), Vec::new()));
+        assert_eq!((check(&lab), incomplete_warnings(&lab.config)), (Ok(()), Vec::new()));
     }
 
     #[test]
@@ -227,7 +228,7 @@ mod tests {
         ] {
             let lab = bridge(config);
             assert_eq!((check(&lab), of(&lab)), (Ok(()), BTreeMap::new()), "{config:?}");
-            assert_eq!(incomplete(&lab.config), [format!("there is no tunnel a yet: set {lacks}")]);
+            assert_eq!(incomplete_warnings(&lab.config), [format!("there is no tunnel a yet: set {lacks}")]);
         }
     }
 

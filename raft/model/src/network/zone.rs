@@ -20,9 +20,9 @@ use entry::{Data, Entry};
 /// Project key that enables a project's own zones.
 pub const FEATURE: Key<bool> = keys::project::FEATURES_NETWORKS_ZONES;
 /// Network keys that name zones.
-pub const FORWARD: &str = bridge::DNS_ZONE_FORWARD.name();
-pub const REVERSE4: &str = bridge::DNS_ZONE_REVERSE_IPV4.name();
-pub const REVERSE6: &str = bridge::DNS_ZONE_REVERSE_IPV6.name();
+pub const FORWARD_KEY: &str = bridge::DNS_ZONE_FORWARD.name();
+pub const REVERSE4_KEY: &str = bridge::DNS_ZONE_REVERSE_IPV4.name();
+pub const REVERSE6_KEY: &str = bridge::DNS_ZONE_REVERSE_IPV6.name();
 /// Maximum length of a DNS name (RFC 1035, 2.3.4), as text without the trailing dot.
 const MAX_NAME_LENGTH: usize = 253;
 
@@ -73,7 +73,7 @@ impl Zone {
     pub fn peers(&self) -> BTreeMap<String, ZonePeer> {
         let mut peers: BTreeMap<String, ZonePeer> = BTreeMap::new();
         for (key, value) in self.config.iter().filter(|(_, value)| !value.is_empty()) {
-            match peer_key(key) {
+            match parse_peer_key(key) {
                 Some((name, PeerField::Address)) => peers.entry(name.into()).or_default().address = value.parse().ok(),
                 Some((name, PeerField::Key)) => peers.entry(name.into()).or_default().key = entry::base64(value),
                 None => {}
@@ -103,8 +103,8 @@ pub enum PeerField {
 }
 
 /// Splits a key `peers.NAME.address` or `peers.NAME.key` into peer name and setting.
-pub fn peer_key(key: &str) -> Option<(&str, PeerField)> {
-    let (name, field) = keys::zone::PEERS.rest(key)?.rsplit_once('.')?;
+pub fn parse_peer_key(key: &str) -> Option<(&str, PeerField)> {
+    let (name, field) = keys::zone::PEERS.wildcard_part(key)?.rsplit_once('.')?;
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let field = match field {
         "address" => PeerField::Address,
@@ -123,9 +123,9 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
         return Err(bad(&format!("config.{}", first.key), first.why));
     }
     for (key, value) in
-        zone.config.iter().filter(|(key, value)| keys::zone::PEERS.rest(key).is_some() && !value.is_empty())
+        zone.config.iter().filter(|(key, value)| keys::zone::PEERS.wildcard_part(key).is_some() && !value.is_empty())
     {
-        let verdict = match peer_key(key) {
+        let verdict = match parse_peer_key(key) {
             None => Err("is neither peers.NAME.address nor peers.NAME.key".to_owned()),
             Some((_, PeerField::Address)) => {
                 value.parse::<IpAddr>().map(drop).map_err(|_| format!("{value:?} is not an address"))
@@ -180,19 +180,19 @@ fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidK
 
 /// Whether the network names any zone.
 pub fn has_zones(network: &Network) -> bool {
-    [FORWARD, REVERSE4, REVERSE6].into_iter().any(|key| network.config.contains_key(key))
+    [FORWARD_KEY, REVERSE4_KEY, REVERSE6_KEY].into_iter().any(|key| network.config.contains_key(key))
 }
 
 impl Network {
     /// Returns the zones that publish the names on this network.
     pub fn forward_zones(&self) -> Vec<ZoneName> {
-        let names = self.text(FORWARD).unwrap_or_default().split(',').map(str::trim);
+        let names = self.config_value(FORWARD_KEY).unwrap_or_default().split(',').map(str::trim);
         names.filter_map(|name| ZoneName::new(name).ok()).collect()
     }
 
     /// Returns the zone that publishes the network's addresses of one family.
     pub fn reverse_zone(&self, v4: bool) -> Option<ZoneName> {
-        ZoneName::new(self.text(if v4 { REVERSE4 } else { REVERSE6 })?.trim()).ok()
+        ZoneName::new(self.config_value(if v4 { REVERSE4_KEY } else { REVERSE6_KEY })?.trim()).ok()
     }
 }
 
@@ -211,7 +211,11 @@ impl ClusterState {
             let reverse = [true, false].into_iter().filter_map(|v4| network.reverse_zone(v4));
             network.forward_zones().into_iter().chain(reverse).any(|used| used == *zone)
         };
-        self.networks.values().filter(uses).map(|n| format!("/1.0/networks/{}{}", n.name, n.project.suffix())).collect()
+        self.networks
+            .values()
+            .filter(uses)
+            .map(|n| format!("/1.0/networks/{}{}", n.name, n.project.query_suffix()))
+            .collect()
     }
 }
 

@@ -7,14 +7,14 @@ use crate::project::Project;
 use crate::{ClusterState, restriction};
 
 /// Minimum values of the limits that a project gets if it has none.
-const DEFAULT_SNAPSHOTS: u64 = 100;
-const DEFAULT_BACKUPS: u64 = 10;
+const DEFAULT_SNAPSHOT_LIMIT: u64 = 100;
+const DEFAULT_BACKUP_LIMIT: u64 = 10;
 
 /// Returns the resources that a restricted project with a disk quota allows in any number.
-pub fn missing_counts(project: &Project) -> Vec<Resource> {
+pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
     // The limits for single pools begin with the same name, and 0 only hides a pool.
     let has_quota = project.config.iter().any(|(key, value)| key.starts_with(LIMITS_DISK.name()) && value != "0");
-    if !restriction::restricted(project) || !has_quota {
+    if !restriction::is_restricted(project) || !has_quota {
         return Vec::new();
     }
     [(Resource::Snapshots, RESTRICTED_SNAPSHOTS), (Resource::Backups, RESTRICTED_BACKUPS)]
@@ -26,21 +26,21 @@ pub fn missing_counts(project: &Project) -> Vec<Resource> {
 
 /// Sets the limits that a stored project lacks. Each is at least twice the current count, so that scheduled snapshots
 /// and backups with an expiry continue. Returns whether the project was changed.
-pub fn add_missing_counts(state: &ClusterState, project: &mut Project) -> bool {
-    let missing = missing_counts(project);
+pub fn add_count_limits(state: &ClusterState, project: &mut Project) -> bool {
+    let missing = missing_count_limits(project);
     for resource in &missing {
-        let default = if *resource == Resource::Snapshots { DEFAULT_SNAPSHOTS } else { DEFAULT_BACKUPS };
+        let default = if *resource == Resource::Snapshots { DEFAULT_SNAPSHOT_LIMIT } else { DEFAULT_BACKUP_LIMIT };
         let limit = default.max(2 * usage(state, project, resource).used);
         project.config.insert(resource.key(), limit.to_string());
     }
     !missing.is_empty()
 }
 
-/// Applies [`add_missing_counts`] to all projects.
-pub(crate) fn add_missing_counts_to_all(state: &mut ClusterState) {
+/// Applies [`add_count_limits`] to all projects.
+pub(crate) fn add_count_limits_to_all(state: &mut ClusterState) {
     let projects: Vec<Project> = state.projects.values().cloned().collect();
     for mut project in projects {
-        if add_missing_counts(state, &mut project) {
+        if add_count_limits(state, &mut project) {
             project.generation = project.generation.next();
             state.projects.insert(project.name.clone(), project);
         }

@@ -4,7 +4,7 @@
 //! configuration therefore does not lower the amount that is charged to the quota.
 
 use crate::ClusterState;
-use crate::instance::{Config, Instance, Kind, Memory, Spec, VM_MEMORY};
+use crate::instance::{Config, DEFAULT_VM_MEMORY, Instance, Kind, Memory, Spec};
 use crate::keys::disk::SIZE_STATE;
 use crate::keys::instance::{LIMITS_MEMORY, VOLATILE_LAST_STATE_MEMORY_SIZE as SIZE};
 use crate::level::LEVEL_10;
@@ -14,30 +14,30 @@ use crate::limit;
 const DEVICE_STATE_SIZE: u64 = 32 << 20;
 
 /// Returns `size.state`, or else the uncompressed size of the memory and the device state.
-fn declared(state: &ClusterState, instance: &Instance, spec: &Spec) -> u64 {
+fn declared_size(state: &ClusterState, instance: &Instance, spec: &Spec) -> u64 {
     let memory = match LIMITS_MEMORY.read(state.config_value(&instance.project, spec, LIMITS_MEMORY.name())) {
         Some(limit::Memory::Bytes(bytes)) => bytes,
-        Some(limit::Memory::Percent(_)) | None => VM_MEMORY,
+        Some(limit::Memory::Percent(_)) | None => DEFAULT_VM_MEMORY,
     };
-    size_state(state, instance, spec).unwrap_or(memory.saturating_add(DEVICE_STATE_SIZE))
+    configured_state_size(state, instance, spec).unwrap_or(memory.saturating_add(DEVICE_STATE_SIZE))
 }
 
-fn size_state(state: &ClusterState, instance: &Instance, spec: &Spec) -> Option<u64> {
+fn configured_state_size(state: &ClusterState, instance: &Instance, spec: &Spec) -> Option<u64> {
     SIZE_STATE.of(&state.root_device(&instance.project, spec)?.1)
 }
 
 fn has_quota(state: &ClusterState, instance: &Instance) -> bool {
     let pool = state.root_pool(&instance.project, &instance.spec);
     let place = state.projects.get(&instance.project).zip(pool);
-    state.feature_level >= LEVEL_10 && place.is_some_and(|(project, pool)| super::limits_disks(project, &pool))
+    state.feature_level >= LEVEL_10 && place.is_some_and(|(project, pool)| super::has_disk_quota(project, &pool))
 }
 
 /// Records the size of the memory that is about to be saved, in the `config` of the instance or of its new snapshot.
 pub(crate) fn record_size(state: &ClusterState, instance: &Instance, config: &mut Config) {
     if has_quota(state, instance) {
         // A repeated request must not lower the recorded size of memory that is already saved, or is being saved.
-        let least = SIZE.of(config).unwrap_or(0);
-        config.insert(SIZE.to_string(), declared(state, instance, &instance.spec).max(least).to_string());
+        let recorded_size = SIZE.of(config).unwrap_or(0);
+        config.insert(SIZE.to_string(), declared_size(state, instance, &instance.spec).max(recorded_size).to_string());
     } else if state.feature_level >= LEVEL_10 {
         config.remove(SIZE.name());
     }
@@ -50,7 +50,7 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
     let has_memory = instance.spec.saved_memory().is_some();
     let is_missing = has_memory && SIZE.of(config).is_none();
     // Until the latest request is settled, the save of an earlier one may still be running.
-    let is_obsolete = !has_memory && instance.settled() && instance.run.memory != Memory::Save;
+    let is_obsolete = !has_memory && instance.is_settled() && instance.run.memory != Memory::Save;
     let changes = state.feature_level >= LEVEL_10 && (is_missing || is_obsolete && config.contains_key(SIZE.name()));
     let mut config = changes.then(|| config.clone())?;
     config.remove(SIZE.name());
@@ -63,15 +63,15 @@ pub(crate) fn with_size(state: &ClusterState, instance: &Instance) -> Option<Con
 /// Returns the maximum number of bytes of memory that may be saved. `requested` is the spec of the instance or of its
 /// new snapshot; it is `None` if the host saves the memory without a request.
 pub fn save_limit(state: &ClusterState, instance: &Instance, requested: Option<&Spec>) -> Option<u64> {
-    requested.and_then(|spec| SIZE.of(&spec.config)).or_else(|| size_state(state, instance, &instance.spec))
+    requested.and_then(|spec| SIZE.of(&spec.config)).or_else(|| configured_state_size(state, instance, &instance.spec))
 }
 
 /// Returns the bytes of saved memory that an instance and its snapshots hold, or are about to.
-pub(super) fn saved(state: &ClusterState, instance: &Instance) -> u64 {
+pub(super) fn saved_bytes(state: &ClusterState, instance: &Instance) -> u64 {
     if state.feature_level < LEVEL_10 || instance.spec.kind != Kind::VirtualMachine {
         return 0;
     }
-    let size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared(state, instance, spec));
+    let size = |spec: &Spec| SIZE.of(&spec.config).unwrap_or_else(|| declared_size(state, instance, spec));
     let snapshots = || {
         let held = state.snapshots_of(instance.id).filter(|snapshot| snapshot.holds_name());
         held.filter_map(|snapshot| Some((snapshot.spec.saved_memory()?, size(&snapshot.spec))))

@@ -2,7 +2,7 @@
 
 use super::{Demand, Resource, demand, instances};
 use crate::ClusterState;
-use crate::instance::{Instance, Kind, Phase, Retained, VM_MEMORY};
+use crate::instance::{DEFAULT_VM_MEMORY, Instance, Kind, Phase, Retained};
 use crate::project::Project;
 
 /// Returns how much of a resource the guest of an instance retains.
@@ -22,18 +22,19 @@ pub(crate) fn newly_retained(before: &ClusterState, state: &ClusterState, instan
     // After a failed request, the guest may still be running.
     let may_have_guest = |earlier: &&Instance| earlier.may_run() || earlier.phase() == Some(Phase::Failed);
     let earlier = before.instances.get(&instance.id).filter(may_have_guest)?;
-    let is_lowered = |resource: &Resource| declared(state, instance, resource) < declared(before, earlier, resource);
+    let is_lowered =
+        |resource: &Resource| declared_amount(state, instance, resource) < declared_amount(before, earlier, resource);
     if !is_lowered(&Resource::Memory) && !is_lowered(&Resource::Cpu) {
         return None;
     }
-    let most = |resource: &Resource| declared(before, earlier, resource).max(amount(earlier, resource));
+    let most = |resource: &Resource| declared_amount(before, earlier, resource).max(amount(earlier, resource));
     Some(Retained { memory: most(&Resource::Memory), cpus: most(&Resource::Cpu), start: earlier.run.start })
 }
 
-fn declared(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
+fn declared_amount(state: &ClusterState, instance: &Instance, resource: &Resource) -> u64 {
     match demand(state, instance, resource) {
-        Demand::Of(amount) => amount,
-        Demand::Unset if *resource == Resource::Memory => VM_MEMORY,
+        Demand::Amount(amount) => amount,
+        Demand::Unset if *resource == Resource::Memory => DEFAULT_VM_MEMORY,
         Demand::Unset | Demand::Relative(_) => 0,
     }
 }
@@ -42,7 +43,8 @@ fn declared(state: &ClusterState, instance: &Instance, resource: &Resource) -> u
 pub(crate) fn release_retained(instance: &mut Instance) {
     let Some(retained) = instance.pending.retained else { return };
     let has_stopped = instance.phase() == Some(Phase::Stopped) && !instance.may_run();
-    let has_succeeded = instance.settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
+    let has_succeeded =
+        instance.is_settled() && instance.current_report().is_some_and(|report| report.reason.is_none());
     let was_replaced = instance.run.start > retained.start && instance.runs() && has_succeeded;
     if has_stopped || was_replaced {
         instance.pending.retained = None;
@@ -51,7 +53,7 @@ pub(crate) fn release_retained(instance: &mut Instance) {
 
 /// Returns the end of the refusal for an exceeded limit, if a restart would make room.
 pub(super) fn advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
-    let retains = |instance: &&Instance| amount(instance, resource) > declared(state, instance, resource);
+    let retains = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
     let name = &instances(state, &project.name).find(retains)?.name;
     Some(format!(", counting what {name} had before its limit was lowered: restart or stop it"))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Resource, instances, volumes};
+use super::{Resource, counted_volumes, instances};
 use crate::instance::Instance;
 use crate::keys::instance::REPLICATION_TARGETS;
 use crate::level::LEVEL_10;
@@ -11,7 +11,7 @@ use crate::{ClusterState, ProjectName, VolumeId};
 
 /// Returns the number of standby copies that an instance requests. They count even while no member can keep them, so that
 /// the leader's choice of members is never refused.
-pub(super) fn standbys(state: &ClusterState, instance: &Instance) -> u64 {
+pub(super) fn standby_count(state: &ClusterState, instance: &Instance) -> u64 {
     if state.feature_level < LEVEL_10 {
         return 0;
     }
@@ -20,10 +20,10 @@ pub(super) fn standbys(state: &ClusterState, instance: &Instance) -> u64 {
 
 /// Returns the number of standby copies of each storage volume that has any: the highest that one of its instances
 /// requests.
-pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
+pub(super) fn volume_standby_counts(state: &ClusterState, project: &ProjectName) -> BTreeMap<VolumeId, u64> {
     let mut all = BTreeMap::new();
     for instance in instances(state, project) {
-        let copies = standbys(state, instance);
+        let copies = standby_count(state, instance);
         if copies == 0 {
             continue;
         }
@@ -41,29 +41,29 @@ pub(super) fn volume_standbys(state: &ClusterState, project: &ProjectName) -> BT
 
 /// Returns the volume that this one replaces at the end of a move.
 pub(super) fn predecessor<'a>(state: &'a ClusterState, volume: &CustomVolume) -> Option<&'a CustomVolume> {
-    volume.copies().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source))
+    volume.copy_source().filter(|copy| copy.moves).and_then(|copy| state.volumes.get(&copy.source))
 }
 
 /// Returns the bytes of a project's images. Each counts once: the number of replicas is the administrator's choice.
-pub(super) fn images(state: &ClusterState, project: &ProjectName) -> u64 {
+pub(super) fn image_bytes(state: &ClusterState, project: &ProjectName) -> u64 {
     if state.feature_level < LEVEL_10 {
         return 0;
     }
-    let own = state.images.values().filter(|image| image.charged_to() == project);
+    let own = state.images.values().filter(|image| image.quota_project() == project);
     own.map(|image| image.size).fold(0, u64::saturating_add)
 }
 
 /// Returns the number of snapshots. Those of a volume that moves within the project count once.
-pub(super) fn snapshots(state: &ClusterState, project: &ProjectName) -> u64 {
+pub(super) fn snapshot_count(state: &ClusterState, project: &ProjectName) -> u64 {
     let of_instances = instances(state, project).flat_map(|instance| state.snapshots_of(instance.id));
-    let of_volumes = volumes(state, project, &Resource::Disk)
+    let of_volumes = counted_volumes(state, project, &Resource::Disk)
         .filter(|volume| predecessor(state, volume).is_none_or(|source| source.project != *project))
         .flat_map(|volume| state.snapshots_of_volume(volume.id));
     (of_instances.filter(|one| one.holds_name()).count() + of_volumes.filter(|one| one.holds_name()).count()) as u64
 }
 
 /// Returns the number of backups, except those that exist only until they are in a backup target.
-pub(super) fn backups(state: &ClusterState, project: &ProjectName) -> u64 {
+pub(super) fn backup_count(state: &ClusterState, project: &ProjectName) -> u64 {
     let own = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
-    own.filter(|backup| backup.stage.holds_name() && !state.is_scheduled(backup)).count() as u64
+    own.filter(|backup| backup.stage.holds_name() && !state.is_in_transit_to_target(backup)).count() as u64
 }

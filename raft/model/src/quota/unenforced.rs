@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Resource, hides_pool, limits_disks, stored, volumes};
+use super::{Resource, counted_volumes, has_disk_quota, hides_pool, stored};
 use crate::instance::Kind;
 use crate::level::{LEVEL_10, LEVEL_11};
 use crate::pool::Pool;
@@ -16,26 +16,26 @@ use crate::volume::{Content, Origin};
 use crate::{ClusterState, PoolName, VolumeId, restriction};
 
 /// Whether a project may put new containers and filesystem volumes into a pool.
-pub fn opens_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool {
+pub fn allows_pool(state: &ClusterState, project: &Project, pool: &Pool) -> bool {
     let is_closed = if state.feature_level >= LEVEL_11 {
         escapes_quota(project, pool)
     } else {
-        alternative(state, project, pool).is_some()
+        required_alternative_pool(state, project, pool).is_some()
     };
     !hides_pool(project, &pool.name) && !is_closed
 }
 
 /// Whether a tenant could store more in a pool than its quota allows.
 fn escapes_quota(project: &Project, pool: &Pool) -> bool {
-    !pool.kind.enforces_file_system_size() && restriction::restricted(project) && limits_disks(project, &pool.name)
+    !pool.kind.enforces_file_system_size() && restriction::is_restricted(project) && has_disk_quota(project, &pool.name)
 }
 
 /// Returns a pool that the project has to use instead of this one, at feature level 10.
-fn alternative<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
+fn required_alternative_pool<'a>(state: &'a ClusterState, project: &Project, pool: &Pool) -> Option<&'a PoolName> {
     let is_set = |resource: Resource| project.config.contains_key(&resource.key());
     let is_closed = state.feature_level >= LEVEL_10
         && !pool.kind.enforces_file_system_size()
-        && restriction::restricted(project)
+        && restriction::is_restricted(project)
         && is_set(Resource::Disk)
         && !is_set(Resource::DiskIn(pool.name.clone()));
     let enforces =
@@ -60,7 +60,7 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
             continue;
         }
         let is_alternative =
-            |other: &&Pool| opens_pool(state, project, other) && other.kind.enforces_file_system_size();
+            |other: &&Pool| allows_pool(state, project, other) && other.kind.enforces_file_system_size();
         let other = match state.pools.values().find(is_alternative) {
             Some(other) => format!("pool {}", other.name),
             None => "a ZFS or Btrfs pool".to_owned(),
@@ -79,7 +79,8 @@ pub(super) fn check(before: &ClusterState, state: &ClusterState, project: &Proje
 }
 
 fn check_at_level_10(before: &ClusterState, state: &ClusterState, project: &Project) -> Outcome {
-    let closed = state.pools.values().filter_map(|pool| Some((&pool.name, alternative(state, project, pool)?)));
+    let closed =
+        state.pools.values().filter_map(|pool| Some((&pool.name, required_alternative_pool(state, project, pool)?)));
     let closed: BTreeMap<&PoolName, &PoolName> = closed.collect();
     if closed.is_empty() {
         return Ok(());
@@ -112,7 +113,7 @@ fn file_systems(state: &ClusterState, project: &Project) -> BTreeMap<(VolumeId, 
             all.insert((instance.id.into(), pool), format!("container {:?}", instance.name.as_str()));
         }
     }
-    for volume in volumes(state, &project.name, &Resource::Disk) {
+    for volume in counted_volumes(state, &project.name, &Resource::Disk) {
         if volume.content == Content::Files && volume.origin != Origin::Abandoned {
             let id = stored::predecessor(state, volume).unwrap_or(volume).id;
             all.insert((id, volume.pool.clone()), format!("storage volume {:?}", volume.name.as_str()));

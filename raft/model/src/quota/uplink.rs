@@ -10,43 +10,47 @@ use crate::{ClusterState, NetworkKey, NetworkName, ProjectName};
 
 /// Counts the addresses of one family. Routers and interfaces count before their addresses are allocated, so that the
 /// leader's allocation is never refused.
-pub(super) fn addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, v4: bool) -> u64 {
+pub(super) fn count_addresses(state: &ClusterState, project: &ProjectName, name: &NetworkName, v4: bool) -> u64 {
     let id = NetworkKey::in_default(name.clone());
     let Some(uplink) = state.networks.get(&id) else { return 0 };
     let own = u64::from(uplink.subnets().any(|subnet| subnet.addr().is_ipv4() == v4));
     let is_behind = |network: &&Network| network.uplink().as_ref() == Some(&id);
     let mut used = 0;
     for network in state.networks.values().filter(|network| network.project == *project).filter(is_behind) {
-        used += own + network.listening().filter(|ip| ip.is_ipv4() == v4).count() as u64;
+        used += own + network.listen_addresses().filter(|ip| ip.is_ipv4() == v4).count() as u64;
     }
     let devices = instances(state, project).flat_map(|instance| state.parsed_devices(project, &instance.spec));
     for (_, device) in devices {
         let Some(nic) = device.nic() else { continue };
-        let sum = |routes: &[IpNet]| routes.iter().filter(|route| route.addr().is_ipv4() == v4).map(size).sum::<u64>();
-        if is_on(state, project, nic, uplink) {
-            used += own + sum(&nic.logical.routes);
-        } else if state.network_on(project, nic).filter(is_behind).is_some() {
-            used += sum(&nic.logical.external_routes);
+        let sum = |routes: &[IpNet]| {
+            routes.iter().filter(|route| route.addr().is_ipv4() == v4).map(route_address_count).sum::<u64>()
+        };
+        if is_on_uplink(state, project, nic, uplink) {
+            used += own + sum(&nic.managed.routes);
+        } else if state.network_of_nic(project, nic).filter(is_behind).is_some() {
+            used += sum(&nic.managed.external_routes);
         }
     }
     used
 }
 
 /// Whether an interface is attached to the uplink, or to the members' interface that the uplink uses.
-fn is_on(state: &ClusterState, project: &ProjectName, nic: &Nic, uplink: &Network) -> bool {
+fn is_on_uplink(state: &ClusterState, project: &ProjectName, nic: &Nic, uplink: &Network) -> bool {
     let parent = match &nic.parent {
-        Parent::Network(_) => return state.network_on(project, nic).is_some_and(|network| network.is(uplink)),
+        Parent::Network(_) => {
+            return state.network_of_nic(project, nic).is_some_and(|network| network.is_same_network(uplink));
+        }
         Parent::PointToPoint => None,
         Parent::Bridge(parent) | Parent::Macvlan(parent) | Parent::Physical(parent) => Some(parent),
         Parent::Ipvlan(ipvlan) => Some(&ipvlan.link),
         Parent::Routed(routed) => routed.parent.as_ref(),
     };
-    parent.is_some_and(|parent| parent == uplink.name.as_str() || uplink.text(PARENT.name()) == Some(parent))
+    parent.is_some_and(|parent| parent == uplink.name.as_str() || uplink.config_value(PARENT.name()) == Some(parent))
 }
 
 /// Returns the number of addresses that a route counts for. IPv6 is assigned in prefixes, so an IPv6 route counts as
 /// one.
-fn size(route: &IpNet) -> u64 {
+fn route_address_count(route: &IpNet) -> u64 {
     match route {
         IpNet::V4(route) => 1 << (32 - route.prefix_len()),
         IpNet::V6(_) => 1,

@@ -24,7 +24,7 @@ pub(super) fn parse(text: &str) -> (Vec<Problem>, Option<MemberName>) {
         Some((text, member)) => (text, Some(member)),
         None => (text, None),
     };
-    let problems = text.split(SEPARATOR).map(|part| Problem::new(cause(part), part)).collect();
+    let problems = text.split(SEPARATOR).map(|part| Problem::new(classify(part), part)).collect();
     (problems, logged_on)
 }
 
@@ -33,7 +33,7 @@ fn split_hint(text: &str) -> Option<(&str, MemberName)> {
     Some((text, MemberName::new(member).ok()?))
 }
 
-fn cause(text: &str) -> Cause {
+fn classify(text: &str) -> Cause {
     match text {
         UNRESPONSIVE => Cause::Unresponsive,
         TARGET_RESTARTED => Cause::TargetRestarted,

@@ -9,9 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
-use super::imposed::filtering;
-use super::networks::uplink_subnet;
-use super::{list, restricted};
+use super::imposed::filtering_mode;
+use super::networks::parse_uplink_subnet;
+use super::{allow_list, is_restricted};
 use crate::keys::parse::parse_listen;
 use crate::keys::{bridge, cluster, member, project};
 use crate::level::LEVEL_11;
@@ -22,10 +22,10 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, ProjectName};
 
-const REACHABLE: &str = project::RESTRICTED_NETWORKS_REACHABLE.name();
+const REACHABLE_KEY: &str = project::RESTRICTED_NETWORKS_REACHABLE.name();
 
 /// The subnets that are not part of the internet: private, link-local, reserved and multicast ones.
-const NOT_PUBLIC: [&str; 13] = [
+const NON_PUBLIC_SUBNETS: [&str; 13] = [
     "0.0.0.0/8",
     "10.0.0.0/8",
     "100.64.0.0/10",
@@ -63,15 +63,15 @@ pub struct Service {
 /// Returns the confinement of a project; `None` if its guests are not confined.
 pub fn of(state: &ClusterState, name: &ProjectName) -> Option<Confinement> {
     let project = state.projects.get(name)?;
-    if state.feature_level < LEVEL_11 || !restricted(project) {
+    if state.feature_level < LEVEL_11 || !is_restricted(project) {
         return None;
     }
     let mut confinement = Confinement {
         projects: BTreeSet::from([name.clone()]),
         subnets: Vec::new(),
-        filters_addresses: filtering(state, project) != "optional",
+        filters_addresses: filtering_mode(state, project) != "optional",
     };
-    for entry in list(project, REACHABLE).into_iter().flatten() {
+    for entry in allow_list(project, REACHABLE_KEY).into_iter().flatten() {
         match entry.parse::<IpNet>() {
             Ok(subnet) => confinement.subnets.push(subnet.trunc()),
             Err(_) => confinement.projects.extend(ProjectName::new(entry).ok()),
@@ -83,24 +83,24 @@ pub fn of(state: &ClusterState, name: &ProjectName) -> Option<Confinement> {
 /// Whether an administrator has given this address on a bridge to a project.
 pub fn is_assigned(state: &ClusterState, project: &ProjectName, bridge: &Network, address: IpAddr) -> bool {
     let entries =
-        state.projects.get(project).and_then(|found| list(found, project::RESTRICTED_NETWORKS_SUBNETS.name()));
-    let mut subnets = entries.into_iter().flatten().filter_map(uplink_subnet);
+        state.projects.get(project).and_then(|found| allow_list(found, project::RESTRICTED_NETWORKS_SUBNETS.name()));
+    let mut subnets = entries.into_iter().flatten().filter_map(parse_uplink_subnet);
     subnets.any(|(name, subnet)| name == bridge.name.as_str() && subnet.contains(&address))
 }
 
 /// Returns the subnets that confined guests cannot reach, unless their project allows them. Only networks of the
 /// default project contribute, or a tenant could block a part of the internet for all others.
 pub fn protected_subnets(state: &ClusterState) -> Vec<IpNet> {
-    let mut subnets: Vec<IpNet> = NOT_PUBLIC.iter().filter_map(|subnet| subnet.parse().ok()).collect();
+    let mut subnets: Vec<IpNet> = NON_PUBLIC_SUBNETS.iter().filter_map(|subnet| subnet.parse().ok()).collect();
     subnets.extend(host_addresses(state).into_iter().map(IpNet::from));
     for network in state.networks.values().filter(|network| network.project.is_default()) {
-        subnets.extend(protected_by(network));
+        subnets.extend(subnets_protected_by(network));
     }
     IpNet::aggregate(&subnets)
 }
 
 /// Returns the subnets that a network protects: those of its guests, and those that are configured.
-pub fn protected_by(network: &Network) -> Vec<IpNet> {
+pub fn subnets_protected_by(network: &Network) -> Vec<IpNet> {
     // The key has the same name on networks of all types.
     let mut subnets = bridge::SECURITY_PROTECTED_SUBNETS.of(&network.config).unwrap_or_default();
     if network.kind != NetworkKind::Physical {
@@ -146,7 +146,7 @@ pub fn web_address(member: &Member) -> Option<SocketAddr> {
 pub fn router_listeners(state: &ClusterState) -> BTreeSet<IpAddr> {
     let hosts = host_addresses(state);
     let logical = state.networks.values().filter(|network| network.kind == NetworkKind::Ovn);
-    logical.flat_map(Network::listening).filter(|address| !hosts.contains(address)).collect()
+    logical.flat_map(Network::listen_addresses).filter(|address| !hosts.contains(address)).collect()
 }
 
 /// Returns the ports that members publish: the web console, and the forwards of bridges. They do not overlap.
@@ -161,7 +161,7 @@ pub fn services(state: &ClusterState) -> Vec<Service> {
     }
     let bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
     for forward in bridges.flat_map(|network| network.forwards.values()) {
-        for (transport, port, ..) in forward.mapped() {
+        for (transport, port, ..) in forward.port_mappings() {
             ranges.entry((forward.listen, transport)).or_default().push((port, port));
         }
         if forward.default_target().is_some() {
@@ -191,10 +191,13 @@ pub fn services(state: &ClusterState) -> Vec<Service> {
 
 /// Checks that each entry of `restricted.networks.reachable` is a subnet or a project.
 pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
-    for entry in list(project, REACHABLE).into_iter().flatten() {
+    for entry in allow_list(project, REACHABLE_KEY).into_iter().flatten() {
         let is_project = ProjectName::new(entry).is_ok_and(|name| state.projects.contains_key(&name));
         if !is_project && entry.parse::<IpNet>().is_err() {
-            return Err(invalid(REACHABLE, format!("{entry:?} is neither a project nor a subnet such as 10.0.0.5/32")));
+            return Err(invalid(
+                REACHABLE_KEY,
+                format!("{entry:?} is neither a project nor a subnet such as 10.0.0.5/32"),
+            ));
         }
     }
     Ok(())
@@ -204,7 +207,7 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
 pub(crate) fn replace_project(state: &mut ClusterState, old: &ProjectName, new: Option<&ProjectName>) {
     let mut changed = Vec::new();
     for project in state.projects.values() {
-        let Some(value) = project.config.get(REACHABLE) else { continue };
+        let Some(value) = project.config.get(REACHABLE_KEY) else { continue };
         let (matching, mut entries): (Vec<&str>, Vec<&str>) =
             value.split(',').map(str::trim).partition(|entry| *entry == old.as_str());
         if matching.is_empty() {
@@ -213,9 +216,9 @@ pub(crate) fn replace_project(state: &mut ClusterState, old: &ProjectName, new: 
         entries.extend(new.map(ProjectName::as_str));
         let mut project = Project { generation: project.generation.next(), ..project.clone() };
         if entries.is_empty() {
-            project.config.remove(REACHABLE);
+            project.config.remove(REACHABLE_KEY);
         } else {
-            project.config.insert(REACHABLE.to_owned(), entries.join(","));
+            project.config.insert(REACHABLE_KEY.to_owned(), entries.join(","));
         }
         changed.push(project);
     }
@@ -255,8 +258,8 @@ mod tests {
     #[test]
     fn an_opened_project_must_exist_and_follows_its_name() {
         let checked = |state: &ClusterState| check(state, state.projects.get(&name("t")).unwrap());
-        assert!(checked(&state_with(&[("restricted", "true"), (REACHABLE, "10.0.0.5")])).is_err());
-        let mut state = state_with(&[("restricted", "true"), (REACHABLE, "mirror, 10.0.0.5/24")]);
+        assert!(checked(&state_with(&[("restricted", "true"), (REACHABLE_KEY, "10.0.0.5")])).is_err());
+        let mut state = state_with(&[("restricted", "true"), (REACHABLE_KEY, "mirror, 10.0.0.5/24")]);
         checked(&state).unwrap();
         replace_project(&mut state, &name("mirror"), Some(&name("cache")));
         let renamed = of(&state, &name("t")).unwrap();

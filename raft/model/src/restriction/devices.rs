@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{NETWORKS, PATHS, blocks, effective_value, list, opens_network};
+use super::{DISK_PATHS_KEY, NETWORKS_KEY, allow_list, allows_network, blocks, effective_value};
 use crate::device::{self, Device, Reference, Side};
 use crate::keys::project;
 use crate::project::Project;
@@ -36,12 +36,16 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
     }
     for reference in references {
         match reference {
-            Reference::Network(network) if !opens_network(project, network.as_str()) => return Err(NETWORKS.into()),
-            Reference::Bridge(name) | Reference::Interface(name) if !opens_network(project, name) => {
-                return Err(NETWORKS.into());
+            Reference::Network(network) if !allows_network(project, network.as_str()) => {
+                return Err(NETWORKS_KEY.into());
+            }
+            Reference::Bridge(name) | Reference::Interface(name) if !allows_network(project, name) => {
+                return Err(NETWORKS_KEY.into());
             }
             // The allowed paths only apply to disks, not to device nodes.
-            Reference::Path(source) if kind == "disk" && !is_allowed_path(project, source) => return Err(PATHS.into()),
+            Reference::Path(source) if kind == "disk" && !is_allowed_path(project, source) => {
+                return Err(DISK_PATHS_KEY.into());
+            }
             Reference::Pool(_)
             | Reference::Volume(..)
             | Reference::Network(_)
@@ -60,11 +64,11 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
 /// root could leave setuid programs there that run as the host's root.
 pub(super) fn restriction_on_host_owners(project: &Project) -> Option<&'static str> {
     let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
-    list(project, PATHS).map(|_| PATHS).or(blocks(project, lowlevel).then_some(lowlevel.name()))
+    allow_list(project, DISK_PATHS_KEY).map(|_| DISK_PATHS_KEY).or(blocks(project, lowlevel).then_some(lowlevel.name()))
 }
 
 /// Whether a host path is in a directory that the project's disks may use. Compares only the text of the paths.
 fn is_allowed_path(project: &Project, source: &str) -> bool {
-    let Some(mut directories) = list(project, PATHS) else { return true };
+    let Some(mut directories) = allow_list(project, DISK_PATHS_KEY) else { return true };
     directories.any(|directory| std::path::Path::new(source).starts_with(directory))
 }

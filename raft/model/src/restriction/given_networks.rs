@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{NETWORKS, opens_host_interfaces, profiles};
+use super::{NETWORKS_KEY, allows_host_interfaces, profiles};
 use crate::instance::Devices;
 use crate::network::own;
 use crate::project::Project;
@@ -19,40 +19,40 @@ const NO_NETWORK: &str = "none";
 /// Sets `restricted.networks.access` on a project that could otherwise use every network of the default project. The
 /// list consists of the default network and the networks that the project already uses. Returns whether the key was
 /// set.
-pub fn give_networks(state: &ClusterState, project: &mut Project) -> bool {
-    let shares_networks = !own::has(&project.name, &project.config);
-    let is_listed = project.config.get(NETWORKS).is_some_and(|list| !list.is_empty());
+pub fn set_default_access(state: &ClusterState, project: &mut Project) -> bool {
+    let shares_networks = !own::has_own_networks(&project.name, &project.config);
+    let is_listed = project.config.get(NETWORKS_KEY).is_some_and(|list| !list.is_empty());
     // Unrestricted projects may use the interfaces of the host, too.
-    if !shares_networks || is_listed || opens_host_interfaces(project) {
+    if !shares_networks || is_listed || allows_host_interfaces(project) {
         return false;
     }
-    let mut names = in_use(state, project);
+    let mut names = networks_in_use(state, project);
     let default_network = NetworkName::new(DEFAULT_NETWORK).ok().map(NetworkKey::in_default);
     let has_default_network = default_network.is_some_and(|key| state.networks.contains_key(&key));
     if has_default_network {
         names.insert(DEFAULT_NETWORK.to_owned());
     }
-    if !has_default_network || !profile::has(&project.name, &project.config) {
+    if !has_default_network || !profile::has_own_profiles(&project.name, &project.config) {
         let default_profile = state.profile_of(&ProjectName::default_project(), &ProfileName::default_profile());
         names.extend(default_profile.into_iter().flat_map(|profile| networks(&profile.devices)));
     }
     let list = if names.is_empty() { NO_NETWORK.to_owned() } else { Vec::from_iter(names).join(",") };
-    project.config.insert(NETWORKS.to_owned(), list);
+    project.config.insert(NETWORKS_KEY.to_owned(), list);
     true
 }
 
 /// Confines the restricted projects of earlier releases, without taking a network from any instance.
-pub(crate) fn give_networks_to_all(state: &mut ClusterState) {
+pub(crate) fn set_default_access_for_all(state: &mut ClusterState) {
     let projects: Vec<Project> = state.projects.values().cloned().collect();
     for mut project in projects {
-        if give_networks(state, &mut project) {
+        if set_default_access(state, &mut project) {
             project.generation = project.generation.next();
             state.projects.insert(project.name.clone(), project);
         }
     }
 }
 
-fn in_use(state: &ClusterState, project: &Project) -> BTreeSet<String> {
+fn networks_in_use(state: &ClusterState, project: &Project) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for profile in profiles(state, project) {
         names.extend(networks(&profile.devices));

@@ -10,14 +10,14 @@ use crate::rejected::{Rejected, invalid};
 
 /// Whether `raw.idmap` in `config` is exempt from the ban on low-level keys, because the project lists allowed IDs.
 /// Refuses a mapping with IDs that are not listed.
-pub(super) fn allowed(project: &Project, owner: &str, config: &Config) -> Result<bool, Rejected> {
+pub(super) fn check_idmap_exemption(project: &Project, owner: &str, config: &Config) -> Result<bool, Rejected> {
     let users = project::RESTRICTED_IDMAP_UID.of(&project.config);
     let groups = project::RESTRICTED_IDMAP_GID.of(&project.config);
     if users.is_none() && groups.is_none() {
         return Ok(false);
     }
-    let Some(wanted) = instance::RAW_IDMAP.of(config) else { return Ok(false) };
-    for ids in wanted {
+    let Some(mappings) = instance::RAW_IDMAP.of(config) else { return Ok(false) };
+    for ids in mappings {
         let (key, open, what) = match ids.kind {
             IdKind::User => (project::RESTRICTED_IDMAP_UID, &users, "users"),
             IdKind::Group => (project::RESTRICTED_IDMAP_GID, &groups, "groups"),

@@ -3,7 +3,7 @@
 //! The limits and filters are added when devices are expanded. So every engine and network enforces them like a
 //! device's own keys, and they are not stored anywhere that a tenant can edit.
 
-use super::restricted;
+use super::is_restricted;
 use crate::device::{self, Parent};
 use crate::instance::{Config, Devices, Instance, Kind};
 use crate::keys::project::{
@@ -28,16 +28,16 @@ const RULES: [(&str, Rule); 3] = [
 ];
 
 fn rules(state: &ClusterState, project: &Project) -> impl Iterator<Item = (&'static str, Rule)> {
-    let is_filtered = filtering(state, project) != "optional";
+    let is_filtered = filtering_mode(state, project) != "optional";
     let applies = move |key: &str| {
         project.config.contains_key(key) || (is_filtered && key == RESTRICTED_DEVICES_NIC_FILTERING.name())
     };
-    RULES.into_iter().filter(move |(key, _)| applies(key) && restricted(project))
+    RULES.into_iter().filter(move |(key, _)| applies(key) && is_restricted(project))
 }
 
 /// Returns the value of `restricted.devices.nic.filtering` that is in effect. Its default was `optional` before
 /// [`LEVEL_11`].
-pub(super) fn filtering(state: &ClusterState, project: &Project) -> &'static str {
+pub(super) fn filtering_mode(state: &ClusterState, project: &Project) -> &'static str {
     if state.feature_level < LEVEL_11 && RESTRICTED_DEVICES_NIC_FILTERING.text(&project.config).is_none() {
         return "optional";
     }
@@ -46,7 +46,7 @@ pub(super) fn filtering(state: &ClusterState, project: &Project) -> &'static str
 
 impl ClusterState {
     /// Adds the limits and filters of a project to the devices of one of its instances.
-    pub(crate) fn impose(&self, project: &ProjectName, devices: &mut Devices) {
+    pub(crate) fn impose_project_limits(&self, project: &ProjectName, devices: &mut Devices) {
         let Some(project) = self.projects.get(project) else { return };
         for (_, rule) in rules(self, project) {
             devices.values_mut().for_each(|properties| rule(self, project, properties));
@@ -114,7 +114,7 @@ fn cannot_limit_io(state: &ClusterState, instance: &Instance, device: &device::D
 /// Whether the filter would drop all IPv4 traffic of an interface, although its network may have IPv4.
 fn lacks_address(state: &ClusterState, project: &Project, nic: &device::Nic) -> bool {
     let is_unknown = |network: &Network| network.subnet4().is_some() && !network.assigns_ipv4();
-    let has_ipv4 = || state.network_on(&project.name, nic).is_none_or(is_unknown);
+    let has_ipv4 = || state.network_of_nic(&project.name, nic).is_none_or(is_unknown);
     nic.filter.ipv4 && !nic.fixes_ipv4() && has_ipv4()
 }
 
@@ -124,7 +124,7 @@ fn limit_disk(_: &ClusterState, project: &Project, properties: &mut Config) {
         return;
     }
     let keys = [disk::LIMITS_MAX.name(), disk::LIMITS_READ.name(), disk::LIMITS_WRITE.name()];
-    cap(properties, keys, ceiling, |own| match (parse_disk_rate(own), parse_disk_rate(ceiling)) {
+    cap_limits(properties, keys, ceiling, |own| match (parse_disk_rate(own), parse_disk_rate(ceiling)) {
         (Ok(DiskRate::Bytes(own)), Ok(DiskRate::Bytes(most)))
         | (Ok(DiskRate::Requests(own)), Ok(DiskRate::Requests(most))) => own <= most,
         // A limit in one unit does not bound the other.
@@ -142,7 +142,7 @@ fn limit_nic(_: &ClusterState, project: &Project, properties: &mut Config) {
 
 fn cap_nic(properties: &mut Config, ceiling: &str) {
     let keys = [nic::LIMITS_MAX.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_EGRESS.name()];
-    cap(
+    cap_limits(
         properties,
         keys,
         ceiling,
@@ -152,7 +152,7 @@ fn cap_nic(properties: &mut Config, ceiling: &str) {
 
 /// Lowers each limit in effect to the ceiling, unless it is already within it. `keys` are the key for both directions,
 /// which overrides the others, and the keys for each direction.
-fn cap(properties: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
+fn cap_limits(properties: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl Fn(&str) -> bool) {
     let [both, first, second] = keys;
     let has_both = properties.get(both).is_some_and(|value| !value.is_empty());
     let keys = if has_both { vec![both] } else { vec![first, second] };
@@ -167,12 +167,12 @@ fn cap(properties: &mut Config, keys: [&str; 3], ceiling: &str, is_within: impl 
 fn has_known_addresses(state: &ClusterState, project: &Project, properties: &Config) -> bool {
     let Ok(device) = device::parse(properties) else { return false };
     let untagged = device.nic().filter(|nic| nic.vlans.tagged.is_empty());
-    untagged.and_then(|nic| state.network_on(&project.name, nic)).is_some_and(Network::assigns_ipv4)
+    untagged.and_then(|nic| state.network_of_nic(&project.name, nic)).is_some_and(Network::assigns_ipv4)
 }
 
 fn filter_nic(state: &ClusterState, project: &Project, properties: &mut Config) {
-    let filtering = filtering(state, project);
-    let network = nic::NETWORK.of(properties).and_then(|name| state.network_of(&project.name, &name));
+    let filtering = filtering_mode(state, project);
+    let network = nic::NETWORK.of(properties).and_then(|name| state.find_network(&project.name, &name));
     let is_required = filtering == "required";
     // `mac` is the default, so it skips interfaces that cannot be filtered instead of refusing them.
     let can_filter = network.is_some() || nic::NICTYPE.of(properties) == Some("bridged");

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 
-use super::list;
+use super::allow_list;
 use crate::instance::Instance;
 use crate::keys::project;
 use crate::network::{Network, port};
@@ -10,11 +10,11 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, ZoneName};
 
-const SUBNETS: &str = project::RESTRICTED_NETWORKS_SUBNETS.name();
-const ZONES: &str = project::RESTRICTED_NETWORKS_ZONES.name();
+const SUBNETS_KEY: &str = project::RESTRICTED_NETWORKS_SUBNETS.name();
+const ZONES_KEY: &str = project::RESTRICTED_NETWORKS_ZONES.name();
 
 /// Parses a subnet of an uplink, such as `uplink:192.0.2.0/28`, into the name of the uplink and the subnet.
-pub fn uplink_subnet(text: &str) -> Option<(&str, IpNet)> {
+pub fn parse_uplink_subnet(text: &str) -> Option<(&str, IpNet)> {
     let (uplink, subnet) = text.split_once(':')?;
     Some((uplink, subnet.parse().ok()?))
 }
@@ -26,18 +26,18 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
     };
     let networks = || state.networks.values().filter(|network| network.project == project.name);
     let own = state.zones.values().filter(|zone| zone.project == project.name).map(|zone| zone.name.clone());
-    if let Some(zone) = own.chain(networks().flat_map(zones)).find(|zone| !opens_zone(project, zone)) {
-        return refuse(ZONES, format!("network zone {:?}", zone.as_str()));
+    if let Some(zone) = own.chain(networks().flat_map(zones)).find(|zone| !allows_zone(project, zone)) {
+        return refuse(ZONES_KEY, format!("network zone {:?}", zone.as_str()));
     }
-    let Some(open) = list(project, SUBNETS) else { return Ok(()) };
-    let open: Vec<(&str, IpNet)> = open.filter_map(uplink_subnet).collect();
-    let beyond = |(network, subnet): &(&Network, IpNet)| {
+    let Some(open) = allow_list(project, SUBNETS_KEY) else { return Ok(()) };
+    let open: Vec<(&str, IpNet)> = open.filter_map(parse_uplink_subnet).collect();
+    let is_forbidden = |(network, subnet): &(&Network, IpNet)| {
         let is_open = |uplink: &str| open.iter().any(|(name, all)| *name == uplink && all.contains(subnet));
         network.uplink().is_some_and(|uplink| !is_open(uplink.name.as_str()))
     };
-    match networks().flat_map(uplink_addresses).chain(routed(state, project)).find(beyond) {
+    match networks().flat_map(uplink_addresses).chain(external_routes(state, project)).find(is_forbidden) {
         Some((network, subnet)) => {
-            refuse(SUBNETS, format!("network {:?} to use {subnet} of its uplink", network.name.as_str()))
+            refuse(SUBNETS_KEY, format!("network {:?} to use {subnet} of its uplink", network.name.as_str()))
         }
         None => Ok(()),
     }
@@ -48,12 +48,12 @@ pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &I
     for route in state.bridge_routes(instance) {
         let bridge = route.bridge.name.as_str();
         let subnet = route.subnet;
-        let mut open = list(project, SUBNETS).into_iter().flatten().filter_map(uplink_subnet);
+        let mut open = allow_list(project, SUBNETS_KEY).into_iter().flatten().filter_map(parse_uplink_subnet);
         if !open.any(|(name, all)| name == bridge && all.contains(&subnet)) {
             let project = project.name.as_str();
             let instance = instance.name.as_str();
             let why = format!("project {project:?} needs {bridge}:{subnet} for the route of instance {instance:?}");
-            return Err(invalid(SUBNETS, why));
+            return Err(invalid(SUBNETS_KEY, why));
         }
     }
     Ok(())
@@ -66,25 +66,25 @@ fn zones(network: &Network) -> impl Iterator<Item = ZoneName> + use<> {
 }
 
 /// Whether the project may use a zone: it is listed, or below one that is.
-fn opens_zone(project: &Project, zone: &ZoneName) -> bool {
+fn allows_zone(project: &Project, zone: &ZoneName) -> bool {
     let within = |domain: &str| {
         let rest = zone.as_str().strip_suffix(domain.trim_end_matches('.'));
         rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
-    list(project, ZONES).is_none_or(|mut open| open.any(within))
+    allow_list(project, ZONES_KEY).is_none_or(|mut open| open.any(within))
 }
 
 /// Returns the addresses by which a network is known on its uplink, besides that of its router: those on which it
 /// listens, and its subnets without NAT.
 fn uplink_addresses(network: &Network) -> impl Iterator<Item = (&Network, IpNet)> {
-    let untranslated = network.subnets().filter(move |subnet| !network.nat(subnet.addr().is_ipv4()));
-    network.listening().map(IpNet::from).chain(untranslated).map(move |subnet| (network, subnet))
+    let untranslated = network.subnets().filter(move |subnet| !network.has_nat(subnet.addr().is_ipv4()));
+    network.listen_addresses().map(IpNet::from).chain(untranslated).map(move |subnet| (network, subnet))
 }
 
 /// Returns the subnets that uplinks route to instances on the project's own networks.
-fn routed<'a>(state: &'a ClusterState, project: &'a Project) -> impl Iterator<Item = (&'a Network, IpNet)> {
+fn external_routes<'a>(state: &'a ClusterState, project: &'a Project) -> impl Iterator<Item = (&'a Network, IpNet)> {
     let instances = state.instances.values().filter(move |instance| instance.project == project.name);
-    let ports = instances.flat_map(move |instance| port::of(state, instance));
+    let ports = instances.flat_map(move |instance| port::logical_ports_of(state, instance));
     ports.filter(move |port| port.network.project == project.name).flat_map(|port| {
         let network = port.network;
         port.logical.external_routes.into_iter().map(move |subnet| (network, subnet))

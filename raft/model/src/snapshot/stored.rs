@@ -21,7 +21,7 @@ struct OfRoot {
 }
 
 #[derive(Serialize, Deserialize)]
-struct OfCustom {
+struct StoredVolumeSnapshot {
     id: SnapshotId,
     volume: VolumeId,
     name: SnapshotName,
@@ -49,14 +49,15 @@ impl Serialize for Snapshot<VolumeSpec> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Snapshot { id, volume, name, created_at, expires_at, stage, size, spec } = self.clone();
         let VolumeSpec { description, config } = spec;
-        OfCustom { id, volume, name, description, config, created_at, expires_at, stage, size }.serialize(serializer)
+        StoredVolumeSnapshot { id, volume, name, description, config, created_at, expires_at, stage, size }
+            .serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Snapshot<VolumeSpec> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let OfCustom { id, volume, name, description, config, created_at, expires_at, stage, size } =
-            OfCustom::deserialize(deserializer)?;
+        let StoredVolumeSnapshot { id, volume, name, description, config, created_at, expires_at, stage, size } =
+            StoredVolumeSnapshot::deserialize(deserializer)?;
         Ok(Snapshot { id, volume, name, created_at, expires_at, stage, size, spec: VolumeSpec { description, config } })
     }
 }

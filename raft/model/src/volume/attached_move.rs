@@ -31,10 +31,15 @@ impl ClusterState {
     }
 
     /// Returns why an instance cannot take these volumes to the member `to`, or to any member if that is `None`.
-    pub fn cannot_move(&self, instance: &Instance, volumes: &[&CustomVolume], to: Option<NodeId>) -> Option<String> {
+    pub fn volume_move_blocker(
+        &self,
+        instance: &Instance,
+        volumes: &[&CustomVolume],
+        to: Option<NodeId>,
+    ) -> Option<String> {
         volumes.iter().find_map(|volume| {
             let name = &volume.name;
-            if let Some(other) = self.instances_with(volume).find(|user| user.id != instance.id) {
+            if let Some(other) = self.instances_using(volume).find(|user| user.id != instance.id) {
                 let other = &other.name;
                 return Some(format!(
                     "storage volume {name} is also used by instance {other}: detach it from one of them"
@@ -47,22 +52,22 @@ impl ClusterState {
     /// Returns a refusal if the member already has another volume of the same name.
     pub fn name_conflict(&self, node: NodeId, volume: &CustomVolume) -> Option<String> {
         let member = &self.members.get(&node)?.name;
-        if !self.has_namesake(node, volume) {
+        if !self.has_volume_of_same_name(node, volume) {
             return None;
         }
         Some(format!("{member} has another storage volume {} in pool {}: rename one of them", volume.name, volume.pool))
     }
 
     /// Whether another volume with the same name is on a member, or in transit to it.
-    pub fn has_namesake(&self, node: NodeId, volume: &CustomVolume) -> bool {
+    pub fn has_volume_of_same_name(&self, node: NodeId, volume: &CustomVolume) -> bool {
         let CustomVolume { pool, project, name, .. } = volume;
         let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
-        let arriving = self.arriving(node, pool, project, name).map(|other| other.id);
+        let arriving = self.find_arriving_volume(node, pool, project, name).map(|other| other.id);
         there.into_iter().chain(arriving).any(|id| id != volume.id)
     }
 
     /// Returns the instance that is taking a volume to another member.
-    pub fn moving_with(&self, id: VolumeId) -> Option<&Instance> {
+    pub fn instance_moving_volume(&self, id: VolumeId) -> Option<&Instance> {
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
         let moving = instance.placement.moving()?;
@@ -71,7 +76,7 @@ impl ClusterState {
 
     /// Returns the volumes that an instance is taking to another member.
     pub fn volumes_moving_with(&self, id: InstanceId) -> Vec<&CustomVolume> {
-        let is_carried = |volume: &&VolumeId| self.moving_with(**volume).is_some_and(|mover| mover.id == id);
+        let is_carried = |volume: &&VolumeId| self.instance_moving_volume(**volume).is_some_and(|mover| mover.id == id);
         self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
     }
 
@@ -81,14 +86,20 @@ impl ClusterState {
     }
 
     /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
-    pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&CustomVolume> {
-        let arriving = || self.arriving(node, &disk.pool, &self.volume_project(project), &disk.volume);
+    pub fn volume_on_or_arriving(
+        &self,
+        node: NodeId,
+        project: &ProjectName,
+        disk: &VolumeDisk,
+    ) -> Option<&CustomVolume> {
+        let arriving = || self.find_arriving_volume(node, &disk.pool, &self.volume_project(project), &disk.volume);
         self.volume_on(node, project, disk).or_else(arriving)
     }
 
     /// Returns why only a guest may change the volume now: it is busy, or is moving with its instance.
     pub fn volume_change_blocker(&self, volume: &CustomVolume) -> Option<&'static str> {
-        self.volume_busy(volume).or_else(|| self.moving_with(volume.id).map(|_| "is being moved with its instance"))
+        self.volume_busy_reason(volume)
+            .or_else(|| self.instance_moving_volume(volume.id).map(|_| "is being moved with its instance"))
     }
 
     /// Returns why its volumes prevent the live migration of a VM, in a move that gives it this project and spec.
@@ -121,10 +132,10 @@ impl ClusterState {
     }
 
     fn is_arriving(&self, node: NodeId, id: VolumeId) -> bool {
-        self.moving_with(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
+        self.instance_moving_volume(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
     }
 
-    fn arriving(
+    fn find_arriving_volume(
         &self,
         node: NodeId,
         pool: &PoolName,

@@ -21,7 +21,7 @@ use crate::level::LEVEL_9;
 use crate::{Epoch, Generation, NodeId, PoolName, ProjectName, Timestamp, VolumeId, VolumeName};
 
 /// Default size of a disk, in bytes.
-pub const DISK_SIZE: u64 = 10 << 30;
+pub const DEFAULT_DISK_SIZE: u64 = 10 << 30;
 
 /// Collection below `/1.0` that has all volumes.
 pub(crate) const COLLECTION: &str = "storage-pools";
@@ -73,7 +73,7 @@ impl CustomVolume {
     }
 
     /// Returns the source that the owner is currently copying from.
-    pub fn copies(&self) -> Option<&CopyOf> {
+    pub fn copy_source(&self) -> Option<&CopyOf> {
         match (&self.stage, &self.origin, &self.job.work) {
             (Stage::Pending, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
             (Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting, _, _) => None,
@@ -81,18 +81,18 @@ impl CustomVolume {
     }
 
     /// Whether it will replace another volume, which remains in use until this one is complete.
-    pub fn is_successor(&self) -> bool {
-        self.copies().is_some_and(|copy| copy.moves)
+    pub fn is_move_target(&self) -> bool {
+        self.copy_source().is_some_and(|copy| copy.moves)
     }
 
     /// Returns the URL of the volume.
     pub fn url(&self) -> String {
-        format!("/1.0/{COLLECTION}/{}{}", self.path(), self.project.suffix())
+        format!("/1.0/{COLLECTION}/{}{}", self.path(), self.project.query_suffix())
     }
 
     /// Returns the end of the volume's URL, below the storage pools.
     pub(crate) fn path(&self) -> String {
-        format!("{}/volumes/custom/{}", self.pool, self.name.in_url())
+        format!("{}/volumes/custom/{}", self.pool, self.name.url_encoded())
     }
 }
 
@@ -118,7 +118,7 @@ impl Origin {
     }
 
     /// Whether the owner has the complete volume before the cluster knows about it.
-    pub(crate) fn is_found(&self) -> bool {
+    pub(crate) fn is_already_on_disk(&self) -> bool {
         matches!(self, Origin::Recovered | Origin::Abandoned)
     }
 }
@@ -127,7 +127,7 @@ impl Origin {
 pub(crate) fn size(content: Content, config: &Config) -> Option<u64> {
     let default = match content {
         Content::Files | Content::Iso => None,
-        Content::Block => Some(DISK_SIZE),
+        Content::Block => Some(DEFAULT_DISK_SIZE),
     };
     volume::SIZE.of(config).filter(|size| *size > 0).or(default)
 }

@@ -14,7 +14,7 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProfileName, Proj
 pub const FEATURE: Key<bool> = project::FEATURES_STORAGE_VOLUMES;
 
 /// Whether a project with this configuration has its own volumes.
-pub(crate) fn has(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
+pub(crate) fn has_own_volumes(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
     project.is_default() || FEATURE.of(config)
 }
 
@@ -24,7 +24,7 @@ fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
 }
 
 /// Whether the instance is on the member of the volume, is moving there, or can be placed there.
-fn reaches(instance: &Instance, volume: &CustomVolume) -> bool {
+fn can_reach(instance: &Instance, volume: &CustomVolume) -> bool {
     matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.owner)
 }
 
@@ -32,7 +32,7 @@ impl ClusterState {
     /// Returns the project whose storage volumes `project` uses: itself or the default project.
     pub fn volume_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(found) if !has(project, &found.config) => ProjectName::default_project(),
+            Some(found) if !has_own_volumes(project, &found.config) => ProjectName::default_project(),
             Some(_) | None => project.clone(),
         }
     }
@@ -64,7 +64,7 @@ impl ClusterState {
     /// was deleted. Any other volume is from another cluster or from a forcibly removed member, and can be recovered. A
     /// volume with a higher `epoch` than the cluster has ever issued is also kept: it is newer than the copy that a
     /// recovery found. An instance's root volume has the instance's id.
-    pub fn may_remove(&self, id: VolumeId, epoch: Epoch) -> bool {
+    pub fn may_remove_volume_data(&self, id: VolumeId, epoch: Epoch) -> bool {
         let instance = InstanceId(id.0);
         let latest = self.instances.get(&instance).map(Instance::latest_epoch);
         if let Some(latest) = latest.or_else(|| self.volumes.get(&id).map(|volume| self.latest_epoch_of(volume))) {
@@ -74,7 +74,7 @@ impl ClusterState {
             || self.leftovers.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
         // A standby copy may be removed if its original may, whichever member made the copy.
-        let original = |node: &NodeId| self.may_remove(id.original(*node), Epoch::default());
+        let original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
         is_deleted && !self.lost_volumes.contains_key(&id) || id.is_standby() && self.members.keys().any(original)
     }
 
@@ -86,19 +86,19 @@ impl ClusterState {
 
     /// Returns why no guest may use a volume now: its content is about to be replaced, or to move away. The agent
     /// delays the start of a guest until that is over.
-    pub fn volume_busy(&self, volume: &CustomVolume) -> Option<&'static str> {
+    pub fn volume_busy_reason(&self, volume: &CustomVolume) -> Option<&'static str> {
         let moves = || self.copies_of(volume.id).any(|(_, copy)| copy.moves).then_some("is being moved");
-        volume.job.work.as_ref().map(Work::verb).or_else(moves)
+        volume.job.work.as_ref().map(Work::busy_description).or_else(moves)
     }
 
     /// Returns the volumes that are being copied from this one.
     pub(crate) fn copies_of(&self, id: VolumeId) -> impl Iterator<Item = (&CustomVolume, &CopyOf)> {
-        let copies = self.volumes.values().filter_map(|volume| Some((volume, volume.copies()?)));
+        let copies = self.volumes.values().filter_map(|volume| Some((volume, volume.copy_source()?)));
         copies.filter(move |(_, copy)| copy.source == id)
     }
 
     /// Returns the instances that have the volume as a device, themselves or through a profile.
-    pub fn instances_with<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Instance> {
+    pub fn instances_using<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Instance> {
         let with = self.profiles.values().filter(|profile| has_volume(&profile.devices, volume));
         let named: BTreeSet<&ProfileName> = with.map(|profile| &profile.name).collect();
         // Few instances have volumes, so expand devices only if a profile with the volume is in use.
@@ -108,13 +108,13 @@ impl ClusterState {
                     && has_volume(&self.expanded_devices(&i.project, &i.spec), volume)
             };
             (has_volume(&i.spec.devices, volume) || through_profile())
-                && reaches(i, volume)
+                && can_reach(i, volume)
                 && self.volume_project(&i.project) == volume.project
         })
     }
 
     /// Returns the profiles that have the volume as a device.
-    pub(crate) fn profiles_with<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Profile> {
+    pub(crate) fn profiles_using<'a>(&'a self, volume: &'a CustomVolume) -> impl Iterator<Item = &'a Profile> {
         let with = self.profiles.values().filter(move |profile| has_volume(&profile.devices, volume));
         with.filter(move |profile| self.volume_project(&profile.project) == volume.project)
     }
@@ -129,10 +129,10 @@ impl ClusterState {
             has_volume(&i.spec.devices, volume)
                 || self.volume_project(&self.profile_project(&i.project)) != volume.project
         };
-        let instances = self.instances_with(volume).filter(is_named);
-        let instances = instances.map(|i| format!("/1.0/instances/{}{}", i.name, i.project.suffix()));
-        let profiles = self.profiles_with(volume);
-        let profiles = profiles.map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.suffix()));
+        let instances = self.instances_using(volume).filter(is_named);
+        let instances = instances.map(|i| format!("/1.0/instances/{}{}", i.name, i.project.query_suffix()));
+        let profiles = self.profiles_using(volume);
+        let profiles = profiles.map(|p| format!("/1.0/profiles/{}{}", p.name, p.project.query_suffix()));
         instances.chain(profiles).collect()
     }
 }

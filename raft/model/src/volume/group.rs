@@ -29,13 +29,13 @@ impl<'a> InstanceGroup<'a> {
     }
 
     /// Returns the ids of the root volumes and the storage volumes.
-    pub fn ids(&self) -> impl Iterator<Item = VolumeId> {
+    pub fn volume_ids(&self) -> impl Iterator<Item = VolumeId> {
         let roots = self.instances.iter().map(|instance| VolumeId::from(instance.id));
         roots.chain(self.volumes.iter().map(|volume| volume.id))
     }
 
     /// Whether there are several instances.
-    pub fn is_shared(&self) -> bool {
+    pub fn has_several_instances(&self) -> bool {
         self.instances.len() > 1
     }
 
@@ -74,7 +74,7 @@ impl ClusterState {
             }
             // An instance that is not placed yet has no data, and will be placed where the volume is.
             let is_there = |user: &&Instance| user.placement.owner().is_some_and(|(node, _)| node == volume.owner);
-            for user in self.instances_with(volume).filter(is_there) {
+            for user in self.instances_using(volume).filter(is_there) {
                 if !instances.contains_key(&user.id) && included(user) {
                     instances.insert(user.id, user);
                     pending.extend(self.volumes_of(user));

@@ -26,7 +26,7 @@ pub enum Work {
 
 impl Work {
     /// Describes the work for use in a refusal, such as `is being restored`.
-    pub(crate) fn verb(&self) -> &'static str {
+    pub(crate) fn busy_description(&self) -> &'static str {
         match self {
             Work::Restore(_) => "is being restored",
             Work::Refresh(_) | Work::Receive => "is being refreshed",
@@ -73,14 +73,14 @@ impl From<&instance::CopyOf> for CopyOf {
 
 impl CopyOf {
     /// Whether the copy reads this snapshot of its source.
-    pub(crate) fn reads(&self, snapshot: SnapshotId) -> bool {
+    pub(crate) fn reads_snapshot(&self, snapshot: SnapshotId) -> bool {
         self.point == Some(snapshot) || self.snapshots.iter().any(|(old, _)| *old == snapshot)
     }
 }
 
 impl Job {
     /// Returns the snapshot that the job restores.
-    pub fn restores(&self) -> Option<SnapshotId> {
+    pub fn restored_snapshot(&self) -> Option<SnapshotId> {
         match self.work {
             Work::Restore(snapshot) => Some(snapshot),
             Work::Refresh(_) | Work::Receive => None,

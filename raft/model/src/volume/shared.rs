@@ -37,25 +37,25 @@ impl ClusterState {
     }
 
     /// Whether a move leaves the root volume where it is, in a shared pool.
-    pub fn shares_root(&self, instance: &Instance, moving: &Move) -> bool {
+    pub fn keeps_shared_root(&self, instance: &Instance, moving: &Move) -> bool {
         self.is_shared_volume(instance.id) && self.planned_pool(moving) == self.pool_of(instance.id.into())
     }
 
     /// Whether any member could take over an instance with its group, because all their volumes are shared.
-    pub fn needs_no_copy(&self, instance: &Instance) -> bool {
-        self.is_shared_volume(instance.id) && self.group_of(instance).ids().all(|id| self.is_shared_volume(id))
+    pub fn has_only_shared_volumes(&self, instance: &Instance) -> bool {
+        self.is_shared_volume(instance.id) && self.group_of(instance).volume_ids().all(|id| self.is_shared_volume(id))
     }
 
     /// Whether a group has both shared and local volumes. After a failover, they would be from different points in
     /// time.
-    pub(crate) fn is_mixed(&self, group: &InstanceGroup<'_>) -> bool {
-        let shared = group.ids().filter(|id| self.is_shared_volume(*id)).count();
-        shared > 0 && shared < group.ids().count()
+    pub(crate) fn has_shared_and_local_volumes(&self, group: &InstanceGroup<'_>) -> bool {
+        let shared = group.volume_ids().filter(|id| self.is_shared_volume(*id)).count();
+        shared > 0 && shared < group.volume_ids().count()
     }
 
     /// Returns an instance on the holder that uses a shared volume, and so prevents a change of holder.
     pub fn user_on_holder<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
-        self.instances_with(volume).find(|user| user.placement.concerns(volume.owner))
+        self.instances_using(volume).find(|user| user.placement.concerns(volume.owner))
     }
 
     /// Returns what a member may do with the data of a volume in a shared pool.
@@ -64,13 +64,14 @@ impl ClusterState {
             if self.leftovers.get(&InstanceId(id.0)) == Some(&(node, pool.clone())) {
                 return Custody::Delete;
             }
-            return if self.may_remove(id, Epoch::default()) {
+            return if self.may_remove_volume_data(id, Epoch::default()) {
                 Custody::Discard(Epoch(u64::MAX))
             } else {
                 Custody::None
             };
         };
-        let moving = volume.instance().or_else(|| self.moving_with(id)).and_then(|mover| mover.placement.moving());
+        let moving =
+            volume.instance().or_else(|| self.instance_moving_volume(id)).and_then(|mover| mover.placement.moving());
         // Attached volumes keep their pools.
         let moving = moving.filter(|m| volume.instance().is_none() || self.planned_pool(m).as_ref() == Some(pool));
         let arrives = moving.filter(|moving| moving.to == Some(node));
@@ -82,7 +83,7 @@ impl ClusterState {
             };
         }
         match (volume.owner().filter(|(holder, _)| *holder == node), arrives) {
-            (Some((_, epoch)), _) => of_holder(volume, epoch),
+            (Some((_, epoch)), _) => holder_custody(volume, epoch),
             (None, Some(moving)) if volume.content() != Content::Files && keeps_memory(moving) => {
                 Custody::Join(moving.target_epoch)
             }
@@ -95,7 +96,7 @@ impl ClusterState {
     }
 }
 
-fn of_holder(volume: Volume<'_>, epoch: Epoch) -> Custody {
+fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
     let pending = volume.instance().map(|instance| &instance.pending);
     match (volume.stage(), pending.and_then(|pending| pending.former_root.as_ref())) {
         (Stage::Deleting, _) => Custody::Delete,

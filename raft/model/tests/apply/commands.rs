@@ -1,7 +1,7 @@
 //! All commands.
 
 use basalt_model::command::{ClusterCommand, Init};
-use basalt_model::network::check::NORTHBOUND;
+use basalt_model::network::check::NORTHBOUND_KEY;
 use basalt_model::secrets::Secrets;
 use basalt_model::{ClusterState, Command, NodeId, Timestamp};
 use uuid::Uuid;
@@ -31,7 +31,7 @@ pub(crate) fn command(state: &ClusterState, op: Op, now: u64) -> Command {
         1 => Command::Cluster(ClusterCommand::SetConfig {
             set: [
                 ("user.x".to_owned(), (a % 2 == 0).then(|| a.to_string())),
-                (NORTHBOUND.to_owned(), (c % 4 != 0).then(|| "unix:/nb".to_owned())),
+                (NORTHBOUND_KEY.to_owned(), (c % 4 != 0).then(|| "unix:/nb".to_owned())),
             ]
             .into(),
             expect: expect(b),

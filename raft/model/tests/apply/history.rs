@@ -62,7 +62,7 @@ impl History {
             if new.owner != old.owner {
                 prop_assert!(new.epoch > old.epoch, "storage volume {id} moved under one epoch");
                 prop_assert!(
-                    after.instances_with(new).next().is_some(),
+                    after.instances_using(new).next().is_some(),
                     "storage volume {id} moved without an instance"
                 );
             }

@@ -52,7 +52,7 @@ pub(crate) fn network_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [
     let ip = |by: u8| *pick(&["10.3.0.2", "10.3.0.5", "10.3.0.7", "192.0.2.10", "192.0.2.11"], by);
     let description = String::new();
     let expect = expect(e);
-    let mut chosen = basalt_model::decision::address::wanted(state).into_iter();
+    let mut chosen = basalt_model::decision::address::allocation_commands(state).into_iter();
     match kind {
         62 if b % 2 == 0 => {
             NetworkCommand::Add(Network { config: uplink(c), ..Network::new(name("up0"), NetworkKind::Physical) })

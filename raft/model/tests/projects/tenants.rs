@@ -44,8 +44,8 @@ fn forward(listen: &str) -> Command {
 }
 
 fn used(world: &World, of: &str, word: &str) -> u64 {
-    let shares = quota::shares(&world.0, world.0.projects.get(&project(of)).unwrap());
-    shares.into_iter().find(|(resource, _)| resource.word() == word).unwrap().1.used
+    let shares = quota::limits_and_use(&world.0, world.0.projects.get(&project(of)).unwrap());
+    shares.into_iter().find(|(resource, _)| resource.api_name() == word).unwrap().1.used
 }
 
 #[test]
@@ -133,6 +133,6 @@ fn ceilings_and_filters_reach_the_ports_of_devices_outside_profiles() {
     world.instance("own", "c1", &[("network", "lan"), ("security.mac_filtering", "false"), ("limits.max", "1Gbit")]);
     let imposed = [("restricted.devices.nic.limit", "1Mbit"), ("restricted.devices.nic.filtering", "required")];
     world.ok(update_project("own", &[OWN, ("restricted", "true"), imposed[0], imposed[1]]));
-    let ports = port::all(&world.0);
+    let ports = port::all_logical_ports(&world.0);
     assert_eq!((ports[0].rates.egress, ports[0].filter.mac), (Some(1_000_000), Some(true)));
 }

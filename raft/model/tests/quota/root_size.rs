@@ -56,7 +56,7 @@ fn restore(kind: Kind) -> Command {
 }
 
 fn used(state: &ClusterState) -> u64 {
-    quota::shares(state, state.projects.get(&p()).unwrap())[&Resource::Disk].used >> 20
+    quota::limits_and_use(state, state.projects.get(&p()).unwrap())[&Resource::Disk].used >> 20
 }
 
 #[test]

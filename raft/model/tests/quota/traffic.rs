@@ -2,7 +2,7 @@
 
 use basalt_model::decision::warning;
 use basalt_model::level::LEVEL_10;
-use basalt_model::project::Crossing;
+use basalt_model::project::TrafficExcess;
 use basalt_model::{Timestamp, warning::Kind};
 
 use super::tenants::{nic, restrict, set_nic};
@@ -11,7 +11,7 @@ use super::*;
 const KEY: &str = "limits.traffic";
 
 fn record(state: &ClusterState, sent: Option<u64>) -> Command {
-    let crossing = sent.map(|sent| Crossing { month: 203_001, sent });
+    let crossing = sent.map(|sent| TrafficExcess { month: 203_001, sent });
     let expect = state.projects.get(&p()).unwrap().generation;
     Command::Project(ProjectCommand::SetTraffic { name: p(), expect, crossing })
 }
@@ -20,7 +20,7 @@ fn record(state: &ClusterState, sent: Option<u64>) -> Command {
 fn effect(state: &ClusterState) -> ([Option<u64>; 2], bool) {
     assert_eq!(invariant::check(state), Vec::<String>::new());
     let rates = state.enforced_rates(&p(), nic(state).rates);
-    let warns = warning::causes(state, &[], Timestamp(1)).keys().any(|cause| cause.kind == Kind::TrafficLimit);
+    let warns = warning::find_problems(state, &[], Timestamp(1)).keys().any(|cause| cause.kind == Kind::TrafficLimit);
     ([rates.ingress, rates.egress], warns)
 }
 

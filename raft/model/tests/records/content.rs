@@ -42,7 +42,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     world.ok(refresh);
     let found = world.get("a").clone();
     assert_eq!(found.placement, Placement::On { node: A, epoch: Epoch(2) });
-    assert!(found.replaces_root() && !found.has_root_volume() && !found.settled());
+    assert!(found.replaces_root() && !found.has_root_volume() && !found.is_settled());
     assert_eq!(found.spec.origin, copy_of_b());
     // What it had is gone, and what comes is not there yet.
     let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
@@ -65,7 +65,7 @@ fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     let again = rebuild(&world, Origin::Empty, true);
     world.busy(again, "must be stopped");
     world.report(id("a"), 2, 1);
-    assert!(world.get("a").has_root_volume() && world.get("a").settled());
+    assert!(world.get("a").has_root_volume() && world.get("a").is_settled());
     assert!(world.0.snapshots.get(&(id("a"), shot(51))).unwrap().is_ready());
     assert!(world.0.copies.is_empty());
     // Once more, from nothing: no epoch comes twice.
@@ -176,7 +176,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         );
         // The owner's report on an earlier request ends nothing.
         world.report(id("a"), 1, 0);
-        assert!(world.get("a").has_root_volume() && !world.get("a").settled() && !world.0.copies.is_empty());
+        assert!(world.get("a").has_root_volume() && !world.get("a").is_settled() && !world.0.copies.is_empty());
         let epoch = Epoch(1);
         let generation = Generation(1);
         let at = Timestamp(9);
@@ -191,7 +191,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let ended = world.get("a");
-        assert_eq!((ended.phase(), ended.settled()), (Some(Phase::Stopped), true));
+        assert_eq!((ended.phase(), ended.is_settled()), (Some(Phase::Stopped), true));
         assert_eq!((&ended.pending.refresh, &ended.pending.refresh_failed), (&None, &failed));
         assert_eq!(ended.spec.config.contains_key("image.os"), failed.is_none());
         assert!(world.0.copies.is_empty());

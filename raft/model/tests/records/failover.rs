@@ -1,7 +1,7 @@
 //! Instances of lost members.
 
 use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, VolumeCommand};
-use basalt_model::decision::warning::causes;
+use basalt_model::decision::warning::find_problems;
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::failover::Round;
 use basalt_model::instance::{CopyOf, Intent, LiveStage, Origin, Phase, Report, StopMode};
@@ -89,7 +89,7 @@ fn a_guarded_instance_goes_on_with_its_copy() {
     }
     let moved = world.get("a");
     assert_eq!((moved.placement.owner(), &moved.target), (Some((B, Epoch(2))), &only(&world, B)));
-    assert_eq!((moved.run.intent, moved.run.start, moved.settled()), (Intent::Running, 2, false), "it has to start");
+    assert_eq!((moved.run.intent, moved.run.start, moved.is_settled()), (Intent::Running, 2, false), "it has to start");
     assert!(!moved.is_guarded(), "its target has not said so");
     assert!(moved.pending.abandoned.contains(&Epoch(1)), "the first member may still have its disk");
     assert_eq!(world.0.standbys_of(id("a")).count(), 0);
@@ -142,7 +142,7 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
         world.ok(take_over("a", 1, B, ROUND));
         world.ok(complete(3, &[]));
         assert_eq!(asked(&world), (Intent::Running, before), "a restore of its member brings it back");
-        assert!(!world.get("a").settled(), "paused: {is_paused}");
+        assert!(!world.get("a").is_settled(), "paused: {is_paused}");
     }
 }
 
@@ -170,7 +170,7 @@ fn a_guest_that_was_stopped_to_be_moved_is_to_run() {
         let stage = Stage::Leaving { from: A, moves };
         let order = Timestamp(1);
         web.pending.evacuation = Some(Evacuation { origin, target, starts, stage, order, failed: None });
-        assert_eq!(web.is_to_run(), expected, "it starts: {starts}, it moves: {moves}");
+        assert_eq!(web.should_run(), expected, "it starts: {starts}, it moves: {moves}");
     }
 }
 
@@ -192,7 +192,7 @@ fn a_restore_fails_if_its_member_is_lost() {
     assert!(matches!(late, Rejected::Stale(_)), "the copy does not have that: {late}");
     world.ok(complete(2, &[1]));
     let moved = world.get("a");
-    assert_eq!((&moved.spec, moved.pending_restore(), moved.settled()), (&before, None, false));
+    assert_eq!((&moved.spec, moved.pending_restore(), moved.is_settled()), (&before, None, false));
     assert!(moved.pending.restore_failed.as_ref().is_some_and(|why| why.contains("lost")));
 }
 
@@ -232,7 +232,7 @@ fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
     assert!(matches!(world.refused(create.clone()), Rejected::FeatureLevel { .. }));
     world.0.feature_level = LEVEL_9;
     let reported =
-        |world: &World| causes(&world.0, &[], Timestamp(9)).into_iter().find(|(c, _)| c.kind == Kind::LostDisk);
+        |world: &World| find_problems(&world.0, &[], Timestamp(9)).into_iter().find(|(c, _)| c.kind == Kind::LostDisk);
     assert!(reported(&world).is_none());
     world.ok(create);
     let (cause, message) = reported(&world).unwrap();
@@ -258,7 +258,7 @@ fn the_warning_about_a_kept_disk_says_whose_it_was() {
     ] {
         let volume = CustomVolume { origin: volume::Origin::Abandoned, ..testing::volume("p", name) };
         world.0.volumes.insert(volume.id, volume);
-        let mut all = causes(&world.0, &[], Timestamp(9)).into_iter();
+        let mut all = find_problems(&world.0, &[], Timestamp(9)).into_iter();
         let (_, message) = all.find(|(cause, _)| cause.entity.ends_with(name)).unwrap();
         assert!(message.contains(what), "{message}");
     }
@@ -378,7 +378,7 @@ fn what_is_deleted_on_a_member_that_is_off_is_gone_at_once() {
         assert!(!world.0.instances.contains_key(&id("a")) && world.0.instance_names.is_empty());
         // However many others are deleted meanwhile.
         world.0.tombstones.remove(&id("a"));
-        assert!(world.0.may_remove(id("a").into(), Epoch(1)), "its member still has the disk");
+        assert!(world.0.may_remove_volume_data(id("a").into(), Epoch(1)), "its member still has the disk");
         world.ok(health(A, Health::Online));
         world.ok(Command::Instance(InstanceCommand::Forget { id: id("a"), epoch: Epoch(1) }));
         assert!(world.0.leftovers.is_empty());

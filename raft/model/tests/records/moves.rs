@@ -1,7 +1,7 @@
 //! Moves and evacuations.
 
 use basalt_model::command::{EvacuationStep, InstanceCommand, MemberCommand};
-use basalt_model::evacuation::{self, Evacuation, MARK, Mode, Order, Task};
+use basalt_model::evacuation::{self, Evacuation, Mode, ORIGIN_KEY, Order, Task};
 use basalt_model::instance::{Intent, LiveStage, MovePlan, Origin, Phase, Placement, StopMode};
 use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Health};
@@ -33,7 +33,10 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     world.ok(landed(3));
     assert!(matches!(world.refused(abort(3)), Rejected::Stale(_)));
     let moved = world.get("a");
-    assert_eq!((moved.placement.owner(), moved.has_root_volume(), moved.settled()), (Some((B, Epoch(3))), true, true));
+    assert_eq!(
+        (moved.placement.owner(), moved.has_root_volume(), moved.is_settled()),
+        (Some((B, Epoch(3))), true, true)
+    );
     assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
     // Further reports from the source are stale.
     assert!(matches!(world.refused(taken(1)), Rejected::Stale(_)));
@@ -110,7 +113,7 @@ fn step(expect: Option<Evacuation>, to: Option<Evacuation>, run: Option<Intent>)
 #[test]
 fn a_step_of_a_trip_holds_only_for_the_state_that_it_was_planned_for() {
     let mut world = World::new();
-    let mark = |world: &World| world.get("a").spec.config.get(MARK).cloned();
+    let mark = |world: &World| world.get("a").spec.config.get(ORIGIN_KEY).cloned();
     let out = evacuation(evacuation::Stage::Leaving { from: A, moves: true });
     assert!(matches!(world.refused(step(None, Some(out.clone()), None)), Rejected::Stale(_)), "nobody has ordered it");
     world.ok(order(A, Task::Evacuate(Mode::Own), 9));
@@ -119,7 +122,7 @@ fn a_step_of_a_trip_holds_only_for_the_state_that_it_was_planned_for() {
     assert!(matches!(world.refused(step(None, Some(out.clone()), None)), Rejected::Stale(_)));
     // Whatever the user writes there, it says where the instance belongs.
     let mut spec = world.get("a").spec.clone();
-    spec.config.insert(MARK.into(), "elsewhere".into());
+    spec.config.insert(ORIGIN_KEY.into(), "elsewhere".into());
     world.ok(Command::Instance(InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(spec) }));
     assert_eq!(mark(&world).as_deref(), Some("node1"));
     world.report(id("a"), 1, 1);
@@ -212,7 +215,7 @@ fn a_running_container_is_stopped_late_and_started_at_its_target() {
     world.ok(landed(2));
     let moved = world.get("a");
     assert_eq!((moved.placement.owner(), moved.run.intent), (Some((B, Epoch(2))), Intent::Running));
-    assert_eq!((moved.settled(), moved.run.start), (false, 2), "it has to start there");
+    assert_eq!((moved.is_settled(), moved.run.start), (false, 2), "it has to start there");
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn a_vm_goes_on_at_its_target() {
     world.ok(landed(2));
     let moved = world.get("a");
     assert_eq!((moved.placement.owner(), moved.phase()), (Some((B, Epoch(2))), Some(Phase::Frozen)));
-    assert_eq!((moved.settled(), moved.run.start), (false, 1), "it has to be resumed, and not to start");
+    assert_eq!((moved.is_settled(), moved.run.start), (false, 1), "it has to be resumed, and not to start");
 }
 
 #[test]
@@ -240,7 +243,7 @@ fn after_an_abort_the_same_guest_has_to_run() {
         world.ok(abort(2));
         let back = world.get("a");
         assert_eq!((back.placement.owner(), back.run.start), (Some((A, Epoch(1))), 1), "{stages:?}");
-        assert_eq!(back.settled(), stages.is_empty(), "{stages:?}");
+        assert_eq!(back.is_settled(), stages.is_empty(), "{stages:?}");
     }
 }
 
@@ -253,7 +256,7 @@ fn a_guest_that_ends_during_its_move_stays_down() {
     world.ok(landed(2));
     let moved = world.get("a");
     assert_eq!(
-        (moved.placement.owner(), moved.phase(), moved.settled()),
+        (moved.placement.owner(), moved.phase(), moved.is_settled()),
         (Some((B, Epoch(2))), Some(Phase::Stopped), true)
     );
 }
@@ -306,7 +309,7 @@ fn the_members_with_copies_are_others_than_the_owner() {
     // Once it is placed there, a scan of the pools finds that the copy is orphaned.
     world.ok(world.relocate(B, world.plan()));
     world.ok(landed(2));
-    assert!(!world.0.keeps_standby(B, copy, &pool) && world.0.may_remove(copy, Epoch(1)));
+    assert!(!world.0.keeps_standby(B, copy, &pool) && world.0.may_remove_volume_data(copy, Epoch(1)));
     world.ok(keep(&[A]));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: false }));
     assert_eq!(world.0.standbys_of(id("a")).count(), 0);
@@ -331,7 +334,7 @@ fn the_copy_of_a_lost_instance_stays() {
     world.ok(Command::Instance(InstanceCommand::SetStandbys { id: id("a"), nodes: [B].into() }));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: true }));
     let copy = VolumeId::standby(id("a"), B);
-    assert!(!world.0.may_remove(copy, Epoch(1)), "it may be the last one");
+    assert!(!world.0.may_remove_volume_data(copy, Epoch(1)), "it may be the last one");
 }
 
 #[test]

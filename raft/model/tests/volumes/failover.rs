@@ -89,5 +89,5 @@ fn a_volume_has_a_copy_while_it_is_attached() {
     let copy = VolumeId::standby(id(1), B);
     assert!(world.0.keeps_standby(B, copy, &pool("p")) && !world.0.keeps_standby(B, copy, &pool("q")));
     world.ok(world.attach("a", None));
-    assert!(!world.0.keeps_standby(B, copy, &pool("p")) && world.0.may_remove(copy, Epoch(1)));
+    assert!(!world.0.keeps_standby(B, copy, &pool("p")) && world.0.may_remove_volume_data(copy, Epoch(1)));
 }

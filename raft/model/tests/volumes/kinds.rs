@@ -17,9 +17,10 @@ fn both_kinds_have_the_same_snapshots_jobs_and_locality() {
         let before = world.0.clone();
         let volume = before.volume(id).unwrap();
         assert_eq!((volume.stage(), volume.job(), volume.locality()), (Stage::Ready, None, Some(Locality::Member(A))));
-        assert!(volume.reachable_from(A) && !volume.reachable_from(B));
+        assert!(volume.is_reachable_from(A) && !volume.is_reachable_from(B));
 
-        let take = |id| volume.take_snapshot(id, SnapshotName::new("s").unwrap(), Timestamp(1), Timestamp::NEVER);
+        let take =
+            |id| volume.take_snapshot_command(id, SnapshotName::new("s").unwrap(), Timestamp(1), Timestamp::NEVER);
         world.ok(take(snapshot));
         assert!(world.refused(take(shot(9))).to_string().contains("exists"));
         match volume.record {
@@ -38,7 +39,7 @@ fn both_kinds_have_the_same_snapshots_jobs_and_locality() {
         let taken: Vec<_> =
             world.0.snapshots_of_any(id).map(|found| (found.id, found.is_ready(), found.size)).collect();
         assert_eq!(taken, [(snapshot, true, 7)]);
-        assert_eq!(world.0.volume(id).unwrap().job().unwrap().restores(), Some(snapshot));
-        world.busy(volume.delete_snapshot(snapshot), "is being restored");
+        assert_eq!(world.0.volume(id).unwrap().job().unwrap().restored_snapshot(), Some(snapshot));
+        world.busy(volume.delete_snapshot_command(snapshot), "is being restored");
     }
 }

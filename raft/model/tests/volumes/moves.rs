@@ -66,8 +66,8 @@ fn no_epoch_is_given_twice_to_a_volume() {
     world.ok(world.away("a", Some(B)));
     world.abort("a");
     assert_eq!(world.owner(1), (A, Epoch(1)));
-    assert!(!world.0.volume_concerns(B, id(1)) && world.0.may_remove(id(1), Epoch(2)));
-    assert!(!world.0.may_remove(id(1), Epoch(3)));
+    assert!(!world.0.volume_concerns(B, id(1)) && world.0.may_remove_volume_data(id(1), Epoch(2)));
+    assert!(!world.0.may_remove_volume_data(id(1), Epoch(3)));
     // What the first attempt has left must not pass for a copy of the second one, with another instance.
     world.ok(world.attach("a", None));
     world.place("b", A);
@@ -166,8 +166,11 @@ fn the_removal_of_a_member_ends_the_move() {
         let mut world = World::attached();
         world.ok(world.away("a", Some(B)));
         world.ok(Command::Member(MemberCommand::Remove { id: removed, force: true }));
-        assert!(world.0.moving_with(id(1)).is_none());
+        assert!(world.0.instance_moving_volume(id(1)).is_none());
         // Otherwise what has come may be the last copy.
-        assert_eq!((world.0.volumes.contains_key(&id(1)), world.0.may_remove(id(1), Epoch(2))), (stays, stays));
+        assert_eq!(
+            (world.0.volumes.contains_key(&id(1)), world.0.may_remove_volume_data(id(1), Epoch(2))),
+            (stays, stays)
+        );
     }
 }

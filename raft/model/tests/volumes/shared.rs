@@ -88,7 +88,10 @@ fn a_failover_needs_no_copy_and_loses_nothing() {
     let mut world = shared();
     let a = world.get("a").id;
     world.ok(world.attach("a", Some(&mount("data"))));
-    assert_eq!((world.0.takeover_blocker(world.get("a")), world.0.successors_of(world.get("a"))), (None, vec![B]));
+    assert_eq!(
+        (world.0.takeover_blocker(world.get("a")), world.0.takeover_candidates(world.get("a"))),
+        (None, vec![B])
+    );
     let refused = world.refused(Command::Member(MemberCommand::Remove { id: A, force: true }));
     assert!(refused.to_string().contains("cluster fence"), "{refused}");
     let take_over =
@@ -119,7 +122,7 @@ fn a_group_with_a_local_volume_does_not_fail_over() {
     world.made(CustomVolume { pool: pool("q"), ..volume(2, "local") });
     world.ok(world.attach("a", Some(&[("type", "disk"), ("path", "/mnt"), ("pool", "q"), ("source", "local")])));
     assert!(world.0.takeover_blocker(world.get("a")).unwrap().contains("only some of its volumes"));
-    assert_eq!(world.0.successors_of(world.get("a")), []);
+    assert_eq!(world.0.takeover_candidates(world.get("a")), []);
 }
 
 #[test]

@@ -4,10 +4,10 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, Options};
 
-const JINJA: &str = "## template: jinja";
+const JINJA_HEADER: &str = "## template: jinja";
 
 /// The value of `users` in a `#cloud-config`.
-pub(super) struct Listed {
+pub(super) struct UserList {
     /// Names, and mappings with a `name`.
     pub(super) entries: Vec<Value>,
     /// Whether it is written as a list, to which another part can append.
@@ -25,11 +25,11 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error
     Value::deserialize(from).map(Some)
 }
 
-impl Listed {
+impl UserList {
     /// Returns `None` if the data leaves the users to the image, as every script does.
     pub(super) fn of(text: &str) -> Option<Self> {
         let text = without_jinja(text.trim_start());
-        if !begins(text.trim_start(), "#cloud-config") {
+        if !starts_with_header(text.trim_start(), "#cloud-config") {
             return None;
         }
         let mut options = Options::default();
@@ -43,7 +43,9 @@ impl Listed {
         let entries = match users {
             Value::Array(entries) => entries,
             Value::String(_) => vec![users],
-            Value::Object(by_name) => by_name.into_iter().filter_map(|(name, value)| entry(name, value)).collect(),
+            Value::Object(by_name) => {
+                by_name.into_iter().filter_map(|(name, value)| legacy_user_entry(name, value)).collect()
+            }
             Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
         };
         Some(Self { entries, is_list })
@@ -51,7 +53,7 @@ impl Listed {
 }
 
 /// Converts a user of the older form `NAME: true` or `NAME: {FIELDS}`.
-fn entry(name: String, value: Value) -> Option<Value> {
+fn legacy_user_entry(name: String, value: Value) -> Option<Value> {
     if let Value::Object(mut fields) = value {
         fields.insert("name".to_owned(), name.into());
         return Some(fields.into());
@@ -59,13 +61,13 @@ fn entry(name: String, value: Value) -> Option<Value> {
     (value == true || value == 1 || value == "true").then(|| name.into())
 }
 
-fn begins(text: &str, header: &str) -> bool {
+fn starts_with_header(text: &str, header: &str) -> bool {
     text.get(..header.len()).is_some_and(|start| start.eq_ignore_ascii_case(header))
 }
 
 /// Returns a template without its header and its statements, and with plain text in place of its expressions.
 fn without_jinja(text: &str) -> String {
-    if !begins(text, JINJA) {
+    if !starts_with_header(text, JINJA_HEADER) {
         return text.to_owned();
     }
     let lines =

@@ -25,7 +25,7 @@ use crate::schedule::Schedule;
 
 pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};
-use network::{addresses, domain, family, gateway, ranges4, remotes, subnet};
+use network::{check_addresses, check_domain, check_family, check_ranges4, check_remotes, gateway, subnet};
 pub use vm::VmFormat;
 pub(super) use vm::{CPU_FLAGS, CPU_MODEL, HARDWARE_ID, NODES, PCI_ADDRESS};
 
@@ -158,20 +158,20 @@ fn from_text<T: FromStr>(_: Check, text: &str) -> Option<T> {
 }
 
 /// Parses a name; `none` means no name.
-fn name<T: FromStr>(_: Check, text: &str) -> Option<T> {
+fn parse_name<T: FromStr>(_: Check, text: &str) -> Option<T> {
     (text != "none").then(|| text.parse().ok())?
 }
 
 /// Parses a comma-separated list.
-fn list<T: FromStr>(_: Check, text: &str) -> Option<Vec<T>> {
+fn parse_list<T: FromStr>(_: Check, text: &str) -> Option<Vec<T>> {
     text.split(',').map(|part| part.trim().parse().ok()).collect()
 }
 
-fn flag(_: Check, text: &str) -> Option<bool> {
+fn parse_bool(_: Check, text: &str) -> Option<bool> {
     (is_true(text) || is_false(text)).then(|| is_true(text))
 }
 
-fn word(check: Check, text: &str) -> Option<&'static str> {
+fn parse_word(check: Check, text: &str) -> Option<&'static str> {
     match check {
         Check::OneOf(words) => words.iter().copied().find(|word| *word == text),
         _ => None,
@@ -183,7 +183,7 @@ pub(super) const LINE: ValueFormat<String> = value_format(Check::Line, from_text
 pub(super) const VARIABLE: ValueFormat<String> = value_format(Check::Variable, from_text);
 pub(super) const SYSCTL: ValueFormat<String> = value_format(Check::Sysctl, from_text);
 pub(super) const LXC: ValueFormat<String> = value_format(Check::Lxc, from_text);
-pub(super) const BOOL: ValueFormat<bool> = value_format(Check::Bool, flag);
+pub(super) const BOOL: ValueFormat<bool> = value_format(Check::Bool, parse_bool);
 pub(super) const CPU: ValueFormat<Cpu> = value_format(Check::Cpu, |_, text| limit::parse_cpu(text).ok());
 pub(super) const ALLOWANCE: ValueFormat<Allowance> =
     value_format(Check::Allowance, |_, text| limit::parse_allowance(text).ok());
@@ -201,18 +201,18 @@ pub(super) const RANGES6: ValueFormat<Ranges<Ipv6Addr>> =
 pub(super) const GATEWAY4: ValueFormat<Ipv4Net> = value_format(Check::Gateway4, from_text);
 pub(super) const GATEWAY6: ValueFormat<Ipv6Net> = value_format(Check::Gateway6, from_text);
 pub(super) const NEXT_HOP: ValueFormat<String> = value_format(Check::NextHop, from_text);
-pub(super) const ADDRESSES: ValueFormat<Vec<IpAddr>> = value_format(Check::Addresses, list);
+pub(super) const ADDRESSES: ValueFormat<Vec<IpAddr>> = value_format(Check::Addresses, parse_list);
 pub(super) const MAC: ValueFormat<Mac> = value_format(Check::Mac, from_text);
 pub(super) const NETWORKS: ValueFormat<Vec<IpNet>> = value_format(Check::Networks, |_, text| parse_networks(text).ok());
 pub(super) const NETWORKS4: ValueFormat<Vec<IpNet>> =
     value_format(Check::Networks4, |_, text| parse_networks(text).ok());
 pub(super) const NETWORKS6: ValueFormat<Vec<IpNet>> =
     value_format(Check::Networks6, |_, text| parse_networks(text).ok());
-pub(super) const NETWORK_NAME: ValueFormat<NetworkName> = value_format(Check::NetworkName, name);
+pub(super) const NETWORK_NAME: ValueFormat<NetworkName> = value_format(Check::NetworkName, parse_name);
 pub(super) const INTERFACE: ValueFormat<NetworkName> = value_format(Check::Interface, from_text);
 pub(super) const REMOTES: ValueFormat<String> = value_format(Check::Remotes, from_text);
-pub(super) const DOMAIN: ValueFormat<String> = value_format(Check::Domain, name);
-pub(super) const DOMAINS: ValueFormat<String> = value_format(Check::Domains, name);
+pub(super) const DOMAIN: ValueFormat<String> = value_format(Check::Domain, parse_name);
+pub(super) const DOMAINS: ValueFormat<String> = value_format(Check::Domains, parse_name);
 pub(super) const LISTEN: ValueFormat<String> = value_format(Check::Listen, from_text);
 pub(super) const PATHS: ValueFormat<String> = value_format(Check::Paths, from_text);
 pub(super) const HTTPS_URL: ValueFormat<String> = value_format(Check::HttpsUrl, from_text);
@@ -261,7 +261,7 @@ pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> Val
 }
 
 pub(super) const fn one_of(words: &'static [&'static str]) -> ValueFormat<&'static str> {
-    value_format(Check::OneOf(words), word)
+    value_format(Check::OneOf(words), parse_word)
 }
 
 impl Check {
@@ -300,7 +300,7 @@ impl Check {
             Check::DiskRate => limit::parse_disk_rate(value).map(|_| ()),
             Check::Subnet4 => subnet::<Ipv4Net>(value, "10.0.0.1/24"),
             Check::Subnet6 => subnet::<Ipv6Net>(value, "fd42::1/64"),
-            Check::Ranges4 => ranges4(value),
+            Check::Ranges4 => check_ranges4(value),
             Check::Ranges6 => parse_ranges::<Ipv6Addr>(value).map(|_| ()),
             Check::Gateway4 => gateway::<Ipv4Net>(value, "192.0.2.1/24"),
             Check::Gateway6 => gateway::<Ipv6Net>(value, "2001:db8::1/64"),
@@ -310,22 +310,22 @@ impl Check {
             }
             Check::NextHop if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() => Ok(()),
             Check::NextHop => Err(format!("{value:?} is neither auto, nor none, nor an address")),
-            Check::Addresses => addresses(value),
+            Check::Addresses => check_addresses(value),
             Check::Mac => value.parse::<Mac>().map(|_| ()).map_err(|e| e.to_string()),
             Check::Networks => parse_networks(value).map(|_| ()),
-            Check::Networks4 => family(value, true),
-            Check::Networks6 => family(value, false),
+            Check::Networks4 => check_family(value, true),
+            Check::Networks6 => check_family(value, false),
             Check::NetworkName | Check::Interface => {
                 NetworkName::new(value).map(|_| ()).map_err(|e| format!("{value:?} {}", e.why))
             }
-            Check::Remotes => remotes(value),
-            Check::Domain => domain(value),
-            Check::Domains => value.split(',').map(str::trim).try_for_each(|d| domain(d.trim_suffix('.'))),
+            Check::Remotes => check_remotes(value),
+            Check::Domain => check_domain(value),
+            Check::Domains => value.split(',').map(str::trim).try_for_each(|d| check_domain(d.trim_suffix('.'))),
             Check::Listen => parse_listen(value, 1).map(|_| ()),
-            Check::Paths => paths(value),
-            Check::HttpsUrl => url::https(value),
+            Check::Paths => check_paths(value),
+            Check::HttpsUrl => url::check_https(value),
             Check::Proxy => parse_proxy(value).map(|_| ()),
-            Check::Origin => url::origin(value),
+            Check::Origin => url::check_origin(value),
             Check::Expiry => parse_expiry(value).map(|_| ()),
             Check::Lease => parse_lease(value).map(|_| ()),
             Check::Interval => parse_interval(value).map(|_| ()),
@@ -337,15 +337,15 @@ impl Check {
                 _ => Ok(()),
             },
             Check::SnapshotPattern => check_snapshot_pattern(value),
-            Check::Rlimit => rlimit(value),
-            Check::Mode => mode(value),
+            Check::Rlimit => check_rlimit(value),
+            Check::Mode => check_mode(value),
             Check::Architecture => kernel_name(value).map(|_| ()),
             Check::SshKey => parse_ssh_key(value).map(|_| ()),
         }
     }
 }
 
-fn rlimit(value: &str) -> Result<(), String> {
+fn check_rlimit(value: &str) -> Result<(), String> {
     let bad = || format!("{value:?} is not a number, unlimited, or a soft and a hard limit such as 1024:4096");
     let number = |text: &str| match text {
         "unlimited" => Ok(u64::MAX),
@@ -358,7 +358,7 @@ fn rlimit(value: &str) -> Result<(), String> {
     }
 }
 
-fn mode(value: &str) -> Result<(), String> {
+fn check_mode(value: &str) -> Result<(), String> {
     let digits = value.bytes().all(|b| (b'0'..=b'7').contains(&b));
     if digits && u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) {
         Ok(())
@@ -367,7 +367,7 @@ fn mode(value: &str) -> Result<(), String> {
     }
 }
 
-fn paths(value: &str) -> Result<(), String> {
+fn check_paths(value: &str) -> Result<(), String> {
     let plain = |path: &str| path.starts_with('/') && path.split('/').all(|part| part != "..");
     if value.split(',').map(str::trim).all(plain) {
         Ok(())

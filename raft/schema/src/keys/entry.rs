@@ -59,17 +59,17 @@ impl Entry {
         if self.checked_since > level {
             return Ok(());
         }
-        self.check.accepts(value).and_then(|()| self.check.is_known(value, level))
+        self.check.accepts(value).and_then(|()| self.check.check_known_at_level(value, level))
     }
 
     /// Returns the part of `name` that matches the `*`; `None` if `name` is not in this family.
-    pub(super) fn rest<'a>(&self, name: &'a str) -> Option<&'a str> {
+    pub(super) fn wildcard_part<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (before, after) = self.name.split_once('*')?;
         name.strip_circumfix(before, after)
     }
 
-    pub(super) fn covers(&self, name: &str) -> bool {
-        match self.rest(name) {
+    pub(super) fn matches_key(&self, name: &str) -> bool {
+        match self.wildcard_part(name) {
             Some(rest) => !rest.is_empty() && !name.contains(char::is_control),
             None => self.name == name,
         }

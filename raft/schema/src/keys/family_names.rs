@@ -9,7 +9,7 @@ impl Entry {
         if self.checked_since > level {
             return Ok(());
         }
-        let Some(chosen) = self.rest(name) else { return Ok(()) };
+        let Some(chosen) = self.wildcard_part(name) else { return Ok(()) };
         let in_sysctl = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
         if self.check == Check::Variable && chosen.contains('=') {
             return Err(format!("{chosen:?} is not the name of a variable: it contains ="));

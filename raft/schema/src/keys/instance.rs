@@ -8,7 +8,7 @@ use super::check::{
 };
 use super::parse::Span;
 use super::{Config, Entry, Family, Key, OptionalKey, table};
-use crate::hardware::Nodes;
+use crate::hardware::NumaNodes;
 use crate::id::BackupTargetName;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
@@ -74,7 +74,7 @@ table! {
         "Number of CPUs (2) or a CPU set (0-3).", live;
     LIMITS_CPU_ALLOWANCE: OptionalKey<Allowance> = "limits.cpu.allowance", ALLOWANCE, "100%",
         "Share under contention (50%) or hard quota (25ms/100ms).", live;
-    LIMITS_CPU_NODES: OptionalKey<Nodes> = "limits.cpu.nodes", NODES, "all",
+    LIMITS_CPU_NODES: OptionalKey<NumaNodes> = "limits.cpu.nodes", NODES, "all",
         "NUMA nodes of the member that provide the VM's memory, and its CPUs unless limits.cpu is a set. With \
          balanced, the node on which other VMs have the least memory when it starts.", since(LEVEL_9),
         only(VirtualMachine);
@@ -289,19 +289,21 @@ table! {
 }
 
 /// Returns the key that stores the hardware address generated for an interface.
-pub fn hwaddr(device: &str) -> String {
-    VOLATILE_HWADDR.with(device)
+pub fn hwaddr_key(device: &str) -> String {
+    VOLATILE_HWADDR.key_for(device)
 }
 
 /// Whether users may set `key`. Volatile keys belong to Basalt, except for the hardware addresses of interfaces and the
 /// request for templates.
 pub fn is_editable(key: &str) -> bool {
-    VOLATILE.rest(key).is_none() || VOLATILE_HWADDR.rest(key).is_some() || key == VOLATILE_APPLY_TEMPLATE.name()
+    VOLATILE.wildcard_part(key).is_none()
+        || VOLATILE_HWADDR.wildcard_part(key).is_some()
+        || key == VOLATILE_APPLY_TEMPLATE.name()
 }
 
 /// Whether `key` describes the image of the root file system, and changes with it.
 pub fn describes_image(key: &str) -> bool {
-    key == VOLATILE_BASE_IMAGE.name() || IMAGE.rest(key).is_some()
+    key == VOLATILE_BASE_IMAGE.name() || IMAGE.wildcard_part(key).is_some()
 }
 
 /// Returns the value of `volatile.vm.definition` for a machine type that was pinned under this `hardware.version`.
@@ -323,28 +325,28 @@ pub fn has_guest_images(config: &Config) -> bool {
 }
 
 /// Returns the key that stores the host's name for an interface.
-pub fn host_name(device: &str) -> String {
-    VOLATILE.with(format_args!("{device}.host_name"))
+pub fn host_name_key(device: &str) -> String {
+    VOLATILE.key_for(format_args!("{device}.host_name"))
 }
 
 /// Returns the key that stores a container's name for an interface.
-pub fn inside_name(device: &str) -> String {
-    VOLATILE.with(format_args!("{device}.name"))
+pub fn guest_name_key(device: &str) -> String {
+    VOLATILE.key_for(format_args!("{device}.name"))
 }
 
 /// Returns the key that stores the former IPv4 address of an interface, which a restore did not keep.
-pub fn former_ipv4(device: &str) -> String {
-    VOLATILE.with(format_args!("{device}.last_state.ipv4"))
+pub fn last_ipv4_key(device: &str) -> String {
+    VOLATILE.key_for(format_args!("{device}.last_state.ipv4"))
 }
 
 /// Returns the key in which LXD and Incus store the ID map that is applied to a container's files on disk.
-pub fn foreign_owners() -> String {
-    VOLATILE.with("last_state.idmap")
+pub fn last_idmap_key() -> String {
+    VOLATILE.key_for("last_state.idmap")
 }
 
 /// Returns the keys that store the generated MAC address and names of an interface.
-pub fn of_interface(device: &str) -> [String; 3] {
-    [hwaddr(device), host_name(device), inside_name(device)]
+pub fn interface_keys(device: &str) -> [String; 3] {
+    [hwaddr_key(device), host_name_key(device), guest_name_key(device)]
 }
 
 /// Limits on huge pages, by their size.

@@ -13,12 +13,12 @@ pub fn check_kind(config: &Config, kind: Kind) -> Result<(), Vec<InvalidKey>> {
         }
         Some(_) | None => None,
     };
-    let wrong: Vec<InvalidKey> = set(config).filter_map(wrong).collect();
+    let wrong: Vec<InvalidKey> = user_set_entries(config).filter_map(wrong).collect();
     if wrong.is_empty() { Ok(()) } else { Err(wrong) }
 }
 
 /// Returns the keys of an instance that have a value and that users can change, with their rows.
-fn set(config: &Config) -> impl Iterator<Item = (&String, &'static Entry)> {
+fn user_set_entries(config: &Config) -> impl Iterator<Item = (&String, &'static Entry)> {
     let given = config.iter().filter(|(key, value)| !value.is_empty() && instance::is_editable(key));
     given.filter_map(|(key, _)| Some((key, find(instance::TABLE, key)?)))
 }

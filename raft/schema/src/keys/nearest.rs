@@ -14,12 +14,12 @@ pub fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
     // Compare lengths first, which bounds the cost for very long names.
     let alike = known.filter(|entry| entry.name.len().abs_diff(name.len()) <= max_distance);
     let ranked =
-        alike.map(|entry| (distance(name, entry.name), entry.name)).filter(|(wrong, _)| *wrong <= max_distance);
+        alike.map(|entry| (edit_distance(name, entry.name), entry.name)).filter(|(wrong, _)| *wrong <= max_distance);
     ranked.min().map_or_else(String::new, |(_, key)| format!(": did you mean {key}?"))
 }
 
 /// Counts the characters to add, remove or replace to get from one text to the other (Levenshtein distance).
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let mut row: Vec<usize> = (0..=to.chars().count()).collect();
     for (done, given) in from.chars().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], done + 1);

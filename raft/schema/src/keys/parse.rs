@@ -193,12 +193,12 @@ pub fn parse_proxy(text: &str) -> Result<Proxy, String> {
     if !valid || port == 0 {
         return Err(bad());
     }
-    let login = login.map(|login| decoded(login).ok_or_else(bad)).transpose()?;
+    let login = login.map(|login| percent_decode(login).ok_or_else(bad)).transpose()?;
     Ok(Proxy { host: address.unwrap_or(host).to_owned(), port, login })
 }
 
 /// Decodes `%20` and the like in a part of a URL.
-fn decoded(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {
@@ -209,7 +209,7 @@ fn decoded(text: &str) -> Option<String> {
 }
 
 /// Parses a list of ports such as `80,90-99` into ranges.
-pub fn ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
+pub fn parse_ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
     let range = |part: &str| {
         let (first, last) = part.trim().split_once('-').unwrap_or((part.trim(), part.trim()));
         let ends = first.parse::<u16>().ok().zip(last.parse::<u16>().ok());

@@ -55,7 +55,7 @@ fn all_entries(log: &Log) -> Vec<Entry> {
 fn frames(path: &Path) -> Vec<usize> {
     let bytes = fs::read(path).unwrap();
     let found = segment::scan(path, &bytes, true).unwrap();
-    let mut at = segment::HEAD;
+    let mut at = segment::HEAD_BYTES;
     let mut starts = Vec::new();
     for payload in &found.payloads {
         starts.push(at);
@@ -222,7 +222,7 @@ async fn missing_and_erased_segments_are_damage() {
         let last = number == numbers.last().unwrap();
         // Nothing else records that the last segment existed.
         assert!(last || matches!(replay(dir.path()), Err(Error::Damaged { .. })), "without {number}");
-        for (from, to) in [(0, 512), (segment::HEAD, segment::HEAD + 2048), (8192, 8192 + 4096)] {
+        for (from, to) in [(0, 512), (segment::HEAD_BYTES, segment::HEAD_BYTES + 2048), (8192, 8192 + 4096)] {
             let mut erased = whole.clone();
             erased[from..to].fill(0);
             fs::write(&path, &erased).unwrap();
@@ -249,11 +249,11 @@ async fn a_segment_that_was_never_written_is_dropped() {
 }
 
 /// Reports the recorded cause of a failure at the moment when a caller is woken, on the writer's own thread.
-struct CauseAtWake(Arc<Spare>, std::sync::mpsc::Sender<Option<String>>);
+struct CauseAtWake(Arc<SpareSegment>, std::sync::mpsc::Sender<Option<String>>);
 
 impl Wake for CauseAtWake {
     fn wake(self: Arc<Self>) {
-        self.1.send(self.0.broken()).unwrap();
+        self.1.send(self.0.write_failure()).unwrap();
     }
 }
 
@@ -262,7 +262,7 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
     let dir = TempDir::new().unwrap();
     Log::create(dir.path(), LENGTH).unwrap();
     let replayed = replay(dir.path()).unwrap();
-    let (spare, maker) = Spare::start(dir.path(), LENGTH, LENGTH).unwrap();
+    let (spare, maker) = SpareSegment::start(dir.path(), LENGTH, LENGTH).unwrap();
     let mut current = replayed.current;
     // A file that is not writable stands for a broken disk.
     current.file = File::open(segment_path(dir.path(), 1)).unwrap();
@@ -271,7 +271,7 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
     let writer = Writer {
         dir: dir.path().to_owned(),
         current,
-        old: VecDeque::new(),
+        full_segments: VecDeque::new(),
         next_sequence: replayed.next_sequence,
         hard_state: HardState::default(),
         spare: Arc::clone(&spare),
@@ -287,7 +287,7 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
         assert!(causes.recv().unwrap().is_some(), "the cause is recorded before any caller sees the error");
         answer.await.unwrap().unwrap_err();
     }
-    assert!(spare.broken().is_some() && spare.admit().is_err() && !spare.out_of_space());
+    assert!(spare.write_failure().is_some() && spare.check_space().is_err() && !spare.is_out_of_space());
     queue.close();
     thread.join().unwrap();
     spare.stop();

@@ -11,7 +11,7 @@ proptest! {
         let found = scan(Path::new("x"), &bytes, true);
         prop_assert!(found.is_err());
         let _ = records(&bytes).count();
-        let _ = never_used(&bytes, 1);
+        let _ = is_unused(&bytes, 1);
     }
 
     #[test]
@@ -25,7 +25,7 @@ proptest! {
         let found = scan(Path::new("x"), &bytes, false).expect("a good segment");
         prop_assert_eq!(&found.payloads, &payloads.iter().map(Vec::as_slice).collect::<Vec<_>>());
         prop_assert_eq!(found.next_sequence, 9 + payloads.len() as u64);
-        prop_assert!(!found.torn);
+        prop_assert!(!found.is_torn);
     }
 }
 

@@ -26,9 +26,12 @@ fn round_trips_and_is_replaced_atomically() {
 fn a_state_may_be_larger_than_the_buffer() {
     let dir = TempDir::new().unwrap();
     let small = (0..10_000).map(|number| (format!("user.{number}"), "value".to_owned()));
-    let large = ClusterState { config: small.chain([("user.5x".into(), "x".repeat(2 * BUFFER))]).collect(), ..state() };
+    let large = ClusterState {
+        config: small.chain([("user.5x".into(), "x".repeat(2 * WRITE_BUFFER_BYTES))]).collect(),
+        ..state()
+    };
     let written = write(dir.path(), &SnapshotMeta::default(), &large).unwrap();
-    assert!(written.length > 4 * BUFFER as u64);
+    assert!(written.length > 4 * WRITE_BUFFER_BYTES as u64);
     assert_eq!(load(dir.path()).unwrap().unwrap().1, large);
 }
 
@@ -36,9 +39,9 @@ fn a_state_may_be_larger_than_the_buffer() {
 fn every_changed_or_missing_byte_is_damage() {
     let dir = TempDir::new().unwrap();
     write(dir.path(), &SnapshotMeta::default(), &state()).unwrap();
-    let path = current(dir.path());
+    let path = snapshot_path(dir.path());
     let whole = fs::read(&path).unwrap();
-    for at in (0..36).chain(HEAD..whole.len()) {
+    for at in (0..36).chain(HEAD_BYTES..whole.len()) {
         let mut bad = whole.clone();
         bad[at] ^= 1;
         fs::write(&path, &bad).unwrap();
@@ -59,7 +62,7 @@ fn is_received_in_chunks_and_installed_only_if_complete() {
         let mut receiver = Receiver::begin(to.path(), upto).unwrap();
         let mut offset = 0;
         while offset < upto {
-            let chunk = sent.chunk(offset, 100).unwrap();
+            let chunk = sent.read_chunk(offset, 100).unwrap();
             receiver.write(&chunk).unwrap();
             offset += chunk.len() as u64;
         }

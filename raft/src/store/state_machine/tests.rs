@@ -34,7 +34,7 @@ async fn a_snapshot_that_waits_for_an_installation_does_not_undo_it() {
     for index in 1..20 {
         let file = snapshot::write(source.path(), &meta(index), &large()).unwrap();
         let busy = Arc::clone(&state_machine.shared);
-        let busy = busy.writing.lock().await;
+        let busy = busy.write_lock.lock().await;
         let snapshots = state_machine.snapshots();
         let announced = meta(index);
         let installing = basalt_runtime::spawn("install", async move {

@@ -20,12 +20,12 @@ use std::path::{Path, PathBuf};
 
 use basalt_storage::Attached;
 use basalt_storage::btrfs::apply;
-use basalt_storage::btrfs::stream::{Attribute as A, Command, Head, Kind as K, Stream, bad};
+use basalt_storage::btrfs::stream::{Attribute as A, Command, Kind as K, Stream, StreamHeader, malformed_error};
 use basalt_storage::confined::{NodeKind, Tree, Visit};
-use basalt_storage::disk::DISK;
+use basalt_storage::disk::DISK_FILE;
 use basalt_storage::image::rules::{METADATA, TEMPLATES};
-use basalt_storage::image::unpack::is_harmless;
-use basalt_storage::shift::Ids;
+use basalt_storage::image::unpack::is_harmless_device;
+use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::volume::ROOTFS;
 use uuid::Uuid;
 
@@ -39,55 +39,66 @@ const UNUSED_PREFIX: &str = "stream.";
 pub(super) type ModeLimits = HashMap<u64, u32>;
 
 /// Applies one stream.
-pub(super) struct Player<'a> {
+pub(super) struct StreamApplier<'a> {
     tree: &'a Tree,
     /// The previous state, if it can still be read.
-    before: Option<Tree>,
-    ids: &'a Ids,
+    previous_state: Option<Tree>,
+    ids: &'a ForeignIdMap,
     /// For a storage volume, the directory that receives all files of the stream.
-    within: Option<&'static str>,
+    target_directory: Option<&'static str>,
     /// The top-level names that Basalt uses.
-    known: [&'static str; 3],
+    top_level_names: [&'static str; 3],
     /// The file that was written last, by the path in the stream.
-    open: Option<(Vec<u8>, File)>,
+    open_file: Option<(Vec<u8>, File)>,
     /// Whether the stream is incremental to the previous one.
     is_increment: bool,
     /// Paths and inodes that an incremental stream has changed, and that differ from the previous state.
-    renamed: HashSet<PathBuf>,
-    written: HashSet<(u64, u64)>,
-    limits: &'a mut ModeLimits,
+    changed_paths: HashSet<PathBuf>,
+    written_inodes: HashSet<(u64, u64)>,
+    mode_limits: &'a mut ModeLimits,
 }
 
-impl<'a> Player<'a> {
-    /// Creates a player for the state in `tree`, which is the directory of `attached`.
+impl<'a> StreamApplier<'a> {
+    /// Creates an applier for the state in `tree`, which is the directory of `attached`.
     pub(super) fn new(
         tree: &'a Tree,
-        before: Option<Tree>,
+        previous_state: Option<Tree>,
         subject: Subject,
-        ids: &'a Ids,
+        ids: &'a ForeignIdMap,
         attached: &Attached,
         limits: &'a mut ModeLimits,
     ) -> Self {
-        let (within, root) = match attached {
+        let (target_directory, root) = match attached {
             Attached::Directory(_) if subject == Subject::Volume => (Some(ROOTFS), ROOTFS),
             Attached::Directory(_) => (None, ROOTFS),
-            Attached::Device { .. } => (None, DISK),
+            Attached::Device { .. } => (None, DISK_FILE),
         };
         let renamed = HashSet::new();
         let written = HashSet::new();
-        let known = [root, METADATA, TEMPLATES];
-        Player { tree, before, ids, within, known, open: None, is_increment: false, renamed, written, limits }
+        let top_level_names = [root, METADATA, TEMPLATES];
+        StreamApplier {
+            tree,
+            previous_state,
+            ids,
+            target_directory,
+            top_level_names,
+            open_file: None,
+            is_increment: false,
+            changed_paths: renamed,
+            written_inodes: written,
+            mode_limits: limits,
+        }
     }
 
-    /// Applies all commands, on top of the state of stream `before`, if there was one. Returns the UUID of the new
+    /// Applies all commands, on top of the state of stream `previous_uuid`, if there was one. Returns the UUID of the new
     /// state.
-    pub(super) fn play(&mut self, input: &mut dyn Read, before: Option<Uuid>) -> io::Result<Uuid> {
+    pub(super) fn apply_stream(&mut self, input: &mut dyn Read, previous_uuid: Option<Uuid>) -> io::Result<Uuid> {
         let mut stream = Stream::new(input);
-        let Head { state, parent } = stream.begin()?;
+        let StreamHeader { state, parent } = stream.begin()?;
         match parent {
             None => self.clear()?,
-            Some(_) if parent == before => self.is_increment = true,
-            Some(_) => return Err(bad("is not incremental to the preceding state")),
+            Some(_) if parent == previous_uuid => self.is_increment = true,
+            Some(_) => return Err(malformed_error("is not incremental to the preceding state")),
         }
         loop {
             let command = stream.next_command()?;
@@ -96,9 +107,9 @@ impl<'a> Player<'a> {
             }
             self.apply_command(&command, state).map_err(|error| with_path(&command, error))?;
             let is_new = matches!(command.kind, K::File | K::Directory | K::Fifo | K::Socket | K::Device);
-            if is_new && !self.limits.is_empty() {
+            if is_new && !self.mode_limits.is_empty() {
                 // The new entry may reuse the inode of a removed one.
-                self.limits.remove(&self.tree.stat(self.entry(command.value(A::Path)?)?)?.identity.1);
+                self.mode_limits.remove(&self.tree.stat(self.entry_path(command.value(A::Path)?)?)?.identity.1);
             }
         }
     }
@@ -106,22 +117,22 @@ impl<'a> Player<'a> {
     /// Validates the top level of the volume, on which the host relies. After the last stream, removes the unused
     /// entries.
     pub(super) fn finish(&mut self, is_last: bool) -> io::Result<()> {
-        self.open = None;
+        self.open_file = None;
         for entry in self.tree.read_dir("")? {
             if is_last && entry.name.as_bytes().starts_with(UNUSED_PREFIX.as_bytes()) {
                 self.tree.remove_all(&entry.name)?;
             }
         }
-        let [root, metadata, templates] = self.known;
-        let root_kind = if root == DISK { NodeKind::File } else { NodeKind::Dir };
+        let [root, metadata, templates] = self.top_level_names;
+        let root_kind = if root == DISK_FILE { NodeKind::File } else { NodeKind::Dir };
         for (name, kind, is_required) in
             [(root, root_kind, true), (metadata, NodeKind::File, false), (templates, NodeKind::Dir, false)]
         {
             match self.tree.exists(name)? {
                 true if self.tree.stat(name)?.kind != kind => {
-                    return Err(bad(&format!("has the wrong file type for {name}")));
+                    return Err(malformed_error(&format!("has the wrong file type for {name}")));
                 }
-                false if is_required => return Err(bad(&format!("has no {name}"))),
+                false if is_required => return Err(malformed_error(&format!("has no {name}"))),
                 true | false => {}
             }
         }
@@ -130,17 +141,17 @@ impl<'a> Player<'a> {
         }
         self.tree.subtree(templates)?.walk(&mut |_, node, _: Visit| match node.attributes().kind {
             NodeKind::Dir | NodeKind::File => Ok(()),
-            _ => Err(bad("has a template that is not a file")),
+            _ => Err(malformed_error("has a template that is not a file")),
         })
     }
 
     /// Makes the state empty.
     fn clear(&self) -> io::Result<()> {
-        if let Some(within) = self.within {
+        if let Some(within) = self.target_directory {
             return self.tree.subtree(within)?.clear();
         }
         for entry in self.tree.read_dir("")? {
-            let is_known = self.known.iter().any(|known| entry.name == *known);
+            let is_known = self.top_level_names.iter().any(|known| entry.name == *known);
             if is_known || entry.name.as_bytes().starts_with(UNUSED_PREFIX.as_bytes()) {
                 self.tree.remove_all(&entry.name)?;
             }
@@ -150,125 +161,128 @@ impl<'a> Player<'a> {
 
     /// Maps a path of the stream to a path in the volume. `None` for the volume's own directory, which the stream must
     /// not change.
-    fn place(&self, path: &[u8]) -> Option<PathBuf> {
+    fn volume_path(&self, path: &[u8]) -> Option<PathBuf> {
         let path = Path::new(OsStr::from_bytes(path));
-        if let Some(within) = self.within {
+        if let Some(within) = self.target_directory {
             return Some(Path::new(within).join(path).components().collect());
         }
         let mut parts = path.components().map(|part| part.as_os_str());
         let top = parts.next()?;
-        if self.known.iter().any(|known| top == *known) {
+        if self.top_level_names.iter().any(|known| top == *known) {
             Some(path.to_owned())
         } else {
-            let mut aside = OsStr::new(UNUSED_PREFIX).to_owned();
-            aside.push(top);
-            Some(std::iter::once(aside.as_os_str()).chain(parts).collect())
+            let mut prefixed_name = OsStr::new(UNUSED_PREFIX).to_owned();
+            prefixed_name.push(top);
+            Some(std::iter::once(prefixed_name.as_os_str()).chain(parts).collect())
         }
     }
 
-    /// Like `place`, but refuses the top of the volume.
-    fn entry(&self, path: &[u8]) -> io::Result<PathBuf> {
-        match self.place(path) {
-            Some(place) if !path.is_empty() => Ok(place),
-            Some(_) | None => Err(bad("would replace the volume")),
+    /// Like `volume_path`, but refuses the top of the volume.
+    fn entry_path(&self, path: &[u8]) -> io::Result<PathBuf> {
+        match self.volume_path(path) {
+            Some(volume_path) if !path.is_empty() => Ok(volume_path),
+            Some(_) | None => Err(malformed_error("would replace the volume")),
         }
     }
 
-    fn apply_command(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
+    fn apply_command(&mut self, command: &Command<'_>, state_uuid: Uuid) -> io::Result<()> {
         let path = command.value(A::Path)?;
         let tree = self.tree;
         match command.kind {
-            K::Write => apply::write(self.file(path)?, *command),
+            K::Write => apply::write(self.open_for_write(path)?, *command),
             K::Flags => Ok(()),
-            K::Allocate => apply::punch(self.file(path)?, *command),
-            K::Clone => self.clone_range(command, me),
-            K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),
-            K::File => tree.create(self.changed_entry(path)?, 0o600).map(drop),
-            K::Directory => tree.mkdir(self.changed_entry(path)?, 0o700),
-            K::Fifo => tree.mkfifo(self.changed_entry(path)?, 0o600),
-            K::Socket => tree.mknod(self.changed_entry(path)?, NodeKind::Socket, 0o600, 0),
+            K::Allocate => apply::punch_hole(self.open_for_write(path)?, *command),
+            K::Clone => self.clone_range(command, state_uuid),
+            K::Truncate => self.open_for_write(path)?.set_len(command.number(A::Size)?),
+            K::File => tree.create(self.track_changed_entry(path)?, 0o600).map(drop),
+            K::Directory => tree.mkdir(self.track_changed_entry(path)?, 0o700),
+            K::Fifo => tree.mkfifo(self.track_changed_entry(path)?, 0o600),
+            K::Socket => tree.mknod(self.track_changed_entry(path)?, NodeKind::Socket, 0o600, 0),
             K::Device => {
                 let is_character = command.number(A::Mode)? & 0o170_000 == 0o020_000;
                 let device = command.number(A::Device)?;
-                let found = if is_character { Some(device) } else { None };
+                let character_device = if is_character { Some(device) } else { None };
                 // Any other device becomes a whiteout (character device 0:0), which cannot be opened.
-                let device = found.filter(|device| is_harmless((NodeKind::CharDevice, *device))).unwrap_or(0);
-                tree.mknod(self.changed_entry(path)?, NodeKind::CharDevice, 0o600, device)
+                let device =
+                    character_device.filter(|device| is_harmless_device((NodeKind::CharDevice, *device))).unwrap_or(0);
+                tree.mknod(self.track_changed_entry(path)?, NodeKind::CharDevice, 0o600, device)
             }
-            K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.changed_entry(path)?),
-            K::Link => tree.hard_link(self.entry(command.value(A::PathLink)?)?, self.changed_entry(path)?),
+            K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.track_changed_entry(path)?),
+            K::Link => tree.hard_link(self.entry_path(command.value(A::PathLink)?)?, self.track_changed_entry(path)?),
             K::Rename => {
-                self.open = None;
-                let from = self.changed_entry(path)?;
-                let to = self.changed_entry(command.value(A::PathTo)?)?;
+                self.open_file = None;
+                let from = self.track_changed_entry(path)?;
+                let to = self.track_changed_entry(command.value(A::PathTo)?)?;
                 tree.rename(from, to)
             }
             K::Unlink | K::RemoveDirectory => {
-                self.open = None;
-                tree.remove(self.changed_entry(path)?)
+                self.open_file = None;
+                tree.remove(self.track_changed_entry(path)?)
             }
-            K::SetXattr | K::RemoveXattr | K::Mode | K::Owner | K::Times => match self.place(path) {
-                Some(place) => self.set_metadata(&place, command),
+            K::SetXattr | K::RemoveXattr | K::Mode | K::Owner | K::Times => match self.volume_path(path) {
+                Some(volume_path) => self.set_metadata(&volume_path, command),
                 None => Ok(()),
             },
-            K::Subvolume | K::Snapshot | K::End => Err(bad("is not a complete volume")),
+            K::Subvolume | K::Snapshot | K::End => Err(malformed_error("is not a complete volume")),
         }
     }
 
-    fn set_metadata(&mut self, place: &Path, command: &Command<'_>) -> io::Result<()> {
-        let node = self.tree.node(place)?;
+    fn set_metadata(&mut self, volume_path: &Path, command: &Command<'_>) -> io::Result<()> {
+        let node = self.tree.node(volume_path)?;
         let (_, inode) = node.attributes().identity;
         match command.kind {
-            K::Owner => apply::owner(&node, *command, self.ids),
-            K::Mode => node.chmod(command.small(A::Mode)? & self.limits.get(&inode).unwrap_or(&0o7777)),
+            K::Owner => apply::set_owner(&node, *command, self.ids),
+            K::Mode => node.chmod(command.small(A::Mode)? & self.mode_limits.get(&inode).unwrap_or(&0o7777)),
             K::Times => node.set_modified(command.time(A::Modified)?),
             _ if command.value(A::XattrName)? == b"system.posix_acl_access" => {
-                self.limits.remove(&inode);
-                let Some(limit) = apply::xattr(&node, *command)? else { return Ok(()) };
-                self.limits.insert(inode, limit);
+                self.mode_limits.remove(&inode);
+                let Some(limit) = apply::apply_xattr(&node, *command)? else { return Ok(()) };
+                self.mode_limits.insert(inode, limit);
                 node.chmod(node.attributes().mode & limit)
             }
-            _ => apply::xattr(&node, *command).map(drop),
+            _ => apply::apply_xattr(&node, *command).map(drop),
         }
     }
 
-    /// Like `entry`, and records that the entry is about to change.
-    fn changed_entry(&mut self, path: &[u8]) -> io::Result<PathBuf> {
-        let place = self.entry(path)?;
+    /// Like `entry_path`, and records that the entry is about to change.
+    fn track_changed_entry(&mut self, path: &[u8]) -> io::Result<PathBuf> {
+        let volume_path = self.entry_path(path)?;
         if self.is_increment {
-            self.renamed.insert(place.clone());
+            self.changed_paths.insert(volume_path.clone());
         }
-        Ok(place)
+        Ok(volume_path)
     }
 
     /// Opens a file for writing. The last file stays open, as consecutive commands usually concern the same one.
-    fn file(&mut self, path: &[u8]) -> io::Result<&File> {
-        if self.open.as_ref().is_none_or(|(open, _)| open != path) {
-            let place = self.entry(path)?;
+    fn open_for_write(&mut self, path: &[u8]) -> io::Result<&File> {
+        if self.open_file.as_ref().is_none_or(|(open, _)| open != path) {
+            let volume_path = self.entry_path(path)?;
             if self.is_increment {
-                self.written.insert(self.tree.stat(&place)?.identity);
+                self.written_inodes.insert(self.tree.stat(&volume_path)?.identity);
             }
-            self.open = Some((path.to_owned(), self.tree.open_for_write(place)?));
+            self.open_file = Some((path.to_owned(), self.tree.open_for_write(volume_path)?));
         }
-        self.open.as_ref().map(|(_, file)| file).ok_or_else(|| bad("names no file"))
+        self.open_file.as_ref().map(|(_, file)| file).ok_or_else(|| malformed_error("names no file"))
     }
 
     /// Copies a range from another file of this state or of the previous one.
-    fn clone_range(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
-        let source = self.entry(command.value(A::ClonePath)?)?;
-        let is_earlier = command.uuid(A::CloneUuid)? != me;
-        if is_earlier && self.before.is_none() {
-            let is_renamed = source.ancestors().any(|above| self.renamed.contains(above));
-            if is_renamed || self.written.contains(&self.tree.stat(&source)?.identity) {
-                return Err(bad("needs a file that has changed since: import it into a Btrfs or directory pool"));
+    fn clone_range(&mut self, command: &Command<'_>, state_uuid: Uuid) -> io::Result<()> {
+        let source = self.entry_path(command.value(A::ClonePath)?)?;
+        let is_earlier = command.uuid(A::CloneUuid)? != state_uuid;
+        if is_earlier && self.previous_state.is_none() {
+            let is_renamed = source.ancestors().any(|above| self.changed_paths.contains(above));
+            if is_renamed || self.written_inodes.contains(&self.tree.stat(&source)?.identity) {
+                return Err(malformed_error(
+                    "needs a file that has changed since: import it into a Btrfs or directory pool",
+                ));
             }
         }
-        let tree = match &self.before {
+        let tree = match &self.previous_state {
             Some(before) if is_earlier => before,
             Some(_) | None => self.tree,
         };
         let from = tree.open_file(&source)?;
-        apply::share(&from, self.file(command.value(A::Path)?)?, *command)
+        apply::copy_range(&from, self.open_for_write(command.value(A::Path)?)?, *command)
     }
 }
 

@@ -4,9 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use basalt_model::instance::{VM_HARDWARE, VM_TPM, is_tpm_directory, is_uefi_variables};
+use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables};
 use basalt_storage::confined::{MAX_DEPTH, MAX_PATH};
-use basalt_storage::disk::STATE;
+use basalt_storage::disk::STATE_DIRECTORY;
 use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
 use basalt_storage::image::tarball::{Member, MemberKind};
 use basalt_storage::volume::ROOTFS;
@@ -26,7 +26,7 @@ pub enum Subject {
 
 impl Subject {
     /// Name of the directory with the volume's state at the time of the backup.
-    pub(super) fn main(self) -> &'static str {
+    pub(super) fn main_directory(self) -> &'static str {
         match self {
             Subject::Container => "container",
             Subject::Vm => "virtual-machine",
@@ -35,7 +35,7 @@ impl Subject {
     }
 
     /// The directory of its snapshots.
-    pub(super) fn snapshots(self) -> &'static str {
+    pub(super) fn snapshots_directory(self) -> &'static str {
         match self {
             Subject::Container => "snapshots",
             Subject::Vm => "virtual-machine-snapshots",
@@ -44,10 +44,10 @@ impl Subject {
     }
 
     /// The directory of a snapshot, or of the volume itself, which has no name.
-    pub(super) fn top(self, snapshot: &str) -> String {
+    pub(super) fn state_directory(self, snapshot: &str) -> String {
         match snapshot {
-            "" => format!("backup/{}", self.main()),
-            name => format!("backup/{}/{name}", self.snapshots()),
+            "" => format!("backup/{}", self.main_directory()),
+            name => format!("backup/{}/{name}", self.snapshots_directory()),
         }
     }
 }
@@ -61,7 +61,7 @@ pub(super) enum State {
 
 /// The role of a member of the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place<'a> {
+pub(super) enum MemberRole<'a> {
     /// Part of the tree of a state.
     Tree(State, Vec<&'a [u8]>),
     /// The disk of a state.
@@ -82,54 +82,62 @@ pub(super) struct Layout {
 
 impl Layout {
     /// Classifies a member by its path.
-    pub(super) fn locate<'a>(&self, path: &'a [u8]) -> Result<Place<'a>, &'static str> {
-        let parts = parts(path)?;
+    pub(super) fn classify_member<'a>(&self, path: &'a [u8]) -> Result<MemberRole<'a>, &'static str> {
+        let parts = split_member_path(path)?;
         let (top, rest) = match parts.as_slice() {
             [b"backup", top, rest @ ..] => (*top, rest),
-            _ => return Ok(Place::Other),
+            _ => return Ok(MemberRole::Other),
         };
-        if top != self.subject.snapshots().as_bytes() {
-            return self.state(top, rest, |name| (name == self.subject.main().as_bytes()).then_some(State::Main));
+        if top != self.subject.snapshots_directory().as_bytes() {
+            return self.classify_in_state(top, rest, |name| {
+                (name == self.subject.main_directory().as_bytes()).then_some(State::Main)
+            });
         }
-        let [name, rest @ ..] = rest else { return Ok(Place::Other) };
+        let [name, rest @ ..] = rest else { return Ok(MemberRole::Other) };
         let number = |name: &[u8]| self.snapshots.iter().position(|known| known.as_bytes() == name);
-        match self.state(name, rest, |name| number(name).map(State::Snapshot))? {
-            Place::Other => Err("belongs to a snapshot that the index does not list"),
+        match self.classify_in_state(name, rest, |name| number(name).map(State::Snapshot))? {
+            MemberRole::Other => Err("belongs to a snapshot that the index does not list"),
             found => Ok(found),
         }
     }
 
-    fn state<'a>(
+    fn classify_in_state<'a>(
         &self,
         name: &'a [u8],
         rest: &[&'a [u8]],
-        known: impl Fn(&[u8]) -> Option<State>,
-    ) -> Result<Place<'a>, &'static str> {
-        if let Some(state) = known(name) {
-            return Ok(Place::Tree(state, rest.to_vec()));
+        find_state: impl Fn(&[u8]) -> Option<State>,
+    ) -> Result<MemberRole<'a>, &'static str> {
+        if let Some(state) = find_state(name) {
+            return Ok(MemberRole::Tree(state, rest.to_vec()));
         }
         let file = |ending: &[u8]| if rest.is_empty() { name.strip_suffix(ending) } else { None };
-        if let Some(state) = file(b".img").and_then(&known) {
-            return Ok(Place::Disk(state));
+        if let Some(state) = file(b".img").and_then(&find_state) {
+            return Ok(MemberRole::Disk(state));
         }
-        let Some(stream) = file(b".bin") else { return Ok(Place::Other) };
-        if let Some(state) = known(stream) {
-            return Ok(Place::Stream(state));
+        let Some(stream) = file(b".bin") else { return Ok(MemberRole::Other) };
+        if let Some(state) = find_state(stream) {
+            return Ok(MemberRole::Stream(state));
         }
-        let is_nested = (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && known(&stream[..at]).is_some());
+        let is_nested =
+            (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && find_state(&stream[..at]).is_some());
         if is_nested {
             Err("is part of a volume that only its own file system can reassemble: export it again without \
                  --optimized-storage")
         } else {
-            Ok(Place::Other)
+            Ok(MemberRole::Other)
         }
     }
 
     /// Decides what to create for a member in the tree of a state.
-    pub(super) fn action(&self, state: State, inner: &[&[u8]], member: &Member) -> Result<Action, &'static str> {
-        let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
+    pub(super) fn unpack_action(
+        &self,
+        state: State,
+        components: &[&[u8]],
+        member: &Member,
+    ) -> Result<Action, &'static str> {
+        let Some(path) = self.volume_path(components) else { return Ok(Action::Skip) };
         // Incus stores a symbolic link to the file with the UEFI variables.
-        if member.kind == MemberKind::Symlink && path.starts_with(STATE) {
+        if member.kind == MemberKind::Symlink && path.starts_with(STATE_DIRECTORY) {
             return Ok(Action::Skip);
         }
         let depth = path.components().count();
@@ -157,37 +165,41 @@ impl Layout {
             }
             MemberKind::Symlink => Action::Symlink(path),
             MemberKind::HardLink => {
-                let outside = "is a hard link to something other than a file in the same volume";
-                let existing = match self.locate(&member.link).map_err(|_| outside)? {
-                    Place::Tree(of, inner) if of == state => self.path(&inner),
-                    Place::Tree(..) | Place::Disk(_) | Place::Stream(_) | Place::Other => None,
+                let outside_error = "is a hard link to something other than a file in the same volume";
+                let existing = match self.classify_member(&member.link).map_err(|_| outside_error)? {
+                    MemberRole::Tree(link_state, components) if link_state == state => self.volume_path(&components),
+                    MemberRole::Tree(..) | MemberRole::Disk(_) | MemberRole::Stream(_) | MemberRole::Other => None,
                 };
                 let same_top = |existing: &PathBuf| existing.components().next() == path.components().next();
                 match existing.filter(same_top) {
                     // This is how `tar` stores a file that it was given twice.
                     Some(existing) if existing == path => Action::Skip,
                     Some(existing) => Action::HardLink { path, existing },
-                    None => return Err(outside),
+                    None => return Err(outside_error),
                 }
             }
         })
     }
 
     /// Returns the path in the volume's directory; `None` for a member that is not restored.
-    fn path(&self, inner: &[&[u8]]) -> Option<PathBuf> {
-        let inner_path = || inner.iter().map(|part| OsStr::from_bytes(part)).collect::<PathBuf>();
-        match (self.subject, inner) {
+    fn volume_path(&self, components: &[&[u8]]) -> Option<PathBuf> {
+        let inner_path = || components.iter().map(|part| OsStr::from_bytes(part)).collect::<PathBuf>();
+        match (self.subject, components) {
             (Subject::Volume, _) => Some(Path::new(ROOTFS).join(inner_path()).components().collect()),
             (Subject::Container | Subject::Vm, []) => None,
-            (Subject::Vm, [name]) if *name == VM_HARDWARE.as_bytes() => Some(Path::new(STATE).join(VM_HARDWARE)),
-            (Subject::Vm, [name]) if is_uefi_variables(name) => Some(Path::new(STATE).join(OsStr::from_bytes(name))),
+            (Subject::Vm, [name]) if *name == VM_HARDWARE_FILE.as_bytes() => {
+                Some(Path::new(STATE_DIRECTORY).join(VM_HARDWARE_FILE))
+            }
+            (Subject::Vm, [name]) if is_uefi_variables(name) => {
+                Some(Path::new(STATE_DIRECTORY).join(OsStr::from_bytes(name)))
+            }
             (Subject::Vm, [top, rest @ ..]) if is_tpm_directory(top) && !rest.is_empty() => {
                 let rest = rest.iter().map(|part| OsStr::from_bytes(part));
-                Some(Path::new(STATE).join(VM_TPM).join(rest.collect::<PathBuf>()))
+                Some(Path::new(STATE_DIRECTORY).join(VM_TPM_DIRECTORY).join(rest.collect::<PathBuf>()))
             }
             (Subject::Container | Subject::Vm, [top, ..]) => {
                 let is_kept = *top == TEMPLATES.as_bytes()
-                    || *top == METADATA.as_bytes() && inner.len() == 1
+                    || *top == METADATA.as_bytes() && components.len() == 1
                     || *top == ROOTFS.as_bytes() && self.subject == Subject::Container;
                 is_kept.then(inner_path)
             }
@@ -195,7 +207,7 @@ impl Layout {
     }
 }
 
-fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
+fn split_member_path(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
     if path.len() > MAX_MEMBER_PATH {
         return Err("has a name that is too long");
     }
@@ -220,37 +232,43 @@ mod tests {
     #[test]
     fn members_have_their_place() {
         let container = layout(Subject::Container);
-        let tree =
-            |state, inner: &[&'static str]| Ok(Place::Tree(state, inner.iter().map(|part| part.as_bytes()).collect()));
-        assert_eq!(container.locate(b"backup/index.yaml"), Ok(Place::Other));
-        assert_eq!(container.locate(b"backup/snapshots/"), Ok(Place::Other));
-        assert_eq!(container.locate(b"./backup//container/rootfs/x"), tree(State::Main, &["rootfs", "x"]));
-        assert_eq!(container.locate(b"backup/snapshots/a.b/rootfs"), tree(State::Snapshot(1), &["rootfs"]));
-        assert_eq!(container.locate(b"backup/container.bin"), Ok(Place::Stream(State::Main)));
-        assert!(container.locate(b"backup/container_rootfs-var.bin").unwrap_err().contains("--optimized-storage"));
-        assert!(container.locate(b"backup/snapshots/other/rootfs").is_err());
-        assert!(container.locate(b"backup/container/../../etc").is_err());
+        let tree = |state, inner: &[&'static str]| {
+            Ok(MemberRole::Tree(state, inner.iter().map(|part| part.as_bytes()).collect()))
+        };
+        assert_eq!(container.classify_member(b"backup/index.yaml"), Ok(MemberRole::Other));
+        assert_eq!(container.classify_member(b"backup/snapshots/"), Ok(MemberRole::Other));
+        assert_eq!(container.classify_member(b"./backup//container/rootfs/x"), tree(State::Main, &["rootfs", "x"]));
+        assert_eq!(container.classify_member(b"backup/snapshots/a.b/rootfs"), tree(State::Snapshot(1), &["rootfs"]));
+        assert_eq!(container.classify_member(b"backup/container.bin"), Ok(MemberRole::Stream(State::Main)));
+        assert!(
+            container.classify_member(b"backup/container_rootfs-var.bin").unwrap_err().contains("--optimized-storage")
+        );
+        assert!(container.classify_member(b"backup/snapshots/other/rootfs").is_err());
+        assert!(container.classify_member(b"backup/container/../../etc").is_err());
         let vm = layout(Subject::Vm);
-        assert_eq!(vm.locate(b"backup/virtual-machine.img"), Ok(Place::Disk(State::Main)));
-        assert_eq!(vm.locate(b"backup/virtual-machine-snapshots/snap0.img"), Ok(Place::Disk(State::Snapshot(0))));
-        assert!(vm.locate(b"backup/virtual-machine-config.bin").is_err());
+        assert_eq!(vm.classify_member(b"backup/virtual-machine.img"), Ok(MemberRole::Disk(State::Main)));
+        assert_eq!(
+            vm.classify_member(b"backup/virtual-machine-snapshots/snap0.img"),
+            Ok(MemberRole::Disk(State::Snapshot(0)))
+        );
+        assert!(vm.classify_member(b"backup/virtual-machine-config.bin").is_err());
         let volume = layout(Subject::Volume);
-        assert_eq!(volume.locate(b"backup/volume"), tree(State::Main, &[]));
-        assert_eq!(volume.path(&[]), Some("rootfs".into()));
-        assert_eq!(volume.path(&[b"backup.yaml"]), Some("rootfs/backup.yaml".into()));
-        assert_eq!(container.path(&[b"backup.yaml"]), None);
-        assert_eq!(container.path(&[b"volume.json"]), None);
-        assert_eq!(vm.path(&[b"rootfs"]), None);
-        assert_eq!(vm.path(&[b"hardware.json"]), Some("state/hardware.json".into()));
-        assert_eq!((vm.path(&[b"state", b"x"]), container.path(&[b"hardware.json"])), (None, None));
+        assert_eq!(volume.classify_member(b"backup/volume"), tree(State::Main, &[]));
+        assert_eq!(volume.volume_path(&[]), Some("rootfs".into()));
+        assert_eq!(volume.volume_path(&[b"backup.yaml"]), Some("rootfs/backup.yaml".into()));
+        assert_eq!(container.volume_path(&[b"backup.yaml"]), None);
+        assert_eq!(container.volume_path(&[b"volume.json"]), None);
+        assert_eq!(vm.volume_path(&[b"rootfs"]), None);
+        assert_eq!(vm.volume_path(&[b"hardware.json"]), Some("state/hardware.json".into()));
+        assert_eq!((vm.volume_path(&[b"state", b"x"]), container.volume_path(&[b"hardware.json"])), (None, None));
         for directory in [&b"tpm"[..], b"tpm.vtpm"] {
-            assert_eq!(vm.path(&[directory, b"tpm2-00.permall"]), Some("state/tpm/tpm2-00.permall".into()));
-            assert_eq!((vm.path(&[directory]), container.path(&[directory, b"x"])), (None, None));
+            assert_eq!(vm.volume_path(&[directory, b"tpm2-00.permall"]), Some("state/tpm/tpm2-00.permall".into()));
+            assert_eq!((vm.volume_path(&[directory]), container.volume_path(&[directory, b"x"])), (None, None));
         }
-        assert_eq!(vm.path(&[b"tpms", b"x"]), None);
+        assert_eq!(vm.volume_path(&[b"tpms", b"x"]), None);
         for name in ["OVMF_VARS_4M.ms.fd", "OVMF_VARS.4MB.fd", "qemu.nvram"] {
-            assert_eq!(vm.path(&[name.as_bytes()]), Some(Path::new("state").join(name)));
-            assert_eq!(container.path(&[name.as_bytes()]), None);
+            assert_eq!(vm.volume_path(&[name.as_bytes()]), Some(Path::new("state").join(name)));
+            assert_eq!(container.volume_path(&[name.as_bytes()]), None);
         }
     }
 }

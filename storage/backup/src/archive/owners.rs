@@ -3,31 +3,31 @@
 
 use basalt_model::keys::{instance, volume};
 use basalt_port::PortError;
-use basalt_storage::shift::{IdRange, Ids};
+use basalt_storage::shift::{ForeignIdMap, IdRange};
 use basalt_types::Map;
 use basalt_types::backup_file::{Config, Index};
 use serde::Deserialize;
 
 /// Maps of the volume itself, and of its snapshots, in the order of the index.
-pub fn of(index: &Index) -> Result<(Ids, Vec<Ids>), PortError> {
-    index.bounded().map_err(|why| PortError::Invalid(format!("snapshots: the index {why}")))?;
+pub fn id_maps(index: &Index) -> Result<(ForeignIdMap, Vec<ForeignIdMap>), PortError> {
+    index.check_size_limits().map_err(|why| PortError::Invalid(format!("snapshots: the index {why}")))?;
     let Config { container, snapshots, volume, volume_snapshots, .. } = &index.config;
-    let none = Map::new();
+    let empty_config = Map::new();
     let Some(container) = container else {
         let key = volume::VOLATILE_IDMAP_LAST.name();
-        let of_snapshot = |name: &String| {
+        let snapshot_ids = |name: &String| {
             let found = volume_snapshots.iter().find(|snapshot| snapshot.name == *name);
-            ids(found.map_or(&none, |snapshot| &snapshot.config), key)
+            parse_id_map(found.map_or(&empty_config, |snapshot| &snapshot.config), key)
         };
-        let main = volume.as_ref().map_or(&none, |volume| &volume.config);
-        return Ok((ids(main, key)?, index.snapshots.iter().map(of_snapshot).collect::<Result<_, _>>()?));
+        let main = volume.as_ref().map_or(&empty_config, |volume| &volume.config);
+        return Ok((parse_id_map(main, key)?, index.snapshots.iter().map(snapshot_ids).collect::<Result<_, _>>()?));
     };
-    let key = &instance::foreign_owners();
-    let of_snapshot = |name: &String| {
+    let key = &instance::last_idmap_key();
+    let snapshot_ids = |name: &String| {
         let found = snapshots.iter().find(|snapshot| snapshot.name == *name);
-        ids(found.map_or(&container.config, |snapshot| &snapshot.config), key)
+        parse_id_map(found.map_or(&container.config, |snapshot| &snapshot.config), key)
     };
-    Ok((ids(&container.config, key)?, index.snapshots.iter().map(of_snapshot).collect::<Result<_, _>>()?))
+    Ok((parse_id_map(&container.config, key)?, index.snapshots.iter().map(snapshot_ids).collect::<Result<_, _>>()?))
 }
 
 /// One range of ids, with the field names of LXD and Incus.
@@ -41,17 +41,17 @@ struct Range {
     maprange: u32,
 }
 
-fn ids(config: &Map, key: &str) -> Result<Ids, PortError> {
-    let Some(text) = config.get(key).filter(|text| !text.is_empty()) else { return Ok(Ids::default()) };
+fn parse_id_map(config: &Map, key: &str) -> Result<ForeignIdMap, PortError> {
+    let Some(text) = config.get(key).filter(|text| !text.is_empty()) else { return Ok(ForeignIdMap::default()) };
     // A container without a map has `null`.
     let ranges: Option<Vec<Range>> = serde_json::from_str(text)
         .map_err(|error| PortError::Invalid(format!("{key} in the index of the backup cannot be read: {error}")))?;
     let ranges = ranges.unwrap_or_default();
-    let chosen = |is_chosen: fn(&Range) -> bool| {
+    let select_ranges = |is_chosen: fn(&Range) -> bool| {
         let all = ranges.iter().filter(|range| is_chosen(range));
         all.map(|range| IdRange { disk: range.hostid, guest: range.nsid, count: range.maprange }).collect()
     };
-    Ok(Ids { users: chosen(|range| range.isuid), groups: chosen(|range| range.isgid) })
+    Ok(ForeignIdMap { users: select_ranges(|range| range.isuid), groups: select_ranges(|range| range.isgid) })
 }
 
 #[cfg(test)]
@@ -64,24 +64,24 @@ mod tests {
     fn each_state_has_its_own_map() {
         let map = r#"[{"Isuid":true,"Isgid":false,"Hostid":100000,"Nsid":0,"Maprange":65536},
                       {"Isuid":true,"Isgid":true,"Hostid":1000,"Nsid":70000,"Maprange":1}]"#;
-        let config = |text: &str| Map::from([(instance::foreign_owners(), text.to_owned())]);
+        let config = |text: &str| Map::from([(instance::last_idmap_key(), text.to_owned())]);
         let container = Instance { config: config(map), ..Instance::default() };
         let snapshot = Snapshot { name: "s0".into(), config: config("null"), ..Snapshot::default() };
         let config = Config { container: Some(container), snapshots: vec![snapshot], ..Config::default() };
         let index = Index { snapshots: vec!["s0".into(), "s1".into()], config, ..Index::default() };
-        let (main, snapshots) = of(&index).unwrap();
+        let (main, snapshots) = id_maps(&index).unwrap();
         let [first, second] =
             [(100_000, 0, 65_536), (1000, 70_000, 1)].map(|(disk, guest, count)| IdRange { disk, guest, count });
-        assert_eq!(main, Ids { users: vec![first, second], groups: vec![second] });
-        assert_eq!(snapshots, [Ids::default(), main], "the index says nothing of the second one");
+        assert_eq!(main, ForeignIdMap { users: vec![first, second], groups: vec![second] });
+        assert_eq!(snapshots, [ForeignIdMap::default(), main], "the index says nothing of the second one");
     }
 
     #[test]
     fn nonsense_is_refused() {
         for text in ["{}", "[1]", r#"[{"Isuid":true,"Hostid":-1}]"#, r#"[{"Isuid":true,"Hostid":4294967296}]"#] {
             let config = Map::from([("a".to_owned(), text.to_owned())]);
-            assert!(ids(&config, "a").is_err(), "{text}");
+            assert!(parse_id_map(&config, "a").is_err(), "{text}");
         }
-        assert_eq!(ids(&Map::new(), "a").unwrap(), Ids::default());
+        assert_eq!(parse_id_map(&Map::new(), "a").unwrap(), ForeignIdMap::default());
     }
 }

@@ -4,7 +4,7 @@ use basalt_storage::Point;
 use basalt_storage::image::archive::Archive;
 use basalt_storage::image::publish::output::Compressor;
 
-pub(super) type Out = Archive<Compressor>;
+pub(super) type ArchiveWriter = Archive<Compressor>;
 
 /// A state of the volume in the file.
 #[derive(Debug, Clone)]

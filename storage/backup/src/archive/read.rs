@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use basalt_runtime::feed::{self, Chunk, Feed};
+use basalt_runtime::feed::{self, BlockingReader, Chunk};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::Error;
 use basalt_storage::image::codec::{self, Format};
-use basalt_storage::image::error::broken;
+use basalt_storage::image::error::archive_read_error;
 use basalt_storage::image::rules::Action;
 use basalt_storage::image::tarball::{Member, MemberKind, TarReader};
 use tokio::io::AsyncRead;
@@ -18,16 +18,16 @@ use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use super::btrfs::ModeLimits;
-use super::layout::{Layout, Place, State};
-use super::{CONFIG, ENCLOSED, INDEX, MAX_PIECE, WHAT};
+use super::layout::{Layout, MemberRole, State};
+use super::{CONFIG_FILE, ENCLOSED_DIRECTORY, ERROR_SUBJECT, INDEX_PATH, MAX_PIECE_BYTES};
 
 /// Largest index: that of an instance with a thousand snapshots has some megabytes.
-const MAX_INDEX: u64 = 8 << 20;
+const MAX_INDEX_BYTES: u64 = 8 << 20;
 /// Limits on the number and the total size of the small files next to the disk of a virtual machine.
 const MAX_SMALL_FILES: usize = 1024;
 const MAX_SMALL_BYTES: u64 = 16 << 20;
 /// A stream may unpack to this size plus `MAX_COMPRESSION_RATIO` times the received bytes: disks are full of zeros.
-const MAX_UNPACKED: u64 = 1 << 40;
+const UNPACKED_ALLOWANCE_BYTES: u64 = 1 << 40;
 const MAX_COMPRESSION_RATIO: u64 = 1000;
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
@@ -47,10 +47,10 @@ impl Debug for BackupFile {
 impl BackupFile {
     /// Reads the beginning of a file, up to its index. The first bytes decide on the compression, never a name.
     pub async fn open(mut input: Box<dyn AsyncRead + Send + Unpin>) -> Result<Self, Error> {
-        let (chunks, feed) = feed::feed();
+        let (chunks, feed) = feed::blocking_channel();
         let begin = spawn_blocking("read backup", move || {
             let mut reader = Reader::begin(feed)?;
-            let index = reader.index()?;
+            let index = reader.read_index()?;
             Ok::<_, Error>((reader, index))
         });
         let (reader, index) = tokio::select! {
@@ -67,9 +67,9 @@ impl BackupFile {
 
     /// The first copy of the configuration in the file. Old exports have it only there. It is that of the oldest
     /// snapshot, if there is one.
-    pub async fn config(mut self) -> Result<(Self, Vec<u8>), Error> {
+    pub async fn read_config(mut self) -> Result<(Self, Vec<u8>), Error> {
         let mut reader = self.reader;
-        let search = spawn_blocking("read backup", move || reader.config().map(|config| (reader, config)));
+        let search = spawn_blocking("read backup", move || reader.read_config().map(|config| (reader, config)));
         let (reader, config) = tokio::select! {
             found = search => found??,
             never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
@@ -79,9 +79,9 @@ impl BackupFile {
     }
 
     /// Returns the next piece of the enclosed file with this number; `None` at its end.
-    pub async fn enclosed_piece(mut self, file: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
+    pub async fn read_enclosed_piece(mut self, file: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
         let mut reader = self.reader;
-        let read = spawn_blocking("read backup", move || reader.enclosed_piece(file).map(|piece| (reader, piece)));
+        let read = spawn_blocking("read backup", move || reader.read_enclosed_piece(file).map(|piece| (reader, piece)));
         let (reader, piece) = tokio::select! {
             read = read => read??,
             never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
@@ -95,12 +95,12 @@ impl BackupFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NextState {
     pub(super) state: State,
-    pub(super) form: Form,
+    pub(super) form: StateFormat,
 }
 
 /// How a state is stored in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum StateFormat {
     Files,
     /// A disk of this length.
     Disk(u64),
@@ -108,71 +108,71 @@ pub(super) enum Form {
 }
 
 /// A file that was read ahead: its path in the tree of the state, and its content.
-pub(super) type Small = (PathBuf, Vec<u8>);
+pub(super) type SmallFile = (PathBuf, Vec<u8>);
 
 /// The blocking side of a `BackupFile`, which parses the archive.
 pub(super) struct Reader {
     pub(super) tar: TarReader<Box<dyn Read + Send>>,
     /// A member whose data were not read yet.
-    pub(super) next: Option<Member>,
+    pub(super) peeked_member: Option<Member>,
     /// Files next to the disk that follows.
-    pub(super) small: Vec<Small>,
+    pub(super) small_files: Vec<SmallFile>,
     /// The last file system stream, which is the base of the next one.
-    pub(super) played: Option<Uuid>,
-    pub(super) limits: ModeLimits,
+    pub(super) last_stream_uuid: Option<Uuid>,
+    pub(super) mode_limits: ModeLimits,
 }
 
 impl Reader {
-    fn begin(mut feed: Feed) -> Result<Self, Error> {
+    fn begin(mut feed: BlockingReader) -> Result<Self, Error> {
         let received = feed.received.clone();
         let mut head = Vec::with_capacity(512);
-        (&mut feed).take(512).read_to_end(&mut head).map_err(|error| broken(WHAT, &error))?;
+        (&mut feed).take(512).read_to_end(&mut head).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         let compression = match codec::classify(&head) {
             Ok(Format::Tar(compression)) => compression,
             Ok(Format::Squashfs) => {
                 let why = "is a squashfs, which cannot be streamed: convert it to a tarball with `sqfs2tar`";
-                return Err(Error::invalid(WHAT, why));
+                return Err(Error::invalid(ERROR_SUBJECT, why));
             }
-            Ok(Format::Qcow2) => return Err(Error::invalid(WHAT, "is a disk: import it as an image")),
-            Err(why) => return Err(Error::invalid(WHAT, why)),
+            Ok(Format::Qcow2) => return Err(Error::invalid(ERROR_SUBJECT, "is a disk: import it as an image")),
+            Err(why) => return Err(Error::invalid(ERROR_SUBJECT, why)),
         };
         let stream = BufReader::with_capacity(128 << 10, Cursor::new(head).chain(feed));
-        let stream = codec::decoder(compression, stream).map_err(|error| broken(WHAT, &error))?;
-        let bounded: Box<dyn Read + Send> = Box::new(Bounded { inner: stream, unpacked: 0, received });
+        let stream = codec::decoder(compression, stream).map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
+        let bounded: Box<dyn Read + Send> = Box::new(BoundedReader { inner: stream, unpacked: 0, received });
         Ok(Reader {
             tar: TarReader::new(bounded),
-            next: None,
-            small: Vec::new(),
-            played: None,
-            limits: ModeLimits::new(),
+            peeked_member: None,
+            small_files: Vec::new(),
+            last_stream_uuid: None,
+            mode_limits: ModeLimits::new(),
         })
     }
 
-    pub(super) fn member(&mut self) -> Result<Option<Member>, Error> {
-        match self.next.take() {
+    pub(super) fn next_member(&mut self) -> Result<Option<Member>, Error> {
+        match self.peeked_member.take() {
             Some(member) => Ok(Some(member)),
-            None => self.tar.next_member().map_err(|error| broken(WHAT, &error)),
+            None => self.tar.next_member().map_err(|error| archive_read_error(ERROR_SUBJECT, &error)),
         }
     }
 
-    fn index(&mut self) -> Result<Vec<u8>, Error> {
-        while let Some(member) = self.member()? {
-            if normal(&member.path) == INDEX.as_bytes() {
-                return self.content(&member, MAX_INDEX);
+    fn read_index(&mut self) -> Result<Vec<u8>, Error> {
+        while let Some(member) = self.next_member()? {
+            if trim_dot_slash(&member.path) == INDEX_PATH.as_bytes() {
+                return self.read_content(&member, MAX_INDEX_BYTES);
             }
             if member.kind != MemberKind::Dir {
                 let why = "Backup is missing at \"backup/index.yaml\", which must come first: unpack the file, and pack \
                            it again with `tar -cf NEW.tar backup/index.yaml backup`";
-                return Err(Error::invalid(WHAT, why));
+                return Err(Error::invalid(ERROR_SUBJECT, why));
             }
         }
-        Err(Error::invalid(WHAT, "Backup is missing at \"backup/index.yaml\""))
+        Err(Error::invalid(ERROR_SUBJECT, "Backup is missing at \"backup/index.yaml\""))
     }
 
-    fn config(&mut self) -> Result<Vec<u8>, Error> {
-        while let Some(member) = self.member()? {
-            if normal(&member.path).ends_with(format!("/{CONFIG}").as_bytes()) {
-                return self.content(&member, MAX_INDEX);
+    fn read_config(&mut self) -> Result<Vec<u8>, Error> {
+        while let Some(member) = self.next_member()? {
+            if trim_dot_slash(&member.path).ends_with(format!("/{CONFIG_FILE}").as_bytes()) {
+                return self.read_content(&member, MAX_INDEX_BYTES);
             }
             if member.kind != MemberKind::Dir {
                 break;
@@ -180,72 +180,76 @@ impl Reader {
         }
         let why = "Backup file is missing required information: neither its index nor its first files describe the \
              instance";
-        Err(Error::invalid(WHAT, why))
+        Err(Error::invalid(ERROR_SUBJECT, why))
     }
 
-    fn enclosed_piece(&mut self, file: usize) -> Result<Option<Vec<u8>>, Error> {
-        while let Some(member) = self.member()? {
-            let path = normal(&member.path);
+    fn read_enclosed_piece(&mut self, file: usize) -> Result<Option<Vec<u8>>, Error> {
+        while let Some(member) = self.next_member()? {
+            let path = trim_dot_slash(&member.path);
             // A file that was packed again by hand has members for the directories.
-            if member.kind == MemberKind::Dir && (path == b"backup/" || path.starts_with(ENCLOSED.as_bytes())) {
+            if member.kind == MemberKind::Dir && (path == b"backup/" || path.starts_with(ENCLOSED_DIRECTORY.as_bytes()))
+            {
                 continue;
             }
-            if path.starts_with(format!("{ENCLOSED}/{file}/").as_bytes()) {
-                return self.content(&member, MAX_PIECE as u64).map(Some);
+            if path.starts_with(format!("{ENCLOSED_DIRECTORY}/{file}/").as_bytes()) {
+                return self.read_content(&member, MAX_PIECE_BYTES as u64).map(Some);
             }
-            self.next = Some(member);
+            self.peeked_member = Some(member);
             break;
         }
         Ok(None)
     }
 
     /// Reads a small file whole.
-    fn content(&mut self, member: &Member, max_size: u64) -> Result<Vec<u8>, Error> {
+    fn read_content(&mut self, member: &Member, max_size: u64) -> Result<Vec<u8>, Error> {
         let name = String::from_utf8_lossy(&member.path);
         if member.kind != MemberKind::File {
-            return Err(Error::invalid(WHAT, format!("{name} is not a file")));
+            return Err(Error::invalid(ERROR_SUBJECT, format!("{name} is not a file")));
         }
         if member.size > max_size {
-            return Err(Error::invalid(WHAT, format!("{name} is larger than {max_size} bytes")));
+            return Err(Error::invalid(ERROR_SUBJECT, format!("{name} is larger than {max_size} bytes")));
         }
         let mut content = vec![0; usize::try_from(member.size).unwrap_or(0)];
-        let copied = self.tar.data(member, &mut |offset, run| {
+        let copied = self.tar.data(member, &mut |offset, extent| {
             let at = usize::try_from(offset).unwrap_or(usize::MAX);
-            let place = content.get_mut(at..at.saturating_add(run.len()));
-            place.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?.copy_from_slice(run);
+            let destination = content.get_mut(at..at.saturating_add(extent.len()));
+            destination.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?.copy_from_slice(extent);
             Ok(())
         });
-        copied.map_err(|error| broken(WHAT, &error))?;
+        copied.map_err(|error| archive_read_error(ERROR_SUBJECT, &error))?;
         Ok(content)
     }
 
     /// Moves to the beginning of the next state; `None` at the end of the file.
-    pub(super) fn advance(&mut self, layout: &Layout) -> Result<Option<NextState>, Error> {
+    pub(super) fn next_state(&mut self, layout: &Layout) -> Result<Option<NextState>, Error> {
         let mut bytes = 0;
-        while let Some(member) = self.member()? {
-            let (state, form) = match layout.locate(&member.path).map_err(|why| refused(&member, why))? {
-                Place::Other => continue,
-                Place::Disk(state) => (state, Form::Disk(member.size)),
-                Place::Stream(state) => (state, Form::Stream),
-                // Buffer these files: the disk must be created first, and only its own member has its size.
-                Place::Tree(_, inner) if layout.subject == super::Subject::Vm => {
-                    let action = layout.action(State::Main, &inner, &member).map_err(|why| refused(&member, why))?;
-                    if let Action::File(path) = action {
-                        bytes += member.size;
-                        if self.small.len() >= MAX_SMALL_FILES || bytes > MAX_SMALL_BYTES {
-                            return Err(refused(
-                                &member,
-                                "is too large, or one of too many files, to accompany a disk",
-                            ));
+        while let Some(member) = self.next_member()? {
+            let (state, form) =
+                match layout.classify_member(&member.path).map_err(|why| refused_member_error(&member, why))? {
+                    MemberRole::Other => continue,
+                    MemberRole::Disk(state) => (state, StateFormat::Disk(member.size)),
+                    MemberRole::Stream(state) => (state, StateFormat::Stream),
+                    // Buffer these files: the disk must be created first, and only its own member has its size.
+                    MemberRole::Tree(_, inner) if layout.subject == super::Subject::Vm => {
+                        let action = layout
+                            .unpack_action(State::Main, &inner, &member)
+                            .map_err(|why| refused_member_error(&member, why))?;
+                        if let Action::File(path) = action {
+                            bytes += member.size;
+                            if self.small_files.len() >= MAX_SMALL_FILES || bytes > MAX_SMALL_BYTES {
+                                return Err(refused_member_error(
+                                    &member,
+                                    "is too large, or one of too many files, to accompany a disk",
+                                ));
+                            }
+                            let content = self.read_content(&member, MAX_SMALL_BYTES)?;
+                            self.small_files.push((path, content));
                         }
-                        let content = self.content(&member, MAX_SMALL_BYTES)?;
-                        self.small.push((path, content));
+                        continue;
                     }
-                    continue;
-                }
-                Place::Tree(state, _) => (state, Form::Files),
-            };
-            self.next = Some(member);
+                    MemberRole::Tree(state, _) => (state, StateFormat::Files),
+                };
+            self.peeked_member = Some(member);
             return Ok(Some(NextState { state, form }));
         }
         Ok(None)
@@ -253,34 +257,37 @@ impl Reader {
 
     /// Reads the rest of the stream, so that the checksum of its compression is verified.
     pub(super) fn finish(self) -> Result<(), Error> {
-        self.tar.finish().map_err(|error| broken(WHAT, &error))
+        self.tar.finish().map_err(|error| archive_read_error(ERROR_SUBJECT, &error))
     }
 }
 
 /// Removes a leading `./` from a path.
-fn normal(path: &[u8]) -> &[u8] {
+fn trim_dot_slash(path: &[u8]) -> &[u8] {
     path.trim_prefix(b"./")
 }
 
 /// Returns the error that refuses a member.
-pub(super) fn refused(member: &Member, why: &str) -> Error {
+pub(super) fn refused_member_error(member: &Member, why: &str) -> Error {
     let name: String = String::from_utf8_lossy(&member.path).chars().take(200).collect();
     Error::invalid("backup refused", format!("{name:?} {why}"))
 }
 
 /// A reader that fails on a decompression bomb.
-struct Bounded {
+struct BoundedReader {
     inner: Box<dyn Read + Send>,
     unpacked: u64,
     received: Arc<AtomicU64>,
 }
 
-impl Read for Bounded {
+impl Read for BoundedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let got = self.inner.read(buffer)?;
         self.unpacked = self.unpacked.saturating_add(got as u64);
-        let max_size =
-            self.received.load(Ordering::Relaxed).saturating_mul(MAX_COMPRESSION_RATIO).saturating_add(MAX_UNPACKED);
+        let max_size = self
+            .received
+            .load(Ordering::Relaxed)
+            .saturating_mul(MAX_COMPRESSION_RATIO)
+            .saturating_add(UNPACKED_ALLOWANCE_BYTES);
         if self.unpacked <= max_size {
             Ok(got)
         } else {

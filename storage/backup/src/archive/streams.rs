@@ -7,15 +7,15 @@ use std::io::{self, Read};
 use std::sync::atomic::Ordering;
 
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::feed::{self, Feed};
+use basalt_runtime::feed::{self, BlockingReader};
 use basalt_runtime::spawn_blocking;
-use basalt_storage::btrfs::stream::{Attribute, HEAD, Kind, Stream, encode};
+use basalt_storage::btrfs::stream::{Attribute, COMMAND_HEADER_BYTES, Kind, Stream, encode};
 use basalt_storage::image::archive::Entry;
-use basalt_storage::image::pack::dense;
+use basalt_storage::image::pack::dense_layout;
 use basalt_storage::{Error, Native, Point, Progress, Store};
 
-use super::part::Out;
-use super::{BTRFS, CONFIG, Part};
+use super::part::ArchiveWriter;
+use super::{BTRFS, CONFIG_FILE, Part};
 
 /// Size of the buffer between the pool and the archive, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
@@ -30,7 +30,7 @@ pub struct Streams {
 }
 
 /// A state, with its incremental base if there is one.
-type State = (VolumeId, Option<SnapshotId>, SnapshotId);
+type StreamSource = (VolumeId, Option<SnapshotId>, SnapshotId);
 
 /// Identifies one part of an export.
 pub(super) struct PartSource<'a> {
@@ -44,7 +44,7 @@ pub(super) struct PartSource<'a> {
 impl Streams {
     /// Measures the streams of an instance. `None` if its pool has none that other servers can read.
     pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
-        let Some(native) = native(store) else { return Ok(None) };
+        let Some(native) = btrfs_streams(store) else { return Ok(None) };
         let mut lengths = Vec::new();
         let mut base = None;
         for part in parts {
@@ -61,15 +61,16 @@ impl Streams {
         &self,
         source: PartSource<'_>,
         entry: Entry,
-        mut archive: Out,
+        mut archive: ArchiveWriter,
         progress: &Progress,
-    ) -> Result<Out, Error> {
+    ) -> Result<ArchiveWriter, Error> {
         let PartSource { store, volume, parts, number } = source;
         let point = |number: usize| match parts.get(number).map(|part| part.point) {
             Some(Point::Snapshot(point)) => Some(point),
             Some(Point::Now) | None => None,
         };
-        let (Some(native), Some(state), Some(length)) = (native(store), point(number), self.lengths.get(number)) else {
+        let (Some(native), Some(state), Some(length)) = (btrfs_streams(store), point(number), self.lengths.get(number))
+        else {
             return Err(Error::unsupported("backup", "its streams are no longer available"));
         };
         let base = number.checked_sub(1).and_then(point);
@@ -77,8 +78,8 @@ impl Streams {
         let length = *length;
         progress.add(length);
         read(native, (volume, base, state), move |mut feed| {
-            archive.file(&entry, &dense(length + config.len() as u64), &mut |out| {
-                let before = io::copy(&mut (&mut feed).take(length.saturating_sub(HEAD as u64)), out)?;
+            archive.append_file(&entry, &dense_layout(length + config.len() as u64), &mut |out| {
+                let before = io::copy(&mut (&mut feed).take(length.saturating_sub(COMMAND_HEADER_BYTES as u64)), out)?;
                 out.write_all(&config)?;
                 let after = io::copy(&mut feed, out)?;
                 if before + after == length {
@@ -93,22 +94,22 @@ impl Streams {
     }
 }
 
-fn native(store: &Store) -> Option<&dyn Native> {
+fn btrfs_streams(store: &Store) -> Option<&dyn Native> {
     store.native.as_deref().filter(|native| native.format() == BTRFS)
 }
 
 /// Returns the length of a stream; `None` if a second stream follows, for a subvolume that the guest has created.
-fn stream_length(mut feed: Feed) -> io::Result<Option<u64>> {
+fn stream_length(mut feed: BlockingReader) -> io::Result<Option<u64>> {
     let mut stream = Stream::new(&mut feed);
     stream.begin()?;
     while stream.next_command()?.kind != Kind::End {}
-    let is_alone = io::copy(&mut feed, &mut io::sink())? == 0;
-    Ok(is_alone.then(|| feed.received.load(Ordering::Relaxed)))
+    let is_only_stream = io::copy(&mut feed, &mut io::sink())? == 0;
+    Ok(is_only_stream.then(|| feed.received.load(Ordering::Relaxed)))
 }
 
 /// The commands that add the copy of the configuration to a volume.
 fn config_commands(content: &[u8]) -> Vec<u8> {
-    let path = (Attribute::Path, CONFIG.as_bytes());
+    let path = (Attribute::Path, CONFIG_FILE.as_bytes());
     // `btrfs receive` insists on an inode number, and ignores it.
     let mut commands = encode(Kind::File, &[path, (Attribute::Inode, &[0; 8])]);
     let mut at = 0u64;
@@ -124,12 +125,12 @@ fn config_commands(content: &[u8]) -> Vec<u8> {
 /// Calls `work`, which may block, with the stream of a state.
 async fn read<T: Send + 'static>(
     native: &dyn Native,
-    (volume, base, point): State,
-    work: impl FnOnce(Feed) -> io::Result<T> + Send + 'static,
+    (volume, base, point): StreamSource,
+    work: impl FnOnce(BlockingReader) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
     let (mut to, mut from) = tokio::io::duplex(BUFFER_SIZE);
-    let (chunks, feed) = feed::feed();
-    let broken = async move {
+    let (chunks, feed) = feed::blocking_channel();
+    let send_failure = async move {
         let sent = native.send(volume, base, point, &mut to, &Progress::new()).await;
         // Closing the pipe signals the end of the stream to the reader.
         drop(to);
@@ -141,7 +142,7 @@ async fn read<T: Send + 'static>(
     tokio::select! {
         // The reader also fails when a stream breaks off, but only the sender's error has the cause.
         biased;
-        error = broken => Err(error),
+        error = send_failure => Err(error),
         done = spawn_blocking("read stream", move || work(feed)) => {
             done?.map_err(|error| Error::io(format!("volume {volume}"), "export as streams", error))
         }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_model::image::Compression;
-use basalt_model::instance::{VM_HARDWARE, VM_TPM, is_uefi_variables};
+use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_uefi_variables};
 use basalt_model::{Timestamp, VolumeId};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::confined::Tree;
 use basalt_storage::image::archive::{Archive, Entry, Kind};
-use basalt_storage::image::pack::{Fidelity, Packer, dense, sparse};
+use basalt_storage::image::pack::{Fidelity, Packer, dense_layout, sparse_layout};
 use basalt_storage::image::publish::output::{ChunkWriter, Compressor};
 use basalt_storage::image::rules::{METADATA, TEMPLATES};
 use basalt_storage::shift::Unshift;
@@ -21,16 +21,16 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
 
-use super::part::{Out, Part};
-use super::{CONFIG, ENCLOSED, FULL_FIDELITY, INDEX, MAX_PIECE, Streams, Subject};
+use super::part::{ArchiveWriter, Part};
+use super::{CONFIG_FILE, ENCLOSED_DIRECTORY, FULL_FIDELITY, INDEX_PATH, MAX_PIECE_BYTES, Streams, Subject};
 
 /// Number of chunks that are buffered for the receiver.
 const QUEUE_DEPTH: usize = 8;
 /// A receiver that reads nothing for this long is considered gone. Until then, the volume cannot be restored or
 /// deleted.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Size limit of `metadata.yaml`, as enforced elsewhere. A VM's hardware record is much smaller.
-const MAX_METADATA: u64 = 4 << 20;
+const MAX_METADATA_BYTES: u64 = 4 << 20;
 
 /// A backup file to be written.
 #[derive(Debug, Clone)]
@@ -67,14 +67,14 @@ impl Export {
         enclosed: BoxStream<'static, io::Result<(usize, Bytes)>>,
     ) -> Result<(), Error> {
         let (chunks, produced) = mpsc::channel(QUEUE_DEPTH);
-        let write = self.parts(store, chunks, progress, enclosed);
-        let (written, passed) = tokio::join!(write, forward_chunks(produced, out));
+        let write = self.write_parts(store, chunks, progress, enclosed);
+        let (written, forwarded) = tokio::join!(write, forward_chunks(produced, out));
         // Without a receiver, writing fails as well: report the cause.
-        passed.map_err(|error| Error::io("backup", "send file", error))?;
+        forwarded.map_err(|error| Error::io("backup", "send file", error))?;
         written
     }
 
-    async fn parts(
+    async fn write_parts(
         self,
         store: &Store,
         chunks: mpsc::Sender<Bytes>,
@@ -87,7 +87,7 @@ impl Export {
         let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
         let begin = move || {
             let mut archive = Archive::new(Compressor::new(compression, ChunkWriter::new(chunks))?);
-            put(&mut archive, INDEX, 0o644, modified, &index)?;
+            append_file(&mut archive, INDEX_PATH, 0o644, modified, &index)?;
             io::Result::Ok(archive)
         };
         let mut archive = spawn_blocking("write backup", begin).await?.map_err(failed)?;
@@ -95,23 +95,23 @@ impl Export {
         while let Some(next) = enclosed.next().await {
             let (file, mut bytes) = next.map_err(failed)?;
             while !bytes.is_empty() {
-                let piece = bytes.split_to(bytes.len().min(MAX_PIECE));
-                let path = format!("{ENCLOSED}/{file}/{pieces:012}");
+                let piece = bytes.split_to(bytes.len().min(MAX_PIECE_BYTES));
+                let path = format!("{ENCLOSED_DIRECTORY}/{file}/{pieces:012}");
                 pieces += 1;
-                let write = move || put(&mut archive, &path, 0o600, modified, &piece).map(|()| archive);
+                let write = move || append_file(&mut archive, &path, 0o600, modified, &piece).map(|()| archive);
                 archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
             }
         }
         for (number, part) in self.parts.iter().enumerate() {
             if let Some(streams) = &self.streams {
-                let path = format!("{}.bin", self.subject.top(&part.name)).into();
+                let path = format!("{}.bin", self.subject.state_directory(&part.name)).into();
                 let entry = Entry { mode: 0o600, modified, ..Entry::new(path, Kind::File) };
                 let source = super::streams::PartSource { store, volume: self.volume, parts: &self.parts, number };
                 archive = streams.write(source, entry, archive, progress).await?;
                 continue;
             }
             let view = store.snapshots.view(self.volume, part.point).await?;
-            let state = State { subject: self.subject, modified, part: part.clone(), progress: progress.clone() };
+            let state = PartWriter { subject: self.subject, modified, part: part.clone(), progress: progress.clone() };
             let write = move || state.write(&view, archive);
             archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
         }
@@ -123,7 +123,7 @@ impl Export {
 /// Forwards the chunks to the receiver. Fails if the receiver is gone.
 async fn forward_chunks(mut produced: mpsc::Receiver<Bytes>, out: mpsc::Sender<Bytes>) -> io::Result<()> {
     while let Some(chunk) = produced.recv().await {
-        match tokio::time::timeout(TIMEOUT, out.send(chunk)).await {
+        match tokio::time::timeout(RECEIVER_TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver no longer accepts data")),
@@ -133,31 +133,37 @@ async fn forward_chunks(mut produced: mpsc::Receiver<Bytes>, out: mpsc::Sender<B
 }
 
 /// Adds a small file from memory to the archive.
-fn put(archive: &mut Out, path: &str, mode: u32, modified: (i64, u32), content: &[u8]) -> io::Result<()> {
+fn append_file(
+    archive: &mut ArchiveWriter,
+    path: &str,
+    mode: u32,
+    modified: (i64, u32),
+    content: &[u8],
+) -> io::Result<()> {
     let entry = Entry { mode, modified, ..Entry::new(path.into(), Kind::File) };
-    archive.file(&entry, &dense(content.len() as u64), &mut |out| out.write_all(content))
+    archive.append_file(&entry, &dense_layout(content.len() as u64), &mut |out| out.write_all(content))
 }
 
 /// Writes one part on a blocking thread.
-struct State {
+struct PartWriter {
     subject: Subject,
     modified: (i64, u32),
     part: Part,
     progress: Progress,
 }
 
-impl State {
-    fn write(self, view: &TreeView, mut archive: Out) -> io::Result<Out> {
+impl PartWriter {
+    fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
         let volume = Tree::open(view.volume())?;
-        let top = self.subject.top(&self.part.name);
-        let ids = Unshift::of(view.shifted());
+        let top = self.subject.state_directory(&self.part.name);
+        let ids = Unshift::of(view.id_map());
         if self.subject != Subject::Volume {
             self.write_metadata(&volume, &top, &mut archive)?;
         }
         let mut packer = Packer::new(&mut archive, &self.progress, FULL_FIDELITY, ids);
         match disk::image(view)? {
-            None if self.subject == Subject::Volume => packer.tree(&volume, ROOTFS, &top)?,
-            None => packer.tree(&volume, ROOTFS, &format!("{top}/{ROOTFS}"))?,
+            None if self.subject == Subject::Volume => packer.pack_tree(&volume, ROOTFS, &top)?,
+            None => packer.pack_tree(&volume, ROOTFS, &format!("{top}/{ROOTFS}"))?,
             Some((path, size)) => {
                 let disk = File::open(path)?;
                 let entry = Entry {
@@ -165,23 +171,25 @@ impl State {
                     modified: self.modified,
                     ..Entry::new(format!("{top}.img").into(), Kind::File)
                 };
-                packer.file(&entry, &disk, &sparse(&disk, size)?)?;
+                packer.pack_file(&entry, &disk, &sparse_layout(&disk, size)?)?;
             }
         }
         Ok(archive)
     }
 
     /// Writes the files of an instance other than its root: configuration, metadata, firmware state and templates.
-    fn write_metadata(&self, volume: &Tree, top: &str, archive: &mut Out) -> io::Result<()> {
+    fn write_metadata(&self, volume: &Tree, top: &str, archive: &mut ArchiveWriter) -> io::Result<()> {
         let directory =
             Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
-        archive.bare(&directory)?;
+        archive.append_empty(&directory)?;
         if let Some(config) = &self.part.config {
-            put(archive, &format!("{top}/{CONFIG}"), 0o400, self.modified, config)?;
+            append_file(archive, &format!("{top}/{CONFIG_FILE}"), 0o400, self.modified, config)?;
         }
-        let state = Path::new(disk::STATE);
-        let mut files =
-            vec![(PathBuf::from(METADATA), METADATA.to_owned()), (state.join(VM_HARDWARE), VM_HARDWARE.to_owned())];
+        let state = Path::new(disk::STATE_DIRECTORY);
+        let mut files = vec![
+            (PathBuf::from(METADATA), METADATA.to_owned()),
+            (state.join(VM_HARDWARE_FILE), VM_HARDWARE_FILE.to_owned()),
+        ];
         if self.subject == Subject::Vm && volume.exists(state)? {
             let names = volume.read_dir(state)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
             files.extend(names.filter(|name| is_uefi_variables(name.as_bytes())).map(|name| (state.join(&name), name)));
@@ -190,18 +198,18 @@ impl State {
             match volume.open_file(from) {
                 Ok(file) => {
                     let mut content = Vec::new();
-                    file.take(MAX_METADATA).read_to_end(&mut content)?;
-                    put(archive, &format!("{top}/{name}"), 0o644, self.modified, &content)?;
+                    file.take(MAX_METADATA_BYTES).read_to_end(&mut content)?;
+                    append_file(archive, &format!("{top}/{name}"), 0o644, self.modified, &content)?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        let tpm = format!("{}/{VM_TPM}", disk::STATE);
-        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), VM_TPM)] {
+        let tpm = format!("{}/{VM_TPM_DIRECTORY}", disk::STATE_DIRECTORY);
+        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), VM_TPM_DIRECTORY)] {
             if volume.exists(from)? {
                 let mut packer = Packer::new(archive, &self.progress, Fidelity::IMAGE, Unshift::of(None));
-                packer.tree(volume, from, &format!("{top}/{name}"))?;
+                packer.pack_tree(volume, from, &format!("{top}/{name}"))?;
             }
         }
         Ok(())

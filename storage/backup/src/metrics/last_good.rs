@@ -24,10 +24,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A volume, and its target.
-pub(super) type Key = (VolumeId, BackupTargetName);
+pub(super) type SeriesKey = (VolumeId, BackupTargetName);
 
 /// Each series as it was when its target was last read, and when to read it again.
-type CheckedSeries = BTreeMap<Key, (Series, Instant)>;
+type CheckedSeries = BTreeMap<SeriesKey, (Series, Instant)>;
 
 impl BackupMetrics {
     /// Keeps the times of the last good backups current, until shutdown.
@@ -49,46 +49,52 @@ impl BackupMetrics {
     }
 
     async fn check_due_series(&self, targets: &BackupTargets, view: &ClusterState, checked: &mut CheckedSeries) {
-        let me = targets.cluster.standing().me;
-        let is_own = |key: &Key| view.series.contains_key(key) && view.volume_owner(key.0) == Some(me);
+        let me = targets.cluster.raft_status().me;
+        let is_own = |key: &SeriesKey| view.series.contains_key(key) && view.volume_owner(key.0) == Some(me);
         checked.retain(|key, _| is_own(key));
         self.last_good.lock().retain(|key, _| is_own(key));
-        let mut due: BTreeMap<&BackupTargetName, Vec<(&Key, &Series)>> = BTreeMap::new();
+        let mut due: BTreeMap<&BackupTargetName, Vec<(&SeriesKey, &Series)>> = BTreeMap::new();
         for (key, series) in view.series.iter() {
-            let is_known = checked.get(key).is_some_and(|(seen, until)| seen == series && Instant::now() < *until);
-            if !is_known && series.current.is_none() && series.newest != Timestamp::NEVER && is_own(key) {
+            let is_up_to_date = checked
+                .get(key)
+                .is_some_and(|(checked_series, until)| checked_series == series && Instant::now() < *until);
+            if !is_up_to_date && series.current.is_none() && series.newest != Timestamp::NEVER && is_own(key) {
                 due.entry(&key.1).or_default().push((key, series));
             }
         }
-        for (target, all) in due {
-            let read = async { self.read(&targets.open(target).await?, &all).await }.await;
+        for (target, due_series) in due {
+            let read = async { self.read(&targets.open(target).await?, &due_series).await }.await;
             let read = read.unwrap_or_else(|error| {
                 tracing::debug!(backup_target = %target, error = chain(&error), "cannot check for damaged backups");
                 BTreeSet::new()
             });
-            for (key, series) in all {
-                let found = if read.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
-                let mut seen = series.clone();
-                let mut pause = if found.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
-                if found.is_some() && found != series.contents {
-                    if targets.record_contents(key, found).await {
-                        seen.contents = found;
+            for (key, series) in due_series {
+                let contents = if read.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
+                let mut checked_series = series.clone();
+                let mut pause = if contents.is_some() { RECHECK_INTERVAL } else { RETRY_INTERVAL };
+                if contents.is_some() && contents != series.contents {
+                    if targets.record_contents(key, contents).await {
+                        checked_series.contents = contents;
                     } else if view.feature_level >= LEVEL_11 {
                         pause = RETRY_INTERVAL;
                     }
                 }
-                checked.insert(key.clone(), (seen, Instant::now() + pause));
+                checked.insert(key.clone(), (checked_series, Instant::now() + pause));
             }
-            self.notify(&targets.cluster.view(), me);
+            self.update_gauges(&targets.cluster.view(), me);
         }
     }
 
     /// Returns the volumes whose series could be read.
-    async fn read(&self, repository: &Repository, all: &[(&Key, &Series)]) -> Result<BTreeSet<VolumeId>, Error> {
-        let stored = repository.series().await?;
+    async fn read(
+        &self,
+        repository: &Repository,
+        due_series: &[(&SeriesKey, &Series)],
+    ) -> Result<BTreeSet<VolumeId>, Error> {
+        let stored = repository.list_series().await?;
         let mut read = BTreeSet::new();
-        for &(key, series) in all {
-            match repository.last_good(series.id, &stored).await {
+        for &(key, series) in due_series {
+            match repository.find_last_good(series.id, &stored).await {
                 Ok((last_good, damaged)) => {
                     self.last_good.lock().insert(key.clone(), Contents { newest: series.newest, last_good, damaged });
                     read.insert(key.0);
@@ -110,7 +116,8 @@ mod tests {
     async fn an_unreadable_series_does_not_hide_later_ones() {
         let dir = tempfile::tempdir().unwrap();
         let key = repository::Key::parse(&"a".repeat(64)).unwrap();
-        let repository = Repository::begin(Arc::new(Directory::new(dir.path().to_owned())), key).await.unwrap();
+        let repository =
+            Repository::open_or_initialise(Arc::new(Directory::new(dir.path().to_owned())), key).await.unwrap();
         let [bad, good] = [1, 2].map(|id| (VolumeId(uuid::Uuid::from_u128(id)), BackupTargetName::new("nas").unwrap()));
         std::fs::create_dir_all(dir.path().join("backups")).unwrap();
         std::fs::write(dir.path().join(format!("backups/{}", bad.0)), "not a directory").unwrap();

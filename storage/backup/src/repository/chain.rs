@@ -11,12 +11,12 @@
 use std::collections::BTreeSet;
 
 use basalt_model::Timestamp;
-use basalt_model::backup_target::Keep;
+use basalt_model::backup_target::Retention;
 use basalt_storage::{Error, Guid};
 use time::OffsetDateTime;
 
-use super::manifest::Saved;
-use crate::store::WHAT;
+use super::manifest::BackupEntry;
+use crate::store::ERROR_SUBJECT;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
@@ -43,36 +43,42 @@ fn month(at: Timestamp) -> u64 {
 }
 
 /// Returns the possible bases for a backup made at this time, best first. Without any, it must be a full backup.
-pub(super) fn bases<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, at: Timestamp) -> Vec<&'a Saved> {
-    let newest_full = all.iter().rposition(|saved| saved.base.is_none() && saved.at < at);
-    let all = &all[newest_full.unwrap_or(all.len())..];
+pub(super) fn candidate_bases<'a>(
+    backups: &'a [BackupEntry],
+    damaged: &BTreeSet<Guid>,
+    at: Timestamp,
+) -> Vec<&'a BackupEntry> {
+    let newest_full = backups.iter().rposition(|saved| saved.base.is_none() && saved.at < at);
+    let backups = &backups[newest_full.unwrap_or(backups.len())..];
     // A store that has damaged one backup may have damaged its bases, too.
-    if all.iter().any(|saved| saved.at < at && damaged.contains(&saved.guid)) {
+    if backups.iter().any(|saved| saved.at < at && damaged.contains(&saved.guid)) {
         return Vec::new();
     }
-    let first = |same: &dyn Fn(Timestamp) -> bool| all.iter().find(|saved| same(saved.at) && saved.at < at);
+    let first_in_period = |is_same_period: &dyn Fn(Timestamp) -> bool| {
+        backups.iter().find(|saved| is_same_period(saved.at) && saved.at < at)
+    };
     // Each month starts a new chain, even in the middle of a week.
     let this_month = |other: Timestamp| month(other) == month(at);
     let mut bases = vec![
-        first(&|other| day(other) == day(at)),
-        first(&|other| week(other) == week(at) && this_month(other)),
-        first(&this_month),
+        first_in_period(&|other| day(other) == day(at)),
+        first_in_period(&|other| week(other) == week(at) && this_month(other)),
+        first_in_period(&this_month),
     ];
     bases.dedup();
     bases.into_iter().flatten().collect()
 }
 
 /// Returns a backup and all its bases, the full backup first.
-pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
-    let mut chain: Vec<Saved> = Vec::new();
+pub(super) fn chain(backups: &[BackupEntry], guid: Guid) -> Result<Vec<BackupEntry>, Error> {
+    let mut chain: Vec<BackupEntry> = Vec::new();
     let mut next = Some(guid);
     while let Some(guid) = next {
-        let found = all.iter().find(|saved| saved.guid == guid && !chain.contains(saved));
+        let found = backups.iter().find(|saved| saved.guid == guid && !chain.contains(saved));
         let found = found.ok_or_else(|| {
             if chain.is_empty() {
                 Error::not_found(format!("backup {guid}"))
             } else {
-                Error::invalid(WHAT, format!("backup {guid} is missing, on which others build"))
+                Error::invalid(ERROR_SUBJECT, format!("backup {guid} is missing, on which others build"))
             }
         })?;
         next = found.base;
@@ -83,35 +89,40 @@ pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
 }
 
 /// Whether a user has requested a backup. All releases date scheduled ones to the first microsecond of their minute.
-fn is_manual(saved: &Saved) -> bool {
+fn is_manual(saved: &BackupEntry) -> bool {
     !saved.at.0.is_multiple_of(60_000_000)
 }
 
 /// The newest backup, and the first one of each period that is kept.
-fn retained(all: &[Saved], keep: Keep) -> BTreeSet<Guid> {
-    let mut kept: BTreeSet<Guid> = all.last().map(|newest| newest.guid).into_iter().collect();
+fn retained_backups(backups: &[BackupEntry], keep: Retention) -> BTreeSet<Guid> {
+    let mut kept: BTreeSet<Guid> = backups.last().map(|newest| newest.guid).into_iter().collect();
     let rules: [(Period, usize); 4] =
         [(hour, keep.hourly), (day, keep.daily), (week, keep.weekly), (month, keep.monthly)];
     for (period, count) in rules {
-        let first = |at: &usize| *at == 0 || period(all[*at - 1].at) != period(all[*at].at);
-        kept.extend((0..all.len()).rev().filter(first).take(count).map(|at| all[at].guid));
+        let first = |at: &usize| *at == 0 || period(backups[*at - 1].at) != period(backups[*at].at);
+        kept.extend((0..backups.len()).rev().filter(first).take(count).map(|at| backups[at].guid));
     }
     kept
 }
 
-/// The backups that can be removed, in an order that never leaves a backup without its base. `all` are ordered by age.
-pub(super) fn expired<'a>(all: &'a [Saved], damaged: &BTreeSet<Guid>, keep: Keep, now: Timestamp) -> Vec<&'a Saved> {
+/// The backups that can be removed, in an order that never leaves a backup without its base. `backups` are ordered by age.
+pub(super) fn expired_backups<'a>(
+    backups: &'a [BackupEntry],
+    damaged: &BTreeSet<Guid>,
+    keep: Retention,
+    now: Timestamp,
+) -> Vec<&'a BackupEntry> {
     // A damaged backup never displaces a good one. Nor does it expire early: most of its files can still be read.
-    let good: Vec<Saved> = all.iter().filter(|saved| !damaged.contains(&saved.guid)).copied().collect();
-    let mut kept = &retained(all, keep) | &retained(&good, keep);
-    let is_recent = |saved: &Saved| now.secs().saturating_sub(saved.at.secs()) / DAY < keep.daily as u64;
-    kept.extend(all.iter().filter(|saved| is_manual(saved) && is_recent(saved)).map(|saved| saved.guid));
-    let mut users: Vec<Guid> = kept.iter().copied().collect();
-    while let Some(user) = users.pop() {
-        let base = all.iter().find(|saved| saved.guid == user).and_then(|saved| saved.base);
-        users.extend(base.filter(|base| kept.insert(*base)));
+    let good: Vec<BackupEntry> = backups.iter().filter(|saved| !damaged.contains(&saved.guid)).copied().collect();
+    let mut kept = &retained_backups(backups, keep) | &retained_backups(&good, keep);
+    let is_recent = |saved: &BackupEntry| now.secs().saturating_sub(saved.at.secs()) / DAY < keep.daily as u64;
+    kept.extend(backups.iter().filter(|saved| is_manual(saved) && is_recent(saved)).map(|saved| saved.guid));
+    let mut unvisited: Vec<Guid> = kept.iter().copied().collect();
+    while let Some(dependent) = unvisited.pop() {
+        let base = backups.iter().find(|saved| saved.guid == dependent).and_then(|saved| saved.base);
+        unvisited.extend(base.filter(|base| kept.insert(*base)));
     }
-    all.iter().rev().filter(|saved| !kept.contains(&saved.guid)).collect()
+    backups.iter().rev().filter(|saved| !kept.contains(&saved.guid)).collect()
 }
 
 #[cfg(test)]
@@ -132,18 +143,19 @@ mod tests {
     }
 
     /// Backups made at these times, each with what it builds on.
-    fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<Saved> {
-        let mut all: Vec<Saved> = Vec::new();
+    fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<BackupEntry> {
+        let mut all: Vec<BackupEntry> = Vec::new();
         for (number, at) in times.into_iter().enumerate() {
-            let base = bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
-            all.push(Saved { at, guid: guid(number), base, bytes: 1 });
+            let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
+            all.push(BackupEntry { at, guid: guid(number), base, bytes: 1 });
         }
         all
     }
 
     /// Removes what retention does not keep, and says what is left: the days since that Monday.
-    fn left(all: &[Saved], keep: Keep) -> Vec<u64> {
-        let gone: Vec<Saved> = expired(all, &BTreeSet::new(), keep, at(0, 0)).into_iter().copied().collect();
+    fn left(all: &[BackupEntry], keep: Retention) -> Vec<u64> {
+        let gone: Vec<BackupEntry> =
+            expired_backups(all, &BTreeSet::new(), keep, at(0, 0)).into_iter().copied().collect();
         let mut rest = all.to_vec();
         for saved in gone {
             assert!(rest.iter().all(|other| other.base != Some(saved.guid)), "something builds on {saved}");
@@ -171,27 +183,27 @@ mod tests {
         let all = made([at(0, 2), at(1, 2)]);
         assert!(chain(&all[1..], guid(1)).unwrap_err().to_string().contains("on which others build"));
         assert_eq!(chain(&all, guid(9)).unwrap_err().kind(), basalt_storage::ErrorKind::NotFound);
-        let circle = [Saved { base: Some(guid(1)), ..all[0] }, all[1]];
+        let circle = [BackupEntry { base: Some(guid(1)), ..all[0] }, all[1]];
         assert!(chain(&circle, guid(1)).is_err());
     }
 
     #[test]
     fn what_is_kept() {
-        let none = Keep::default();
+        let none = Retention::default();
         let daily = || (0..70).map(|day| at(day, 2));
-        let weekly = |weekly| Keep { weekly, ..none };
+        let weekly = |weekly| Retention { weekly, ..none };
         for (times, keep, expected) in [
             // The newest one is always kept, with what it builds on: that of the Monday, and that of the month.
             (made(daily()), none, vec![60, 63, 69]),
-            (made(daily()), Keep { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
+            (made(daily()), Retention { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
             (made(daily()), weekly(2), vec![31, 56, 60, 63, 69]),
-            (made(daily()), Keep { monthly: 2, ..none }, vec![31, 60, 63, 69]),
-            (made(daily()), Keep { monthly: 9, daily: 1, ..none }, vec![0, 31, 60, 63, 69]),
+            (made(daily()), Retention { monthly: 2, ..none }, vec![31, 60, 63, 69]),
+            (made(daily()), Retention { monthly: 9, daily: 1, ..none }, vec![0, 31, 60, 63, 69]),
             // Periods without a backup do not count.
-            (made([at(0, 2), at(9, 2), at(20, 2)]), Keep { daily: 2, ..none }, vec![0, 9, 20]),
-            (made((0..30).map(|hour| at(0, hour))), Keep { hourly: 2, ..none }, vec![0, 1, 1, 1]),
-            (made((0..30).map(|hour| at(0, hour))), Keep { daily: 7, ..none }, vec![0, 1, 1]),
-            (Vec::new(), Keep { daily: 7, ..none }, vec![]),
+            (made([at(0, 2), at(9, 2), at(20, 2)]), Retention { daily: 2, ..none }, vec![0, 9, 20]),
+            (made((0..30).map(|hour| at(0, hour))), Retention { hourly: 2, ..none }, vec![0, 1, 1, 1]),
+            (made((0..30).map(|hour| at(0, hour))), Retention { daily: 7, ..none }, vec![0, 1, 1]),
+            (Vec::new(), Retention { daily: 7, ..none }, vec![]),
         ] {
             assert_eq!(left(&times, keep), expected, "{keep:?}");
         }
@@ -201,7 +213,7 @@ mod tests {
     fn a_manual_backup_is_kept_for_as_many_days_as_daily_ones() {
         let mut all = made([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
         all[1].at.0 += 1;
-        let gone = |now| expired(&all, &BTreeSet::new(), Keep { daily: 3, ..Keep::default() }, now);
+        let gone = |now| expired_backups(&all, &BTreeSet::new(), Retention { daily: 3, ..Retention::default() }, now);
         assert_eq!(gone(at(3, 1)), [&all[2]]);
         assert_eq!(gone(at(3, 2)), [&all[2], &all[1]]);
     }
@@ -209,13 +221,14 @@ mod tests {
     /// As it is used: after each backup.
     #[test]
     fn retention_settles() {
-        let keep = Keep { hourly: 0, daily: 7, weekly: 4, monthly: 6 };
-        let mut all: Vec<Saved> = Vec::new();
+        let keep = Retention { hourly: 0, daily: 7, weekly: 4, monthly: 6 };
+        let mut all: Vec<BackupEntry> = Vec::new();
         for number in 0..400 {
             let at = at(number as u64, 2);
-            let base = bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
-            all.push(Saved { at, guid: guid(number), base, bytes: 1 });
-            let gone: Vec<Guid> = expired(&all, &BTreeSet::new(), keep, at).iter().map(|saved| saved.guid).collect();
+            let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
+            all.push(BackupEntry { at, guid: guid(number), base, bytes: 1 });
+            let gone: Vec<Guid> =
+                expired_backups(&all, &BTreeSet::new(), keep, at).iter().map(|saved| saved.guid).collect();
             all.retain(|saved| !gone.contains(&saved.guid));
             assert!(all.iter().all(|saved| chain(&all, saved.guid).is_ok()));
         }

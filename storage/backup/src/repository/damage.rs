@@ -8,35 +8,37 @@ use basalt_storage::{Error, Guid};
 
 use super::Repository;
 use super::chain::chain;
-use super::manifest::{DATA, Saved};
-use super::save::CHANGES;
+use super::manifest::{BackupEntry, DATA_DIRECTORY};
+use super::save::CHANGES_PREFIX;
 
-fn directory(series: VolumeId) -> String {
+fn marks_directory(series: VolumeId) -> String {
     format!("damaged/{series}")
 }
 
 /// Returns the backup that cannot be restored without this object. `None` for a description, which no restore needs.
-pub(super) fn needed_by(object: &str) -> Option<(VolumeId, Guid)> {
+pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
     match object.split('/').collect::<Vec<_>>()[..] {
-        [DATA, series, guid, part] if part.starts_with(CHANGES) => Some((series.parse().ok()?, guid.parse().ok()?)),
-        [_, series, manifest] => Some((series.parse().ok()?, Saved::parse(manifest)?.guid)),
+        [DATA_DIRECTORY, series, guid, part] if part.starts_with(CHANGES_PREFIX) => {
+            Some((series.parse().ok()?, guid.parse().ok()?))
+        }
+        [_, series, manifest] => Some((series.parse().ok()?, BackupEntry::parse(manifest)?.guid)),
         _ => None,
     }
 }
 
 impl Repository {
-    /// Of `all` backups of a series, returns those that were found damaged, or depend on one that is damaged or missing.
-    pub async fn damaged(&self, series: VolumeId, all: &[Saved]) -> Result<BTreeSet<Guid>, Error> {
-        let marked = self.marked(series).await?;
+    /// Of `backups` backups of a series, returns those that were found damaged, or depend on one that is damaged or missing.
+    pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<Guid>, Error> {
+        let marked = self.list_damage_marks(series).await?;
         let is_good =
-            |guid| chain(all, guid).is_ok_and(|chain| chain.iter().all(|saved| !marked.contains(&saved.guid)));
-        Ok(all.iter().map(|saved| saved.guid).filter(|guid| !is_good(*guid)).collect())
+            |guid| chain(backups, guid).is_ok_and(|chain| chain.iter().all(|saved| !marked.contains(&saved.guid)));
+        Ok(backups.iter().map(|saved| saved.guid).filter(|guid| !is_good(*guid)).collect())
     }
 
     /// Marks a backup as damaged. A failure is only logged: the caller reports the damage, and the repository may be
     /// read-only.
     pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
-        let name = format!("{}/{guid}", directory(series));
+        let name = format!("{}/{guid}", marks_directory(series));
         let marked = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
         if let Err(error) = marked.await {
             let error = basalt_runtime::chain(&error);
@@ -45,17 +47,21 @@ impl Repository {
     }
 
     /// Removes the marks of the selected backups.
-    pub(super) async fn unmark(&self, series: VolumeId, is_selected: impl Fn(Guid) -> bool) -> Result<(), Error> {
-        for guid in self.marked(series).await? {
+    pub(super) async fn remove_damage_marks(
+        &self,
+        series: VolumeId,
+        is_selected: impl Fn(Guid) -> bool,
+    ) -> Result<(), Error> {
+        for guid in self.list_damage_marks(series).await? {
             if is_selected(guid) {
-                self.store.remove(&format!("{}/{guid}", directory(series))).await?;
+                self.store.remove(&format!("{}/{guid}", marks_directory(series))).await?;
             }
         }
         Ok(())
     }
 
-    async fn marked(&self, series: VolumeId) -> Result<BTreeSet<Guid>, Error> {
-        let names = self.store.list(&directory(series)).await?;
+    async fn list_damage_marks(&self, series: VolumeId) -> Result<BTreeSet<Guid>, Error> {
+        let names = self.store.list(&marks_directory(series)).await?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 }

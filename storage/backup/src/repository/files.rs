@@ -10,9 +10,9 @@ use futures_util::{Stream, stream};
 use tokio::sync::Mutex;
 
 use super::parts::{self, PART_SIZE};
-use super::save::CHANGES;
+use super::save::CHANGES_PREFIX;
 use super::{Repository, chain, manifest};
-use crate::store::WHAT;
+use crate::store::ERROR_SUBJECT;
 
 const BUFFER_SIZE: usize = 1 << 20;
 
@@ -21,34 +21,34 @@ const BUFFER_SIZE: usize = 1 << 20;
 pub struct SavedFiles {
     pub root: Arc<Entry>,
     repository: Repository,
-    streams: Vec<Changes>,
+    streams: Vec<ChangeStream>,
 }
 
 #[derive(Debug)]
-struct Changes {
+struct ChangeStream {
     name: String,
     /// The part that was read last, with its number. The next file is usually in it.
-    cached: Mutex<Option<(u64, Bytes)>>,
+    cached_part: Mutex<Option<(u64, Bytes)>>,
 }
 
 impl Repository {
     /// Lists the files of a backup, for which it reads the whole chain. `None` if the backup is of a disk.
-    pub async fn files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
+    pub async fn list_files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
         let mut catalog = Catalog::default();
         let mut streams = Vec::new();
-        for saved in chain::chain(&self.saved(series).await?, guid)? {
-            let manifest = self.manifest(series, &saved).await?;
+        for saved in chain::chain(&self.list_backups(series).await?, guid)? {
+            let manifest = self.read_manifest(series, &saved).await?;
             if manifest.disk.is_some() {
                 return Ok(None);
             }
             if manifest.changes.count > 0 {
-                let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
-                let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
-                let applied = async move { catalog.apply(WHAT, &mut far).await };
-                let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
+                let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, saved.guid));
+                let (writer, mut reader) = tokio::io::duplex(BUFFER_SIZE);
+                let applied = async move { catalog.apply(ERROR_SUBJECT, &mut reader).await };
+                let (loaded, applied) = tokio::join!(self.load_stream(&name, manifest.changes, writer), applied);
                 loaded?;
                 catalog = applied?;
-                streams.push(Changes { name, cached: Mutex::default() });
+                streams.push(ChangeStream { name, cached_part: Mutex::default() });
             }
         }
         Ok(catalog.root().map(|root| SavedFiles { root, repository: self.clone(), streams }))
@@ -62,7 +62,7 @@ impl SavedFiles {
             let bytes: Bytes = match file.segment(at) {
                 None => return Ok(None),
                 Some(Segment::Hole { length }) => vec![0; length.min(BUFFER_SIZE as u64) as usize].into(),
-                Some(Segment::Data { stream, offset, length }) => files.data(stream, offset, length).await?,
+                Some(Segment::Data { stream, offset, length }) => files.read_stream(stream, offset, length).await?,
             };
             let next = at + bytes.len() as u64;
             Ok(Some((bytes, (files, file, next))))
@@ -70,18 +70,18 @@ impl SavedFiles {
     }
 
     /// Returns up to `length` bytes of a stream, and at least one.
-    async fn data(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
-        let Changes { name, cached } = &self.streams[stream];
+    async fn read_stream(&self, stream: usize, offset: u64, length: u64) -> Result<Bytes, Error> {
+        let ChangeStream { name, cached_part: cached } = &self.streams[stream];
         let number = offset / PART_SIZE as u64;
         let start = (offset % PART_SIZE as u64) as usize;
         let mut cached = cached.lock().await;
         let part: Bytes = match &*cached {
-            Some((held, part)) if *held == number => part.clone(),
-            Some(_) | None => self.repository.read(&parts::name(name, number as u32)).await?.into(),
+            Some((cached_number, part)) if *cached_number == number => part.clone(),
+            Some(_) | None => self.repository.read(&parts::part_name(name, number as u32)).await?.into(),
         };
         *cached = Some((number, part.clone()));
         if start >= part.len() {
-            return Err(Error::invalid(WHAT, format!("part {number} of {name} is too short")));
+            return Err(Error::invalid(ERROR_SUBJECT, format!("part {number} of {name} is too short")));
         }
         Ok(part.slice(start..part.len().min(start + length as usize)))
     }

@@ -11,9 +11,9 @@ use basalt_storage::{Error, Guid, Progress};
 use uuid::Uuid;
 
 use super::Repository;
-use super::manifest::{self, Saved};
+use super::manifest::{self, BackupEntry};
 use super::save::{Draft, Source};
-use crate::store::WHAT;
+use crate::store::ERROR_SUBJECT;
 
 /// Returns the series of a storage volume within the backups of an instance.
 pub fn volume_series(root: VolumeId, volume: VolumeId) -> VolumeId {
@@ -49,50 +49,58 @@ impl Repository {
     }
 
     /// Like [`Repository::complete`], if the `volumes` are still there. The size in the result includes them.
-    pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<Saved, Error> {
+    pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<BackupEntry, Error> {
         let mut bytes = 0;
         for volume in volumes {
-            let Some(saved) = self.saved(volume.series).await?.into_iter().find(|saved| saved.guid == volume.guid)
+            let Some(saved) =
+                self.list_backups(volume.series).await?.into_iter().find(|saved| saved.guid == volume.guid)
             else {
                 self.abandon(draft).await?;
-                return Err(Error::invalid(WHAT, "a volume of the new backup was removed meanwhile: create it again"));
+                return Err(Error::invalid(
+                    ERROR_SUBJECT,
+                    "a volume of the new backup was removed meanwhile: create it again",
+                ));
             };
             bytes += saved.bytes;
         }
         let saved = self.complete(draft).await?;
-        Ok(Saved { bytes: saved.bytes + bytes, ..saved })
+        Ok(BackupEntry { bytes: saved.bytes + bytes, ..saved })
     }
 
     /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. No read would ever notice that.
     pub async fn check_group(&self, root: VolumeId, guid: Guid, volumes: &[VolumeId]) -> Result<(), Error> {
         for series in volumes {
-            if self.saved(*series).await?.iter().all(|saved| saved.guid != guid) {
+            if self.list_backups(*series).await?.iter().all(|saved| saved.guid != guid) {
                 self.mark_damaged(root, guid).await;
             }
         }
         Ok(())
     }
 
-    /// Returns when the newest backup was made that is not known to be damaged, and how many are. `stored` are all
+    /// Returns when the newest backup was made that is not known to be damaged, and how many are. `stored_series` are all
     /// [series](Self::series).
-    pub async fn last_good(&self, root: VolumeId, stored: &[VolumeId]) -> Result<(Option<Timestamp>, usize), Error> {
-        let all = self.saved(root).await?;
-        let damaged = self.damaged_groups(root, &all, stored).await?;
-        let last_good = all.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at);
-        Ok((last_good, all.iter().filter(|saved| damaged.contains(&saved.guid)).count()))
-    }
-
-    /// Like [`Repository::damaged`], and adds the backups with a damaged storage volume in one of the `stored` series.
-    pub(super) async fn damaged_groups(
+    pub async fn find_last_good(
         &self,
         root: VolumeId,
-        all: &[Saved],
-        stored: &[VolumeId],
+        stored_series: &[VolumeId],
+    ) -> Result<(Option<Timestamp>, usize), Error> {
+        let backups = self.list_backups(root).await?;
+        let damaged = self.list_damaged_groups(root, &backups, stored_series).await?;
+        let last_good = backups.iter().rfind(|saved| !damaged.contains(&saved.guid)).map(|saved| saved.at);
+        Ok((last_good, backups.iter().filter(|saved| damaged.contains(&saved.guid)).count()))
+    }
+
+    /// Like [`Repository::list_damaged`], and adds the backups with a damaged storage volume in one of the `stored_series` series.
+    pub(super) async fn list_damaged_groups(
+        &self,
+        root: VolumeId,
+        backups: &[BackupEntry],
+        stored_series: &[VolumeId],
     ) -> Result<BTreeSet<Guid>, Error> {
-        let mut damaged = self.damaged(root, all).await?;
-        for &series in stored {
+        let mut damaged = self.list_damaged(root, backups).await?;
+        for &series in stored_series {
             if belongs_to(series, root) {
-                damaged.extend(self.damaged(series, &self.saved(series).await?).await?);
+                damaged.extend(self.list_damaged(series, &self.list_backups(series).await?).await?);
             }
         }
         Ok(damaged)
@@ -105,29 +113,30 @@ impl Repository {
         is_selected: impl Fn(VolumeId) -> bool,
         is_finished: impl Fn(Guid) -> bool + Copy,
     ) -> Result<(), Error> {
-        let mut known: BTreeSet<VolumeId> = self.series().await?.into_iter().collect();
-        let with_data = self.store.list(manifest::DATA).await?;
-        known.extend(with_data.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
-        let (volumes, roots): (Vec<VolumeId>, Vec<VolumeId>) = known.into_iter().partition(|id| is_volume_series(*id));
+        let mut all_series: BTreeSet<VolumeId> = self.list_series().await?.into_iter().collect();
+        let with_data = self.store.list(manifest::DATA_DIRECTORY).await?;
+        all_series.extend(with_data.iter().filter_map(|name| name.parse::<VolumeId>().ok()));
+        let (volumes, roots): (Vec<VolumeId>, Vec<VolumeId>) =
+            all_series.into_iter().partition(|id| is_volume_series(*id));
         for series in volumes {
             if !is_selected(series) {
                 continue;
             }
             let root = roots.iter().copied().find(|root| belongs_to(series, *root));
             let manifests = match root {
-                Some(root) => self.store.list(&manifest::directory(root)).await?,
+                Some(root) => self.store.list(&manifest::manifests_directory(root)).await?,
                 None => Vec::new(),
             };
             let mut bases = BTreeSet::new();
-            for saved in self.saved(series).await?.into_iter().rev() {
-                let is_named = manifests.iter().any(|name| name.contains(&saved.guid.to_string()));
-                if is_named || bases.contains(&saved.guid) || !is_finished(saved.guid) {
+            for saved in self.list_backups(series).await?.into_iter().rev() {
+                let has_root_manifest = manifests.iter().any(|name| name.contains(&saved.guid.to_string()));
+                if has_root_manifest || bases.contains(&saved.guid) || !is_finished(saved.guid) {
                     bases.extend(saved.base);
                 } else {
                     self.discard(series, &saved).await?;
                 }
             }
-            self.sweep(series, is_finished).await?;
+            self.remove_unreferenced_data(series, is_finished).await?;
         }
         Ok(())
     }

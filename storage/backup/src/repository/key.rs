@@ -19,8 +19,8 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::parts::PART_SIZE;
-use super::{HEAD, OTHER_KEY};
-use crate::store::WHAT;
+use super::{MARKER_OBJECT, WRONG_KEY_MESSAGE};
+use crate::store::ERROR_SUBJECT;
 
 const MAGIC: &[u8; 12] = b"basalt-vault";
 /// Raised when earlier versions can no longer read the objects.
@@ -45,12 +45,12 @@ impl Key {
     pub fn parse(text: &str) -> Result<Self, Error> {
         let text = text.trim();
         let mut key = [0; 32];
-        let wrong = || Error::invalid("key", "is not 64 hexadecimal digits, as written by `basalt backup key`");
+        let invalid_error = || Error::invalid("key", "is not 64 hexadecimal digits, as written by `basalt backup key`");
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(wrong());
+            return Err(invalid_error());
         }
         for (at, byte) in key.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| wrong())?;
+            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| invalid_error())?;
         }
         Ok(Key(Arc::new(key)))
     }
@@ -58,12 +58,12 @@ impl Key {
     /// Compresses and encrypts the content of an object.
     pub(super) async fn seal(&self, name: &str, content: Vec<u8>) -> Result<Bytes, Error> {
         if content.len() > PART_SIZE {
-            return Err(Error::invalid(WHAT, format!("{name} would be too large to read back")));
+            return Err(Error::invalid(ERROR_SUBJECT, format!("{name} would be too large to read back")));
         }
         let key = self.clone();
         let name = name.to_owned();
         let sealed = spawn_blocking("encrypt backup", move || key.seal_blocking(&name, &content)).await?;
-        sealed.map(Bytes::from).ok_or_else(|| Error::invalid(WHAT, "cannot be encrypted"))
+        sealed.map(Bytes::from).ok_or_else(|| Error::invalid(ERROR_SUBJECT, "cannot be encrypted"))
     }
 
     fn seal_blocking(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
@@ -75,12 +75,15 @@ impl Key {
         SystemRandom::new().fill(&mut salt).ok()?;
         object.extend_from_slice(&salt);
         let aad = Aad::from([&object[..], name.as_bytes()].concat());
-        let mut end = Cursor::new(object);
-        end.set_position(HEADER_SIZE as u64);
-        zstd::bulk::Compressor::new(COMPRESSION_LEVEL).ok()?.compress_to_buffer(content, &mut end).ok()?;
-        let mut object = end.into_inner();
-        let tag =
-            self.derive(&salt).ok()?.seal_in_place_separate_tag(zero_nonce(), aad, &mut object[HEADER_SIZE..]).ok()?;
+        let mut cursor = Cursor::new(object);
+        cursor.set_position(HEADER_SIZE as u64);
+        zstd::bulk::Compressor::new(COMPRESSION_LEVEL).ok()?.compress_to_buffer(content, &mut cursor).ok()?;
+        let mut object = cursor.into_inner();
+        let tag = self
+            .derive_object_key(&salt)
+            .ok()?
+            .seal_in_place_separate_tag(zero_nonce(), aad, &mut object[HEADER_SIZE..])
+            .ok()?;
         object.extend_from_slice(tag.as_ref());
         Some(object)
     }
@@ -94,28 +97,30 @@ impl Key {
 
     fn open_blocking(&self, name: &str, object: impl Into<Vec<u8>>) -> Result<Vec<u8>, Error> {
         let mut object = object.into();
-        let wrong = |why: &str| Error::invalid(WHAT, format!("{name} {why}"));
+        let invalid_error = |why: &str| Error::invalid(ERROR_SUBJECT, format!("{name} {why}"));
         let (head, body) =
-            object.split_at_mut_checked(HEADER_SIZE).ok_or_else(|| wrong("is damaged: it is too short"))?;
+            object.split_at_mut_checked(HEADER_SIZE).ok_or_else(|| invalid_error("is damaged: it is too short"))?;
         let (magic, rest) = head.split_at(MAGIC.len());
         let (version, salt) = rest.split_at(2);
         if magic != MAGIC {
-            return Err(wrong("is not a Basalt object"));
+            return Err(invalid_error("is not a Basalt object"));
         }
         if version != VERSION.to_le_bytes() {
-            return Err(wrong("was written by a newer release"));
+            return Err(invalid_error("was written by a newer release"));
         }
         let aad = Aad::from([&*head, name.as_bytes()].concat());
-        let opened =
-            self.derive(salt).and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plain| plain.len()));
+        let opened = self
+            .derive_object_key(salt)
+            .and_then(|key| key.open_in_place(zero_nonce(), aad, body).map(|plain| plain.len()));
         let length = opened.map_err(|Unspecified| match name {
-            HEAD => wrong(OTHER_KEY),
-            _ => wrong("is damaged, or was made with another key"),
+            MARKER_OBJECT => invalid_error(WRONG_KEY_MESSAGE),
+            _ => invalid_error("is damaged, or was made with another key"),
         })?;
-        zstd::bulk::decompress(&body[..length], PART_SIZE).map_err(|_| wrong("is damaged: it cannot be unpacked"))
+        zstd::bulk::decompress(&body[..length], PART_SIZE)
+            .map_err(|_| invalid_error("is damaged: it cannot be unpacked"))
     }
 
-    fn derive(&self, salt: &[u8]) -> Result<LessSafeKey, Unspecified> {
+    fn derive_object_key(&self, salt: &[u8]) -> Result<LessSafeKey, Unspecified> {
         let derived = Salt::new(HKDF_SHA256, salt).extract(&*self.0);
         let key: UnboundKey = derived.expand(&[b"object"], &CHACHA20_POLY1305)?.into();
         Ok(LessSafeKey::new(key))

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::parts::Parts;
-use crate::store::WHAT;
+use crate::store::ERROR_SUBJECT;
 
 /// Format of new manifests. All lower ones can be read.
 const FORMAT: u32 = 1;
@@ -18,7 +18,7 @@ const NO_BASE: &str = "whole";
 
 /// A backup, as its name describes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct BackupEntry {
     /// When the volume was in this state.
     pub at: Timestamp,
     /// Identifies the volume's state.
@@ -29,14 +29,14 @@ pub struct Saved {
     pub bytes: u64,
 }
 
-impl Display for Saved {
+impl Display for BackupEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let base = self.base.map_or_else(|| NO_BASE.to_owned(), |base| base.to_string());
         write!(f, "{:016}.{}.{base}.{}", self.at.0, self.guid, self.bytes)
     }
 }
 
-impl Saved {
+impl BackupEntry {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut words = name.split('.');
         let at = words.next()?;
@@ -45,33 +45,33 @@ impl Saved {
         let bytes = words.next()?;
         let base = if base == NO_BASE { None } else { Some(base.parse().ok()?) };
         let saved =
-            Saved { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
+            BackupEntry { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
         // Accept only the canonical spelling: another name for the same backup would count it twice.
         (saved.to_string() == name).then_some(saved)
     }
 
     /// Returns the name of the object with the manifest.
-    pub(super) fn object(&self, series: VolumeId) -> String {
-        format!("{}/{self}", directory(series))
+    pub(super) fn manifest_name(&self, series: VolumeId) -> String {
+        format!("{}/{self}", manifests_directory(series))
     }
 }
 
 /// The directory with the manifests of a series.
-pub(super) fn directory(series: VolumeId) -> String {
+pub(super) fn manifests_directory(series: VolumeId) -> String {
     format!("backups/{series}")
 }
 
 /// The directory with all data.
-pub(super) const DATA: &str = "data";
+pub(super) const DATA_DIRECTORY: &str = "data";
 
 /// The directory with the data of all backups of a series.
-pub(super) fn all_data(series: VolumeId) -> String {
-    format!("{DATA}/{series}")
+pub(super) fn series_data_directory(series: VolumeId) -> String {
+    format!("{DATA_DIRECTORY}/{series}")
 }
 
 /// The directory with the data of a backup.
-pub(super) fn data(series: VolumeId, guid: Guid) -> String {
-    format!("{}/{guid}", all_data(series))
+pub(super) fn data_directory(series: VolumeId, guid: Guid) -> String {
+    format!("{}/{guid}", series_data_directory(series))
 }
 
 /// The manifest of a backup. It is encrypted like all other objects.
@@ -79,7 +79,7 @@ pub(super) fn data(series: VolumeId, guid: Guid) -> String {
 pub struct Manifest {
     format: u32,
     /// The same information as in the manifest's name.
-    pub saved: Saved,
+    pub saved: BackupEntry,
     /// The caller's description of the instance or storage volume.
     pub subject: Value,
     /// Size of the disk or ISO image.
@@ -91,7 +91,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    pub(super) fn new(saved: Saved, subject: Value) -> Self {
+    pub(super) fn new(saved: BackupEntry, subject: Value) -> Self {
         Manifest {
             format: FORMAT,
             saved,
@@ -104,7 +104,7 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Result<Vec<u8>, Error> {
-        serde_json::to_vec(self).map_err(|error| Error::invalid(WHAT, error.to_string()))
+        serde_json::to_vec(self).map_err(|error| Error::invalid(ERROR_SUBJECT, error.to_string()))
     }
 
     pub(super) fn decode(text: &[u8]) -> Result<Self, Error> {
@@ -112,11 +112,12 @@ impl Manifest {
         struct Format {
             format: u32,
         }
-        let bad = |error: serde_json::Error| Error::invalid(WHAT, format!("a manifest cannot be read: {error}"));
+        let bad =
+            |error: serde_json::Error| Error::invalid(ERROR_SUBJECT, format!("a manifest cannot be read: {error}"));
         let Format { format } = serde_json::from_slice(text).map_err(bad)?;
         match format {
             0..=FORMAT => serde_json::from_slice(text).map_err(bad),
-            _ => Err(Error::invalid(WHAT, "a backup was made by a newer release")),
+            _ => Err(Error::invalid(ERROR_SUBJECT, "a backup was made by a newer release")),
         }
     }
 }
@@ -131,8 +132,8 @@ mod tests {
     fn a_name_is_a_backup() {
         let guid = |number| Guid(Uuid::from_u128(number));
         for base in [None, Some(guid(2))] {
-            let saved = Saved { at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
-            assert_eq!(Saved::parse(&saved.to_string()), Some(saved));
+            let saved = BackupEntry { at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
+            assert_eq!(BackupEntry::parse(&saved.to_string()), Some(saved));
         }
         let one = guid(1).to_string();
         let two = guid(2).to_string();
@@ -143,13 +144,13 @@ mod tests {
             format!("0000000000000001.{one}.{two}.+42"),
             format!("0000000000000001.{}.whole.42", guid(10).to_string().to_uppercase()),
         ] {
-            assert_eq!(Saved::parse(&bad), None, "{bad:?}");
+            assert_eq!(BackupEntry::parse(&bad), None, "{bad:?}");
         }
     }
 
     #[test]
     fn later_formats_are_refused_by_name() {
-        let saved = Saved { at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
+        let saved = BackupEntry { at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
         let manifest = Manifest::new(saved, Value::Null);
         assert_eq!(Manifest::decode(&manifest.encode().unwrap()).unwrap(), manifest);
         let later = Manifest { format: FORMAT + 1, ..manifest };

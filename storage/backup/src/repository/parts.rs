@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::Repository;
-use crate::store::WHAT;
+use crate::store::ERROR_SUBJECT;
 
 /// Bytes of the stream in one part.
 pub(super) const PART_SIZE: usize = 8 << 20;
 /// Number of parts of a stream that are encrypted or transferred at once. Each takes up to twice its size in memory.
-const IN_FLIGHT: usize = 4;
+const MAX_PARTS_IN_FLIGHT: usize = 4;
 
 /// A stream in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -30,13 +30,13 @@ pub(super) struct Parts {
 }
 
 /// Returns the name of a part. `stream` is the common prefix of all parts of one stream.
-pub(super) fn name(stream: &str, number: u32) -> String {
+pub(super) fn part_name(stream: &str, number: u32) -> String {
     format!("{stream}{number:06}")
 }
 
 impl Repository {
     /// Stores a stream up to its end. No upload outlasts a failed call, so the caller can remove the parts.
-    pub(super) async fn store(
+    pub(super) async fn store_stream(
         &self,
         stream: &str,
         mut input: impl AsyncRead + Send + Unpin,
@@ -51,10 +51,10 @@ impl Repository {
                 if !content.is_empty() {
                     parts.bytes += content.len() as u64;
                     progress.add(content.len() as u64);
-                    uploads.push(self.upload(name(stream, parts.count), content).join());
+                    uploads.push(self.spawn_upload(part_name(stream, parts.count), content).join());
                     parts.count += 1;
                 }
-                while (is_last || uploads.len() == IN_FLIGHT)
+                while (is_last || uploads.len() == MAX_PARTS_IN_FLIGHT)
                     && let Some(stored) = uploads.next().await
                 {
                     parts.stored += stored??;
@@ -70,7 +70,7 @@ impl Repository {
     }
 
     /// Starts to store a part. The task returns the size of the object.
-    fn upload(&self, name: String, content: Vec<u8>) -> Task<Result<u64, Error>> {
+    fn spawn_upload(&self, name: String, content: Vec<u8>) -> Task<Result<u64, Error>> {
         let repository = self.clone();
         spawn("upload backup part", async move {
             let object = repository.key.seal(&name, content).await?;
@@ -80,7 +80,7 @@ impl Repository {
     }
 
     /// Writes a stream to `out`, whose reader may stop before the end. Parts are prefetched.
-    pub(super) async fn load(
+    pub(super) async fn load_stream(
         &self,
         stream: &str,
         parts: Parts,
@@ -92,9 +92,9 @@ impl Repository {
         loop {
             // Downloads run as tasks, because their requests would time out if they were not polled while `out` is
             // busy.
-            for number in numbers.by_ref().take(IN_FLIGHT - downloads.len()) {
+            for number in numbers.by_ref().take(MAX_PARTS_IN_FLIGHT - downloads.len()) {
                 let repository = self.clone();
-                let name = name(stream, number);
+                let name = part_name(stream, number);
                 downloads.push_back(spawn("download backup part", async move { repository.read(&name).await }));
             }
             let Some(download) = downloads.pop_front() else { break };
@@ -107,7 +107,7 @@ impl Repository {
         if bytes == parts.bytes {
             Ok(())
         } else {
-            Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes instead of {}", parts.bytes)))
+            Err(Error::invalid(ERROR_SUBJECT, format!("{stream} has {bytes} bytes instead of {}", parts.bytes)))
         }
     }
 }
@@ -116,5 +116,5 @@ impl Repository {
 async fn next_part(input: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
     let mut content = Vec::with_capacity(PART_SIZE);
     let read = input.take(PART_SIZE as u64).read_to_end(&mut content).await;
-    read.map(|_| content).map_err(|error| Error::io(WHAT, "read backup", error))
+    read.map(|_| content).map_err(|error| Error::io(ERROR_SUBJECT, "read backup", error))
 }

@@ -1,24 +1,24 @@
 //! Makes a backup: compares the state with the description of an earlier one, and stores what has changed.
 
 use basalt_model::{Timestamp, VolumeId};
-use basalt_storage::delta::{self, Before, State};
+use basalt_storage::delta::{self, ReceiverContent, State};
 use basalt_storage::{Error, ErrorKind, Guid, Progress};
 use serde_json::Value;
 
 use super::Repository;
-use super::chain::{bases, chain};
-use super::manifest::{self, Manifest, Saved};
+use super::chain::{candidate_bases, chain};
+use super::manifest::{self, BackupEntry, Manifest};
 use super::parts::Parts;
-use crate::store::WHAT;
+use crate::store::ERROR_SUBJECT;
 
 /// Size of the buffers between reading the volume and storing it, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
 /// The longest time in seconds that a run may take: two weeks.
 const MAX_RUN_SECS: u64 = 14 * 86_400;
 /// Prefixes of the part names of the changes, the description and the extent map.
-pub(super) const CHANGES: char = 'c';
-pub(super) const DESCRIPTION: char = 'd';
-const EXTENT_MAP: char = 'e';
+pub(super) const CHANGES_PREFIX: char = 'c';
+pub(super) const DESCRIPTION_PREFIX: char = 'd';
+const EXTENT_MAP_PREFIX: char = 'e';
 
 /// A volume state to back up.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ pub struct Source {
     pub guid: Guid,
     /// When the volume was in this state.
     pub at: Timestamp,
-    /// The content, which must not change. All files are read unless their checksums are [cached](delta::remember).
+    /// The content, which must not change. All files are read unless their checksums are [cached](delta::cache_checksums).
     pub state: State,
     /// Description of the instance or storage volume, for the restore.
     pub subject: Value,
@@ -47,12 +47,12 @@ impl Repository {
     /// `progress` counts the stored bytes before compression. A failed call removes what it has stored.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
         self.store.begin_transfer();
-        self.sweep(source.series, |_| true).await?;
-        let all = self.saved(source.series).await?;
-        if all.iter().any(|saved| saved.guid == source.guid) {
+        self.remove_unreferenced_data(source.series, |_| true).await?;
+        let backups = self.list_backups(source.series).await?;
+        if backups.iter().any(|saved| saved.guid == source.guid) {
             return Ok(None);
         }
-        let draft = self.draft(source, &all, progress).await;
+        let draft = self.store_draft(source, &backups, progress).await;
         if draft.is_err() {
             self.remove_incomplete(source.series, source.guid).await;
         }
@@ -61,24 +61,25 @@ impl Repository {
 
     /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
     pub async fn remove_incomplete(&self, series: VolumeId, guid: Guid) {
-        if let Err(error) = self.sweep(series, |found| found == guid).await {
+        if let Err(error) = self.remove_unreferenced_data(series, |found| found == guid).await {
             tracing::warn!(%series, error = basalt_runtime::chain(&error), "cannot remove the data of a failed backup");
         }
     }
 
-    async fn draft(&self, source: &Source, all: &[Saved], progress: &Progress) -> Result<Draft, Error> {
-        let bases = bases(all, &self.damaged(source.series, all).await?, source.at);
-        let previous = if bases.is_empty() { None } else { all.last() };
+    async fn store_draft(&self, source: &Source, backups: &[BackupEntry], progress: &Progress) -> Result<Draft, Error> {
+        let bases = candidate_bases(backups, &self.list_damaged(source.series, backups).await?, source.at);
+        let previous = if bases.is_empty() { None } else { backups.last() };
         let (base, [changes, description, extent_map]) = match previous {
-            None => (None, Box::pin(self.full(source, progress)).await?),
+            None => (None, Box::pin(self.store_full_backup(source, progress)).await?),
             Some(previous) => {
-                let (description, extent_map) = Box::pin(self.describe(source, previous, progress)).await?;
-                let (base, changes) = Box::pin(self.changes(source, description, all, &bases, progress)).await?;
+                let (description, extent_map) = Box::pin(self.store_description(source, previous, progress)).await?;
+                let (base, changes) =
+                    Box::pin(self.store_changes(source, description, backups, &bases, progress)).await?;
                 (base, [changes, description, extent_map])
             }
         };
         let bytes = changes.stored + description.stored + extent_map.stored;
-        let saved = Saved { at: source.at, guid: source.guid, base, bytes };
+        let saved = BackupEntry { at: source.at, guid: source.guid, base, bytes };
         let mut manifest = Manifest::new(saved, source.subject.clone());
         manifest.disk = delta::disk_size(source.state.clone()).await?;
         manifest.changes = changes;
@@ -89,7 +90,7 @@ impl Repository {
 
     /// Commits a draft atomically, by writing its manifest. The caller has checked that the backup is still wanted.
     /// Fails if parts of it were removed meanwhile.
-    pub async fn complete(&self, draft: Draft) -> Result<Saved, Error> {
+    pub async fn complete(&self, draft: Draft) -> Result<BackupEntry, Error> {
         let series = draft.series;
         let guid = draft.manifest.saved.guid;
         let saved = self.commit(draft).await;
@@ -100,21 +101,21 @@ impl Repository {
         saved
     }
 
-    async fn commit(&self, Draft { series, manifest }: Draft) -> Result<Saved, Error> {
+    async fn commit(&self, Draft { series, manifest }: Draft) -> Result<BackupEntry, Error> {
         let saved = manifest.saved;
-        let all = self.saved(series).await?;
-        let mut is_intact = saved.base.is_none_or(|base| chain(&all, base).is_ok());
-        for (kind, parts) in [(CHANGES, manifest.changes), (DESCRIPTION, manifest.description)] {
-            is_intact &= self.count(series, &manifest, kind).await? == parts.count as usize;
+        let backups = self.list_backups(series).await?;
+        let mut is_intact = saved.base.is_none_or(|base| chain(&backups, base).is_ok());
+        for (kind, parts) in [(CHANGES_PREFIX, manifest.changes), (DESCRIPTION_PREFIX, manifest.description)] {
+            is_intact &= self.count_parts(series, &manifest, kind).await? == parts.count as usize;
         }
         if !is_intact {
             let why = "the new backup, or one that it depends on, was removed by somebody else: create it again";
-            return Err(Error::invalid(WHAT, why));
+            return Err(Error::invalid(ERROR_SUBJECT, why));
         }
-        let name = saved.object(series);
+        let name = saved.manifest_name(series);
         let object = self.key.seal(&name, manifest.encode()?).await?;
         self.store.put(&name, object).await?;
-        if let Err(error) = self.forget_descriptions(series, saved.guid).await {
+        if let Err(error) = self.remove_unused_descriptions(series, saved.guid).await {
             // They only take up space until their backups are removed.
             tracing::warn!(%series, %error, "cannot remove descriptions that no backup needs any more");
         }
@@ -123,34 +124,34 @@ impl Repository {
 
     /// Removes a draft that is not wanted any more.
     pub async fn abandon(&self, draft: Draft) -> Result<(), Error> {
-        self.store.clear(&manifest::data(draft.series, draft.manifest.saved.guid)).await
+        self.store.clear(&manifest::data_directory(draft.series, draft.manifest.saved.guid)).await
     }
 
     /// Removes the leftovers of killed runs from series that get no more backups: data without a manifest, which is too
     /// old to belong to a running backup.
-    pub async fn tidy(&self, now: Timestamp, is_finished: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
-        let names = self.store.list(manifest::DATA).await?;
+    pub async fn remove_stale_data(&self, now: Timestamp, is_finished: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
+        let names = self.store.list(manifest::DATA_DIRECTORY).await?;
         let series: Vec<VolumeId> =
             names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_finished(*id)).collect();
         let is_old = move |guid: Guid| now.secs().saturating_sub(creation_time(guid)) > MAX_RUN_SECS;
         for series in series {
-            self.sweep(series, is_old).await?;
+            self.remove_unreferenced_data(series, is_old).await?;
         }
         self.remove_orphans(is_finished, is_old).await
     }
 
     /// Stores what has changed since the best base that can be used; without one, everything.
-    async fn changes(
+    async fn store_changes(
         &self,
         source: &Source,
         description: Parts,
-        all: &[Saved],
-        bases: &[&Saved],
+        backups: &[BackupEntry],
+        bases: &[&BackupEntry],
         progress: &Progress,
     ) -> Result<(Option<Guid>, Parts), Error> {
         for base in bases {
-            let failed = match self.base(source.series, all, base.guid).await {
-                Ok(found) => match self.compare(source, description, &found, progress).await? {
+            let failed = match self.read_usable_base(source.series, backups, base.guid).await {
+                Ok(found) => match self.store_differences(source, description, &found, progress).await? {
                     Ok(changes) => return Ok((Some(base.guid), changes)),
                     Err(error) => error,
                 },
@@ -159,52 +160,56 @@ impl Repository {
             };
             let error = basalt_runtime::chain(&failed);
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
-            self.remove_streams(source.series, source.guid, &[CHANGES]).await?;
+            self.remove_streams(source.series, source.guid, &[CHANGES_PREFIX]).await?;
         }
         let (mut changes, stored) = tokio::io::duplex(BUFFER_SIZE);
         // Dropping the stream ends it.
-        let sent = async move { delta::send_changes(Before::Nothing, &source.state, &mut changes).await };
-        let name = stream(source.series, source.guid, CHANGES);
-        let (stored, sent) = tokio::join!(self.store(&name, stored, progress), sent);
+        let sent = async move { delta::send_changes(ReceiverContent::Nothing, &source.state, &mut changes).await };
+        let name = stream_prefix(source.series, source.guid, CHANGES_PREFIX);
+        let (stored, sent) = tokio::join!(self.store_stream(&name, stored, progress), sent);
         let parts = stored?;
         sent.map(|()| (None, parts))
     }
 
     /// Returns the manifest of a backup that can serve as a base. Fails if any part of its chain is missing, because a
     /// backup based on it could not be restored.
-    async fn base(&self, series: VolumeId, all: &[Saved], guid: Guid) -> Result<Manifest, Error> {
+    async fn read_usable_base(&self, series: VolumeId, backups: &[BackupEntry], guid: Guid) -> Result<Manifest, Error> {
         let mut last = None;
-        for saved in chain(all, guid)? {
-            let manifest = self.manifest(series, &saved).await?;
-            if self.count(series, &manifest, CHANGES).await? != manifest.changes.count as usize {
+        for saved in chain(backups, guid)? {
+            let manifest = self.read_manifest(series, &saved).await?;
+            if self.count_parts(series, &manifest, CHANGES_PREFIX).await? != manifest.changes.count as usize {
                 self.mark_damaged(series, saved.guid).await;
-                return Err(Error::invalid(WHAT, format!("parts of backup {} are missing", saved.guid)));
+                return Err(Error::invalid(ERROR_SUBJECT, format!("parts of backup {} are missing", saved.guid)));
             }
             last = Some(manifest);
         }
         match last {
-            Some(base) if self.is_described(series, &base).await? => Ok(base),
-            Some(_) | None => Err(Error::invalid(WHAT, format!("backup {guid} no longer has a description"))),
+            Some(base) if self.has_description(series, &base).await? => Ok(base),
+            Some(_) | None => Err(Error::invalid(ERROR_SUBJECT, format!("backup {guid} no longer has a description"))),
         }
     }
 
     /// Stores the differences between the state and the base. The inner error is a failure that the base may have
     /// caused.
-    async fn compare(
+    async fn store_differences(
         &self,
         source: &Source,
         description: Parts,
         base: &Manifest,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
-        let [(mut changes, stored), (old, mut before), (new, mut now)] = [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |guid, kind| stream(source.series, guid, kind);
+        let [(mut changes, stored), (old, mut old_description), (new, mut new_description)] =
+            [BUFFER_SIZE; 3].map(tokio::io::duplex);
+        let name = |guid, kind| stream_prefix(source.series, guid, kind);
         let (stored, loaded, reloaded, compared) = tokio::join!(
-            async { self.store(&name(source.guid, CHANGES), stored, progress).await },
-            async { self.load(&name(base.saved.guid, DESCRIPTION), base.description, old).await },
+            async { self.store_stream(&name(source.guid, CHANGES_PREFIX), stored, progress).await },
+            async { self.load_stream(&name(base.saved.guid, DESCRIPTION_PREFIX), base.description, old).await },
             // Read back, as a description need not fit into memory.
-            async { self.load(&name(source.guid, DESCRIPTION), description, new).await },
-            async move { delta::send_described_changes(&mut before, &source.state, &mut now, &mut changes).await },
+            async { self.load_stream(&name(source.guid, DESCRIPTION_PREFIX), description, new).await },
+            async move {
+                delta::send_described_changes(&mut old_description, &source.state, &mut new_description, &mut changes)
+                    .await
+            },
         );
         // The first failure also fails the other futures, so the store's error is reported as the cause.
         let parts = stored?;
@@ -216,13 +221,13 @@ impl Repository {
     }
 
     /// Stores the changes, the description and the extent map of a full backup, which trusts no cached checksum.
-    async fn full(&self, source: &Source, progress: &Progress) -> Result<[Parts; 3], Error> {
+    async fn store_full_backup(&self, source: &Source, progress: &Progress) -> Result<[Parts; 3], Error> {
         let [(mut data, changes), (mut out, description), (mut new_map, map)] = [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |kind| stream(source.series, source.guid, kind);
+        let name = |kind| stream_prefix(source.series, source.guid, kind);
         let (changes, description, map, sent) = tokio::join!(
-            async { self.store(&name(CHANGES), changes, progress).await },
-            async { self.store(&name(DESCRIPTION), description, progress).await },
-            async { self.store(&name(EXTENT_MAP), map, progress).await },
+            async { self.store_stream(&name(CHANGES_PREFIX), changes, progress).await },
+            async { self.store_stream(&name(DESCRIPTION_PREFIX), description, progress).await },
+            async { self.store_stream(&name(EXTENT_MAP_PREFIX), map, progress).await },
             async move { delta::describe_and_send(source.state.clone(), &mut data, &mut new_map, &mut out).await },
         );
         let parts = [changes?, description?, map?];
@@ -230,17 +235,22 @@ impl Repository {
     }
 
     /// Stores the description and the extent map.
-    async fn describe(&self, source: &Source, previous: &Saved, progress: &Progress) -> Result<(Parts, Parts), Error> {
+    async fn store_description(
+        &self,
+        source: &Source,
+        previous: &BackupEntry,
+        progress: &Progress,
+    ) -> Result<(Parts, Parts), Error> {
         let [(mut out, description), (mut new_map, map), (loaded, mut old_map)] =
             [BUFFER_SIZE; 3].map(tokio::io::duplex);
-        let name = |guid, kind| stream(source.series, guid, kind);
+        let name = |guid, kind| stream_prefix(source.series, guid, kind);
         let load = async move {
-            let parts = self.manifest(source.series, previous).await?.extent_map;
-            self.load(&name(previous.guid, EXTENT_MAP), parts, loaded).await
+            let parts = self.read_manifest(source.series, previous).await?.extent_map;
+            self.load_stream(&name(previous.guid, EXTENT_MAP_PREFIX), parts, loaded).await
         };
         let (description, map, loaded, described) = tokio::join!(
-            async { self.store(&name(source.guid, DESCRIPTION), description, progress).await },
-            async { self.store(&name(source.guid, EXTENT_MAP), map, progress).await },
+            async { self.store_stream(&name(source.guid, DESCRIPTION_PREFIX), description, progress).await },
+            async { self.store_stream(&name(source.guid, EXTENT_MAP_PREFIX), map, progress).await },
             load,
             async move { delta::describe_since(source.state.clone(), &mut old_map, &mut new_map, &mut out).await },
         );
@@ -252,49 +262,54 @@ impl Repository {
     }
 
     /// Whether the description of a backup is still there.
-    pub(super) async fn is_described(&self, series: VolumeId, manifest: &Manifest) -> Result<bool, Error> {
-        let found = self.count(series, manifest, DESCRIPTION).await?;
+    pub(super) async fn has_description(&self, series: VolumeId, manifest: &Manifest) -> Result<bool, Error> {
+        let found = self.count_parts(series, manifest, DESCRIPTION_PREFIX).await?;
         Ok(found == manifest.description.count as usize && found > 0)
     }
 
     /// Counts the parts of a backup that are there.
-    async fn count(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
-        let there = self.store.list(&manifest::data(series, manifest.saved.guid)).await?;
-        Ok(there.iter().filter(|name| name.starts_with(kind)).count())
+    async fn count_parts(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
+        let stored = self.store.list(&manifest::data_directory(series, manifest.saved.guid)).await?;
+        Ok(stored.iter().filter(|name| name.starts_with(kind)).count())
     }
 
     /// Removes the leftovers of killed runs: data that no manifest names. A manifest with an unparsable name counts,
     /// too: a later release may have written it, or a file copying tool may have renamed it.
-    pub(super) async fn sweep(&self, series: VolumeId, is_finished: impl Fn(Guid) -> bool) -> Result<(), Error> {
-        let names = self.store.list(&manifest::all_data(series)).await?;
-        let manifests = self.store.list(&manifest::directory(series)).await?;
-        let is_named = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
-        let there = names.iter().filter_map(|name| name.parse().ok());
-        let left: Vec<Guid> = there.filter(|guid| is_finished(*guid) && !is_named(guid)).collect();
-        for guid in left {
-            self.unmark(series, |marked| marked == guid).await?;
-            self.store.clear(&manifest::data(series, guid)).await?;
+    pub(super) async fn remove_unreferenced_data(
+        &self,
+        series: VolumeId,
+        is_finished: impl Fn(Guid) -> bool,
+    ) -> Result<(), Error> {
+        let names = self.store.list(&manifest::series_data_directory(series)).await?;
+        let manifests = self.store.list(&manifest::manifests_directory(series)).await?;
+        let has_manifest = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
+        let stored = names.iter().filter_map(|name| name.parse().ok());
+        let leftovers: Vec<Guid> = stored.filter(|guid| is_finished(*guid) && !has_manifest(guid)).collect();
+        for guid in leftovers {
+            self.remove_damage_marks(series, |marked| marked == guid).await?;
+            self.store.clear(&manifest::data_directory(series, guid)).await?;
         }
         Ok(())
     }
 
     /// Removes the descriptions that the newest backup has made useless: later backups are based only on it or on its
     /// bases.
-    async fn forget_descriptions(&self, series: VolumeId, newest: Guid) -> Result<(), Error> {
-        let all = self.saved(series).await?;
-        let of = |guid| chain(&all, guid).unwrap_or_default();
-        let needed = of(newest);
-        let before = all.iter().rfind(|saved| saved.guid != newest).map(|saved| of(saved.guid)).unwrap_or_default();
+    async fn remove_unused_descriptions(&self, series: VolumeId, newest: Guid) -> Result<(), Error> {
+        let backups = self.list_backups(series).await?;
+        let chain_of = |guid| chain(&backups, guid).unwrap_or_default();
+        let needed = chain_of(newest);
+        let previous_chain =
+            backups.iter().rfind(|saved| saved.guid != newest).map(|saved| chain_of(saved.guid)).unwrap_or_default();
         // Without its description, a backup that differs from it would pass the next trial restore.
-        let damaged = self.damaged(series, &all).await?;
-        for saved in before.iter().filter(|saved| !needed.contains(saved) && !damaged.contains(&saved.guid)) {
-            self.remove_streams(series, saved.guid, &[DESCRIPTION, EXTENT_MAP]).await?;
+        let damaged = self.list_damaged(series, &backups).await?;
+        for saved in previous_chain.iter().filter(|saved| !needed.contains(saved) && !damaged.contains(&saved.guid)) {
+            self.remove_streams(series, saved.guid, &[DESCRIPTION_PREFIX, EXTENT_MAP_PREFIX]).await?;
         }
         Ok(())
     }
 
     async fn remove_streams(&self, series: VolumeId, guid: Guid, kinds: &[char]) -> Result<(), Error> {
-        let directory = manifest::data(series, guid);
+        let directory = manifest::data_directory(series, guid);
         for name in self.store.list(&directory).await?.iter().filter(|name| name.starts_with(kinds)) {
             self.store.remove(&format!("{directory}/{name}")).await?;
         }
@@ -303,8 +318,8 @@ impl Repository {
 }
 
 /// Returns the common prefix of the names of a stream's parts.
-fn stream(series: VolumeId, guid: Guid, kind: char) -> String {
-    format!("{}/{kind}", manifest::data(series, guid))
+fn stream_prefix(series: VolumeId, guid: Guid, kind: char) -> String {
+    format!("{}/{kind}", manifest::data_directory(series, guid))
 }
 
 /// Returns the Unix time at which a state's id was created: the ids of snapshots begin with a timestamp.

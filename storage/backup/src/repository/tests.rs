@@ -30,7 +30,7 @@ fn guid(day: usize) -> Guid {
 }
 
 fn state(volume: &Path) -> State {
-    State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), live: false }
+    State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), is_live: false }
 }
 
 /// What cannot be compressed.
@@ -86,7 +86,7 @@ impl Bed {
     }
 
     async fn repository(&self) -> Repository {
-        Repository::begin(self.store(), key("a")).await.unwrap()
+        Repository::open_or_initialise(self.store(), key("a")).await.unwrap()
     }
 
     fn source(&self, day: usize) -> Source {
@@ -115,7 +115,7 @@ impl Bed {
         let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
         let progress = Progress::new();
         let done = repository.restore(SERIES, guid(day), &self.store, &to, true, &progress).await;
-        let (read, total) = progress.get();
+        let (read, total) = progress.done_and_total();
         assert!(done.is_err() || total > 0 && read == total, "{read} of {total}");
         let made = self.store.volumes.open(id).await.unwrap();
         assert_eq!(made.is_some(), done.is_ok());
@@ -137,7 +137,7 @@ impl Bed {
 #[tokio::test]
 async fn directories_are_object_stores() {
     let dir = tempfile::tempdir().unwrap();
-    crate::store::conformance::store(&Directory::new(dir.path())).await;
+    crate::store::conformance::check_store(&Directory::new(dir.path())).await;
     let gone = Directory::new(dir.path().join("gone")).get("a").await.unwrap_err();
     assert!(gone.to_string().contains("there is no directory"), "{gone}");
 }
@@ -150,25 +150,25 @@ async fn each_state_comes_back() {
         bed.save(&repository, day).await.unwrap();
         bed.save(&repository, day).await.unwrap();
     }
-    let saved = repository.saved(SERIES).await.unwrap();
+    let saved = repository.list_backups(SERIES).await.unwrap();
     assert_eq!(saved.len(), 10);
     assert!(saved[0].base.is_none() && saved[0].bytes > 1_000_000);
     assert!(saved[1..].iter().all(|saved| saved.base.is_some() && saved.bytes < 100_000), "{saved:?}");
     for (day, saved) in saved.iter().enumerate() {
         assert!(bed.restored(&repository, day).await.unwrap(), "day {day}");
-        assert_eq!(repository.manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
+        assert_eq!(repository.read_manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
     }
-    assert_eq!(repository.series().await.unwrap(), [SERIES]);
+    assert_eq!(repository.list_series().await.unwrap(), [SERIES]);
     // What others build on stays until they go.
     assert_eq!(repository.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
-    repository.prune(SERIES, Keep { daily: 2, ..Keep::default() }, Timestamp(MONDAY)).await.unwrap();
-    let left: Vec<Guid> = repository.saved(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
+    repository.prune(SERIES, Retention { daily: 2, ..Retention::default() }, Timestamp(MONDAY)).await.unwrap();
+    let left: Vec<Guid> = repository.list_backups(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
     assert_eq!(left, [guid(0), guid(7), guid(8), guid(9)]);
     assert!(bed.restored(&repository, 9).await.unwrap() && bed.restored(&repository, 8).await.unwrap());
     for day in [9, 8, 7, 0, 0] {
         repository.remove(SERIES, guid(day)).await.unwrap();
     }
-    assert_eq!(bed.objects(), [bed.target().join(HEAD)]);
+    assert_eq!(bed.objects(), [bed.target().join(MARKER_OBJECT)]);
 }
 
 #[tokio::test]
@@ -177,7 +177,9 @@ async fn only_its_key_opens_a_target() {
     let empty = Repository::open(bed.store(), key("a")).await.unwrap_err();
     assert!(empty.to_string().contains("not mounted"), "{empty}");
     bed.save(&bed.repository().await, 0).await.unwrap();
-    for opened in [Repository::open(bed.store(), key("b")).await, Repository::begin(bed.store(), key("b")).await] {
+    for opened in
+        [Repository::open(bed.store(), key("b")).await, Repository::open_or_initialise(bed.store(), key("b")).await]
+    {
         let refused = opened.unwrap_err();
         assert!(refused.to_string().contains("another key"), "{refused}");
     }
@@ -194,19 +196,21 @@ async fn only_its_key_opens_a_target() {
 async fn the_manifests_prove_the_key_as_well() {
     let bed = Bed::new(1, 9);
     bed.save(&bed.repository().await, 0).await.unwrap();
-    let head = bed.target().join(HEAD);
+    let head = bed.target().join(MARKER_OBJECT);
     let whole = std::fs::read(&head).unwrap();
     for content in [None, Some(&whole[..whole.len() - 1])] {
         match content {
             Some(content) => std::fs::write(&head, content).unwrap(),
             None => std::fs::remove_file(&head).unwrap(),
         }
-        for opened in [Repository::open(bed.store(), key("b")).await, Repository::begin(bed.store(), key("b")).await] {
+        for opened in
+            [Repository::open(bed.store(), key("b")).await, Repository::open_or_initialise(bed.store(), key("b")).await]
+        {
             assert!(opened.unwrap_err().to_string().contains("another key"));
         }
         let repository = Repository::open(bed.store(), key("a")).await.unwrap();
         assert!(bed.restored(&repository, 0).await.unwrap());
-        assert!(key("a").open(HEAD, std::fs::read(&head).unwrap().into()).await.is_ok(), "it is there again");
+        assert!(key("a").open(MARKER_OBJECT, std::fs::read(&head).unwrap().into()).await.is_ok(), "it is there again");
     }
 }
 
@@ -218,13 +222,13 @@ async fn nothing_builds_on_half_a_backup() {
     for day in 0..2 {
         bed.save(&repository, day).await.unwrap();
     }
-    let first = bed.target().join(manifest::data(SERIES, guid(0)));
+    let first = bed.target().join(manifest::data_directory(SERIES, guid(0)));
     std::fs::remove_file(first.join("c000000")).unwrap();
     bed.save(&repository, 2).await.unwrap();
-    let saved = repository.saved(SERIES).await.unwrap();
+    let saved = repository.list_backups(SERIES).await.unwrap();
     assert_eq!(saved[2].base, None);
     assert!(bed.restored(&repository, 2).await.unwrap());
-    let manifest = bed.target().join(saved[2].object(SERIES));
+    let manifest = bed.target().join(saved[2].manifest_name(SERIES));
     let renamed = manifest.with_file_name(format!("{} (conflicted copy)", saved[2]));
     std::fs::rename(&manifest, &renamed).unwrap();
     bed.save(&repository, 3).await.unwrap();
@@ -241,7 +245,7 @@ async fn altered_and_missing_objects_are_found() {
     }
     let objects = bed.objects();
     assert!(objects.len() >= 7, "{objects:?}");
-    for object in objects.iter().filter(|object| !object.ends_with(HEAD)) {
+    for object in objects.iter().filter(|object| !object.ends_with(MARKER_OBJECT)) {
         let whole = std::fs::read(object).unwrap();
         let name = object.file_name().unwrap().to_string_lossy().into_owned();
         // The first backup need not be described any more.
@@ -296,8 +300,8 @@ async fn backups_of_the_first_release_can_be_restored() {
         assert_eq!(std::fs::read_to_string(root.join(format!("of-day{day}"))).unwrap(), format!("it is day {day}"));
         assert_eq!(std::fs::read_dir(root).unwrap().count(), 2);
     }
-    let saved = repository.saved(SERIES).await.unwrap();
-    assert_eq!(repository.manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
+    let saved = repository.list_backups(SERIES).await.unwrap();
+    assert_eq!(repository.read_manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
 }
 
 /// A store that becomes unreachable after this many calls. The last call may still have been executed.
@@ -354,7 +358,7 @@ impl ObjectStore for Cut {
 /// As if the member had been killed, or the place had gone, at each step of a backup with its clean-up.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_backup_or_prune_leaves_only_complete_backups() {
-    let keep = Keep { daily: 1, ..Keep::default() };
+    let keep = Retention { daily: 1, ..Retention::default() };
     for loses_reply in [false, true] {
         let mut calls = 2;
         let mut done = false;
@@ -372,19 +376,19 @@ async fn an_interrupted_backup_or_prune_leaves_only_complete_backups() {
                 repository.prune(SERIES, keep, Timestamp(MONDAY)).await
             };
             done = run.await.is_ok();
-            for saved in repository.saved(SERIES).await.unwrap() {
+            for saved in repository.list_backups(SERIES).await.unwrap() {
                 let day = (0..4).find(|day| guid(*day) == saved.guid).unwrap();
                 assert!(bed.restored(&repository, day).await.unwrap(), "{calls} calls, day {day}");
             }
             // The next run finishes, and removes what this one has left.
             bed.save(&repository, 3).await.unwrap();
             repository.prune(SERIES, keep, Timestamp(MONDAY)).await.unwrap();
-            let left = repository.saved(SERIES).await.unwrap();
+            let left = repository.list_backups(SERIES).await.unwrap();
             assert_eq!(left.iter().map(|saved| saved.guid).collect::<Vec<_>>(), [guid(0), guid(3)], "{calls} calls");
             assert!(bed.restored(&repository, 3).await.unwrap());
-            let data = bed.store().list(&manifest::all_data(SERIES)).await.unwrap();
+            let data = bed.store().list(&manifest::series_data_directory(SERIES)).await.unwrap();
             assert_eq!(data.len(), 2, "{calls} calls: {data:?}");
-            assert!(repository.damaged(SERIES, &left).await.unwrap().is_empty(), "an outage is no damage");
+            assert!(repository.list_damaged(SERIES, &left).await.unwrap().is_empty(), "an outage is no damage");
             calls += 1;
         }
         assert!(calls > 15, "{calls}");
@@ -399,7 +403,7 @@ async fn a_late_manifest_makes_no_backup() {
     let draft = repository.save(&bed.source(0), &Progress::new()).await.unwrap().unwrap();
     bed.save(&repository, 1).await.unwrap();
     assert!(repository.complete(draft).await.unwrap_err().to_string().contains("removed by somebody else"));
-    assert_eq!(repository.saved(SERIES).await.unwrap().len(), 1);
+    assert_eq!(repository.list_backups(SERIES).await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -415,10 +419,10 @@ async fn nothing_stays_of_runs_without_an_end() {
     assert_eq!(bed.objects().len(), before);
     // As of a killed member: nobody comes back to a series whose volume was deleted.
     drop(repository.save(&bed.source(2), &Progress::new()).await.unwrap());
-    repository.tidy(long_after, |_| false).await.unwrap();
-    repository.tidy(Timestamp(1), |_| true).await.unwrap();
+    repository.remove_stale_data(long_after, |_| false).await.unwrap();
+    repository.remove_stale_data(Timestamp(1), |_| true).await.unwrap();
     assert!(bed.objects().len() > before);
-    repository.tidy(long_after, |series| series == SERIES).await.unwrap();
+    repository.remove_stale_data(long_after, |series| series == SERIES).await.unwrap();
     assert_eq!(bed.objects().len(), before);
     assert!(bed.restored(&repository, 0).await.unwrap());
 }
@@ -451,7 +455,7 @@ async fn single_files_are_read_as_they_were_saved() {
         bed.save(&repository, day).await.unwrap();
     }
     for (day, directory) in bed.days.iter().enumerate() {
-        let mount = |path: &str, within: &str, backup| Mount { path: path.into(), within: within.into(), backup };
+        let mount = |path: &str, within: &str, backup| Mount { path: path.into(), source_path: within.into(), backup };
         let mounts = [
             mount("/", "", Some((SERIES, guid(day)))),
             mount("/srv/data/", "a", Some((SERIES, guid(0)))),
@@ -460,8 +464,8 @@ async fn single_files_are_read_as_they_were_saved() {
         let browser = Browser::new(repository.clone(), mounts);
         let read = async |path: &str| -> Result<Vec<u8>, FileError> {
             Ok(match browser.open(Path::new(path)).await?.content {
-                StoredContent::Names(names) => names.join(" ").into(),
-                StoredContent::Target(target) => target,
+                StoredContent::DirectoryEntries(names) => names.join(" ").into(),
+                StoredContent::LinkTarget(target) => target,
                 StoredContent::Data(data) => data.try_collect::<Vec<_>>().await.unwrap().concat(),
             })
         };
@@ -493,7 +497,7 @@ async fn a_backup_that_does_not_fit_leaves_nothing() {
         let full = Cut { inner: Directory::new(bed.target()), left, loses_reply: false, fills: true };
         let repository = Repository::open(Arc::new(full), key("a")).await.unwrap();
         assert_eq!(bed.save(&repository, 0).await.unwrap_err().kind(), ErrorKind::NoSpace);
-        assert_eq!(bed.objects(), [bed.target().join(HEAD)], "upload {upload}");
+        assert_eq!(bed.objects(), [bed.target().join(MARKER_OBJECT)], "upload {upload}");
     }
 }
 
@@ -506,17 +510,17 @@ async fn damage_is_remembered_and_the_next_backup_is_full() {
             bed.save(&repository, day).await.unwrap();
         }
         let flip = || {
-            let part = bed.target().join(manifest::data(SERIES, guid(day))).join("c000000");
+            let part = bed.target().join(manifest::data_directory(SERIES, guid(day))).join("c000000");
             let mut content = std::fs::read(&part).unwrap();
             content[60] ^= 1;
             std::fs::write(part, content).unwrap();
         };
-        let saved = async || repository.saved(SERIES).await.unwrap();
-        let damaged = async || repository.damaged(SERIES, &saved().await).await.unwrap();
+        let saved = async || repository.list_backups(SERIES).await.unwrap();
+        let damaged = async || repository.list_damaged(SERIES, &saved().await).await.unwrap();
         flip();
         bed.restored(&bed.repository().await, 2).await.unwrap_err();
         assert_eq!(damaged().await, affected.iter().copied().map(guid).collect());
-        repository.prune(SERIES, Keep::default(), Timestamp(MONDAY)).await.unwrap();
+        repository.prune(SERIES, Retention::default(), Timestamp(MONDAY)).await.unwrap();
         assert_eq!(saved().await.len(), retained, "the newest good backup stays");
         for (day, base) in [(3, None), (4, Some(guid(3)))] {
             bed.save(&repository, day).await.unwrap();
@@ -524,7 +528,7 @@ async fn damage_is_remembered_and_the_next_backup_is_full() {
             assert!(bed.restored(&repository, day).await.unwrap());
         }
         assert!(
-            bed.target().join(manifest::data(SERIES, guid(2))).join("d000000").exists(),
+            bed.target().join(manifest::data_directory(SERIES, guid(2))).join("d000000").exists(),
             "it can still be verified"
         );
         flip();

@@ -11,7 +11,7 @@ use basalt_runtime::chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
-use super::{Key, PAUSE, PendingBackup, Sender};
+use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 
 /// Interval between unconditional checks of the pools: a base may have been kept just as it became useless.
@@ -27,29 +27,29 @@ impl Sender {
         tree: &TreeView,
         series: VolumeId,
     ) -> Option<ChangedBlocks> {
-        let _held = self.pools.lock(volume).export_volume().await;
+        let _guard = self.pools.lock(volume).lock_for_export().await;
         tokio::select! {
             changed = store.snapshots.changed_blocks(volume, snapshot, tree, series) => changed.unwrap_or_else(|error| {
                 tracing::warn!(%volume, error = chain(&error), "cannot tell what has changed; reading the whole disk");
                 None
             }),
-            () = self.pools.lock(volume).recalled() => None,
+            () = self.pools.lock(volume).wait_for_recall() => None,
         }
     }
 
     /// Makes the snapshots of a complete backup the bases of the next one.
-    pub(super) async fn keep_bases(&self, key: &Key, id: SnapshotId) {
+    pub(super) async fn keep_bases(&self, key: &SeriesKey, id: SnapshotId) {
         let view = self.cluster.view();
-        let me = self.cluster.standing().me;
+        let me = self.cluster.raft_status().me;
         let Some(run) = PendingBackup::find(&view, key, id, me) else { return };
         let volumes = run.volumes.iter().map(|backup| (*backup, volume_series(run.series, backup.volume)));
-        let wanted = disks(&view, me, key, run.series);
+        let regular_disks = backed_up_disks(&view, me, key, run.series);
         let all: Vec<_> = volumes.chain([(run.backup, run.series)]).collect();
         for (backup, series) in all {
             let volume = backup.volume;
             let store = view.pool_of(volume).and_then(|pool| self.pools.get(&pool).ok());
-            let (Some(store), true) = (store, wanted.contains(&(volume, series))) else { continue };
-            let _held = self.pools.lock(volume).read().await;
+            let (Some(store), true) = (store, regular_disks.contains(&(volume, series))) else { continue };
+            let _guard = self.pools.lock(volume).read().await;
             if let Err(error) = store.snapshots.keep_base(volume, backup.id, series).await {
                 tracing::info!(%volume, error = chain(&error), "cannot keep a base; the next backup will read all data");
             }
@@ -60,40 +60,46 @@ impl Sender {
     pub(super) async fn release_bases(&self) {
         // After a restart, the local view may lack series.
         while self.cluster.linearizable().await.is_err() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(BASE_DELAY).await;
         }
-        let mut known = BTreeSet::new();
-        let mut checked = BTreeSet::new();
-        let mut since = Instant::now();
+        let mut previously_needed = BTreeSet::new();
+        let mut checked_pools = BTreeSet::new();
+        let mut last_full_check = Instant::now();
         loop {
             let view = self.cluster.view();
-            let me = self.cluster.standing().me;
+            let me = self.cluster.raft_status().me;
             let begun = Instant::now();
-            let wanted: BTreeSet<_> = view.series.iter().flat_map(|(key, one)| disks(&view, me, key, one.id)).collect();
+            let needed_bases: BTreeSet<_> =
+                view.series.iter().flat_map(|(key, one)| backed_up_disks(&view, me, key, one.id)).collect();
             // This visits all series, so it is limited to 1 % of the time.
-            let pause = (100 * begun.elapsed()).max(PAUSE);
-            if !known.is_subset(&wanted) || since.elapsed() >= RECHECK_INTERVAL {
-                checked = BTreeSet::new();
-                since = begun;
+            let pause = (100 * begun.elapsed()).max(BASE_DELAY);
+            if !previously_needed.is_subset(&needed_bases) || last_full_check.elapsed() >= RECHECK_INTERVAL {
+                checked_pools = BTreeSet::new();
+                last_full_check = begun;
             }
-            for (pool, store) in self.pools.open() {
-                if !checked.contains(&pool)
-                    && let Err(error) = store.snapshots.release_bases(&wanted).await
+            for (pool, store) in self.pools.ready_pools() {
+                if !checked_pools.contains(&pool)
+                    && let Err(error) = store.snapshots.release_bases(&needed_bases).await
                 {
                     tracing::warn!(%pool, error = chain(&error), "cannot release the bases of backups yet");
                 }
-                checked.insert(pool);
+                checked_pools.insert(pool);
             }
-            known = wanted;
+            previously_needed = needed_bases;
             tokio::time::sleep(pause).await;
             // A pool may be opened without a change of the view.
-            let _ = tokio::time::timeout(60 * PAUSE, self.cluster.changed_since(view.version)).await;
+            let _ = tokio::time::timeout(60 * BASE_DELAY, self.cluster.changed_since(view.version)).await;
         }
     }
 }
 
 /// Returns the disks that this member regularly backs up in a series, each with its own series.
-fn disks(view: &StateView, me: NodeId, (root, target): &Key, series: VolumeId) -> Vec<(VolumeId, VolumeId)> {
+fn backed_up_disks(
+    view: &StateView,
+    me: NodeId,
+    (root, target): &SeriesKey,
+    series: VolumeId,
+) -> Vec<(VolumeId, VolumeId)> {
     if view.volume_owner(*root) != Some(me) {
         return Vec::new();
     }
@@ -101,7 +107,7 @@ fn disks(view: &StateView, me: NodeId, (root, target): &Key, series: VolumeId) -
     let Some(volume) = volume.filter(|volume| BACKUPS_TARGET.text(&volume.config()) == Some(target.as_str())) else {
         return Vec::new();
     };
-    let attached = volume.instance().map(|instance| view.saved_volumes(instance)).unwrap_or_default();
+    let attached = volume.instance().map(|instance| view.volumes_to_back_up(instance)).unwrap_or_default();
     let attached = attached.into_iter().filter(|(volume, _)| volume.content == Content::Block);
     let own = (volume.content() == Content::Block).then_some((*root, series));
     attached.map(|(volume, _)| (volume.id, volume_series(series, volume.id))).chain(own).collect()

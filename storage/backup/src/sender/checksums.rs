@@ -12,13 +12,13 @@ use basalt_storage::delta::{self, State};
 
 /// Updates the cached checksums of a volume. Gives up if another operation needs the whole volume; the next backup then
 /// reads everything.
-pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
+pub(super) async fn update_cache(pools: &Pools, view: &StateView, volume: VolumeId) {
     if !benefits_from_checksums(view, volume) {
         return;
     }
     let Some(Ok(store)) = view.pool_of(volume).map(|pool| pools.get(&pool)) else { return };
     // Not a read lock: the snapshot of the backup is being removed at this moment.
-    let _held = pools.lock(volume).export_volume().await;
+    let _guard = pools.lock(volume).lock_for_export().await;
     let tree = match store.snapshots.view(volume, Point::Now).await {
         Ok(tree) => Arc::new(tree),
         // The volume may just have been deleted.
@@ -27,7 +27,9 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
             return;
         }
     };
-    if let Err(error) = delta::remember_until(State { view: tree, live: true }, pools.lock(volume).recalled()).await {
+    if let Err(error) =
+        delta::cache_checksums_until(State { view: tree, is_live: true }, pools.lock(volume).wait_for_recall()).await
+    {
         tracing::info!(%volume, error = chain(&error), "cannot store checksums; the next backup will read all data");
     }
 }
@@ -36,6 +38,6 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
 /// disk, which is a single file that always changes.
 fn benefits_from_checksums(view: &StateView, volume: VolumeId) -> bool {
     view.volume(volume).is_some_and(|volume| {
-        volume.content() == Content::Files && volume.pool().is_some_and(|pool| pool.kind.copies_at_once())
+        volume.content() == Content::Files && volume.pool().is_some_and(|pool| pool.kind.has_instant_clones())
     })
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::store::{MAX_OBJECT_SIZE, ObjectStore};
 
 /// Tests an empty store, and leaves it empty.
-pub(crate) async fn store(store: &dyn ObjectStore) {
+pub(crate) async fn check_store(store: &dyn ObjectStore) {
     assert_eq!(ok(store.list("").await), [""; 0]);
     assert_eq!(kind(store.get("a").await), ErrorKind::NotFound);
     for name in ["a", "b/c/one.1-x", "b/c/two", "b/d"] {

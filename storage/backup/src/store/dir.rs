@@ -9,7 +9,7 @@ use basalt_storage::Error;
 use basalt_storage::confined::Tree;
 use bytes::Bytes;
 
-use super::{MAX_OBJECT_SIZE, ObjectStore, WHAT};
+use super::{ERROR_SUBJECT, MAX_OBJECT_SIZE, ObjectStore};
 
 /// Only the agent needs the files.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -27,7 +27,7 @@ impl Directory {
         Directory { path: path.into() }
     }
 
-    async fn work<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         step: &'static str,
         name: &str,
@@ -35,24 +35,27 @@ impl Directory {
     ) -> Result<T, Error> {
         let path = self.path.clone();
         let name = PathBuf::from(name);
-        let place = path.display().to_string();
+        let error_context = path.display().to_string();
         let object = name.display().to_string();
         let done = spawn_blocking(step, move || {
             let tree = Tree::open(&path).map_err(|error| (true, error))?;
             work(&tree, &name).map_err(|error| (false, error))
         });
         done.await?.map_err(|(is_directory, error)| match error.kind() {
-            ErrorKind::NotFound if is_directory => Error::invalid(WHAT, format!("there is no directory {place}")),
+            ErrorKind::NotFound if is_directory => {
+                Error::invalid(ERROR_SUBJECT, format!("there is no directory {error_context}"))
+            }
             ErrorKind::NotFound => Error::not_found(object),
-            _ => Error::io(place, step, error),
+            _ => Error::io(error_context, step, error),
         })
     }
 }
 
 /// Creates the parent directories of an object. Each is made durable before anything is put into it.
 fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
-    let above: Vec<&Path> = name.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).collect();
-    for directory in above.into_iter().rev() {
+    let ancestors: Vec<&Path> =
+        name.ancestors().skip(1).filter(|ancestors| !ancestors.as_os_str().is_empty()).collect();
+    for directory in ancestors.into_iter().rev() {
         match tree.mkdir(directory, DIRECTORY_MODE) {
             Ok(()) => sync(tree, directory)?,
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
@@ -71,7 +74,7 @@ fn sync(tree: &Tree, name: &Path) -> io::Result<()> {
 }
 
 /// Treats a missing file or directory as success.
-fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+fn default_if_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
         result => result,
@@ -81,7 +84,7 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 #[async_trait]
 impl ObjectStore for Directory {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
-        self.work("store backup", name, move |tree, name| {
+        self.run_blocking("store backup", name, move |tree, name| {
             make_parents(tree, name)?;
             tree.replace(name, &object, FILE_MODE)?;
             sync(tree, name)
@@ -90,7 +93,7 @@ impl ObjectStore for Directory {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, Error> {
-        self.work("read backup", name, |tree, name| {
+        self.run_blocking("read backup", name, |tree, name| {
             let file = tree.open_file(name)?;
             let mut object = Vec::with_capacity(file.metadata()?.len().min(MAX_OBJECT_SIZE as u64) as usize);
             file.take(MAX_OBJECT_SIZE as u64 + 1).read_to_end(&mut object)?;
@@ -104,8 +107,8 @@ impl ObjectStore for Directory {
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
-        self.work("list backups", directory, |tree, directory| {
-            let entries = unless_missing(tree.read_dir(directory))?;
+        self.run_blocking("list backups", directory, |tree, directory| {
+            let entries = default_if_missing(tree.read_dir(directory))?;
             let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
             // Names that begin with a dot are temporary files.
             Ok(names.filter(|name| !name.starts_with('.')).collect())
@@ -114,11 +117,14 @@ impl ObjectStore for Directory {
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
-        self.work("remove backup", name, |tree, name| unless_missing(tree.remove(name).and_then(|()| sync(tree, name))))
-            .await
+        self.run_blocking("remove backup", name, |tree, name| {
+            default_if_missing(tree.remove(name).and_then(|()| sync(tree, name)))
+        })
+        .await
     }
 
     async fn clear(&self, directory: &str) -> Result<(), Error> {
-        self.work("remove backup", directory, |tree, directory| unless_missing(tree.remove_all(directory))).await
+        self.run_blocking("remove backup", directory, |tree, directory| default_if_missing(tree.remove_all(directory)))
+            .await
     }
 }

@@ -35,7 +35,7 @@ use retry::Retry;
 /// How long a signed URL is valid: the clocks of both sides may differ.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(900);
 /// Time limit for one object, long enough for the slowest usable connection.
-const TIMEOUT: Duration = Duration::from_secs(900);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 /// Number of entries on one page of a listing.
 const PAGE_SIZE: u16 = 1000;
 /// The one checksum that all stores verify. Buckets with Object Lock refuse uploads without one.
@@ -46,7 +46,7 @@ const TRANSIENT_ERROR_CODES: [&str; 5] =
 
 /// Access to S3 stores from this node.
 #[derive(Debug, Clone)]
-pub struct Stores {
+pub struct S3Client {
     cluster: Arc<dyn Cluster>,
     fetcher: Arc<Fetcher>,
 }
@@ -54,7 +54,7 @@ pub struct Stores {
 /// A directory in a bucket.
 #[derive(Debug)]
 struct BucketStore {
-    stores: Stores,
+    client: S3Client,
     bucket: Bucket,
     credentials: Credentials,
     /// Ends in a slash, unless it is empty.
@@ -92,33 +92,33 @@ impl Login {
     }
 }
 
-impl Stores {
+impl S3Client {
     /// Trusts the same certificate authorities as for image servers.
     pub fn new(cluster: Arc<dyn Cluster>, ca_file: Option<PathBuf>) -> Self {
-        Stores { cluster, fetcher: Arc::new(Fetcher::new(ca_file)) }
+        S3Client { cluster, fetcher: Arc::new(Fetcher::new(ca_file)) }
     }
 
     /// Returns the store that a target's configuration describes, without sending any request.
-    pub(crate) fn store(
+    pub(crate) fn open_store(
         &self,
         backup_target: &BackupTarget,
         login: Login,
     ) -> Result<Arc<dyn ObjectStore>, StorageError> {
         let config = &backup_target.config;
-        let bucket = bucket(config)?;
-        let prefix = prefix(config)?;
+        let bucket = configured_bucket(config)?;
+        let prefix = key_prefix(config)?;
         let connections = ConnectionPool::default();
         let retry = Retry::default();
-        Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
+        Ok(Arc::new(BucketStore { client: self.clone(), bucket, credentials: login.0, prefix, connections, retry }))
     }
 
-    async fn access(&self) -> Result<ServerAccess, Error> {
+    async fn server_access(&self) -> Result<ServerAccess, Error> {
         let view = self.cluster.view();
         let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
         Ok(ServerAccess {
-            tls: self.fetcher.tls("").await?,
+            tls: self.fetcher.tls_config("").await?,
             allowed,
-            proxies: Proxies::of(&view.config),
+            proxies: Proxies::from_config(&view.config),
             policy: Default::default(),
         })
     }
@@ -126,7 +126,7 @@ impl Stores {
 
 impl BucketStore {
     /// Sends an idempotent request, with retries after temporary failures. Returns the body of the response.
-    async fn call(
+    async fn send_with_retries(
         &self,
         method: Method,
         url: impl Fn() -> String,
@@ -137,11 +137,11 @@ impl BucketStore {
 
     async fn send_once(&self, method: &Method, url: String, upload: Option<&Upload>) -> Result<Bytes, StorageError> {
         let failed = |error: Error| match error {
-            Error::Unreachable { .. } | Error::Broken { .. } => self.transient_error(chain(&error)),
-            error => self.invalid(chain(&error)),
+            Error::Unreachable { .. } | Error::InvalidResponse { .. } => self.transient_error(chain(&error)),
+            error => self.invalid_error(chain(&error)),
         };
         let url = Url::parse(&url).map_err(failed)?;
-        let access = self.stores.access().await.map_err(failed)?;
+        let access = self.client.server_access().await.map_err(failed)?;
         let request = Request::builder().method(method.clone()).uri("/");
         let request = match upload {
             // A content type disables the response deadline, so the upload may take as long as it needs.
@@ -152,9 +152,10 @@ impl BucketStore {
             None => request.body(Body::empty()),
         };
         let request = request.map_err(|error| failed(Error::refused(&url, error)))?;
-        let answer =
-            tokio::time::timeout(TIMEOUT, self.connections.exchange(&access, &url, request, MAX_OBJECT_SIZE)).await;
-        let (status, text) = answer.map_err(|_| self.transient_error("no answer in time"))?.map_err(failed)?;
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, self.connections.exchange(&access, &url, request, MAX_OBJECT_SIZE))
+                .await;
+        let (status, text) = response.map_err(|_| self.transient_error("no answer in time"))?.map_err(failed)?;
         if status.is_success() { Ok(text) } else { Err(self.response_error(status, &String::from_utf8_lossy(&text))) }
     }
 
@@ -163,18 +164,18 @@ impl BucketStore {
         StorageError::Host { place, step: "ask the store".into(), source: why.into().into() }
     }
 
-    fn invalid(&self, why: String) -> StorageError {
+    fn invalid_error(&self, why: String) -> StorageError {
         StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why }
     }
 
     /// Converts an error response of the store, whose body is XML.
     fn response_error(&self, status: StatusCode, text: &str) -> StorageError {
-        let part = |name: &str| {
+        let xml_element = |name: &str| {
             let (_, rest) = text.split_once(&format!("<{name}>"))?;
             Some(rest.split_once('<')?.0.chars().take(300).collect::<String>())
         };
-        let code = part("Code").unwrap_or_default();
-        let message = [code.clone(), part("Message").unwrap_or_default()].join(" ");
+        let code = xml_element("Code").unwrap_or_default();
+        let message = [code.clone(), xml_element("Message").unwrap_or_default()].join(" ");
         let what = format!("bucket {}", self.bucket.name());
         let why = format!("the object store returned {status}: {message}");
         match status {
@@ -182,17 +183,17 @@ impl BucketStore {
             _ if status == StatusCode::INSUFFICIENT_STORAGE || code.ends_with("QuotaExceeded") => {
                 StorageError::NoSpace { place: what, step: "store backup".into(), source: why.into() }
             }
-            StatusCode::NOT_IMPLEMENTED => self.invalid(why),
+            StatusCode::NOT_IMPLEMENTED => self.invalid_error(why),
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => self.transient_error(why),
             _ if status.is_server_error() || TRANSIENT_ERROR_CODES.contains(&code.as_str()) => {
                 self.transient_error(why)
             }
-            _ => self.invalid(why),
+            _ => self.invalid_error(why),
         }
     }
 
-    /// Lists the names below a prefix: of all objects, or with `flat` only of the direct objects and directories.
-    async fn names(&self, prefix: &str, flat: bool) -> Result<Vec<String>, StorageError> {
+    /// Lists the names below a prefix: of all objects, or with `is_flat` only of the direct objects and directories.
+    async fn list_keys(&self, prefix: &str, is_flat: bool) -> Result<Vec<String>, StorageError> {
         let mut names: Vec<String> = Vec::new();
         let mut token: Option<String> = None;
         loop {
@@ -200,7 +201,7 @@ impl BucketStore {
                 let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
                 list.with_prefix(prefix);
                 list.query_mut().insert("max-keys", PAGE_SIZE.to_string());
-                if flat {
+                if is_flat {
                     list.with_delimiter("/");
                 }
                 if let Some(token) = &token {
@@ -208,7 +209,7 @@ impl BucketStore {
                 }
                 list.sign(SIGNATURE_LIFETIME).to_string()
             };
-            let page = self.call(Method::GET, url, None).await?;
+            let page = self.send_with_retries(Method::GET, url, None).await?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
             let page = page.map_err(|error| {
                 self.transient_error(format!("it returned a listing that cannot be parsed: {error}"))
@@ -237,7 +238,7 @@ fn is_below(name: &str, prefix: &str) -> bool {
 }
 
 /// Returns the prefix of all keys. Dot segments are resolved in the URL of an object, but not in a listing.
-fn prefix(config: &Config) -> Result<String, StorageError> {
+fn key_prefix(config: &Config) -> Result<String, StorageError> {
     match keys::S3_PREFIX.of(config).unwrap_or_default().trim_matches('/') {
         "" => Ok(String::new()),
         path if path.split('/').any(|part| matches!(part, "." | "..")) => {
@@ -248,7 +249,7 @@ fn prefix(config: &Config) -> Result<String, StorageError> {
 }
 
 /// Returns the bucket that a configuration names.
-fn bucket(config: &Config) -> Result<Bucket, StorageError> {
+fn configured_bucket(config: &Config) -> Result<Bucket, StorageError> {
     let invalid = |why: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why };
     let endpoint = keys::S3_ENDPOINT.of(config);
     let name = keys::S3_BUCKET.of(config);
@@ -271,18 +272,18 @@ impl ObjectStore for BucketStore {
         let upload = spawn_blocking("checksum backup", checksum).await?;
         let mut put = self.bucket.put_object(Some(&self.credentials), &key);
         put.headers_mut().insert(CONTENT_MD5, upload.md5.as_str());
-        self.call(Method::PUT, || put.sign(SIGNATURE_LIFETIME).to_string(), Some(&upload)).await.map(drop)
+        self.send_with_retries(Method::PUT, || put.sign(SIGNATURE_LIFETIME).to_string(), Some(&upload)).await.map(drop)
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
         let key = format!("{}{name}", self.prefix);
         let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(SIGNATURE_LIFETIME).to_string();
-        self.call(Method::GET, url, None).await
+        self.send_with_retries(Method::GET, url, None).await
     }
 
     async fn list(&self, directory: &str) -> Result<Vec<String>, StorageError> {
         let prefix = self.directory_prefix(directory);
-        let names = self.names(&prefix, true).await?;
+        let names = self.list_keys(&prefix, true).await?;
         let names = names.iter().filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned()));
         Ok(names.filter(|name| !name.is_empty()).collect())
     }
@@ -309,15 +310,18 @@ mod tests {
     #[test]
     fn the_bucket_is_in_the_path_or_in_the_host_name() {
         let config = [("s3.endpoint", "https://s3.example.org:9000"), ("s3.bucket", "safe")];
-        let url = |config: &[(&str, &str)]| bucket(&map(config)).unwrap().object_url("a/b").to_string();
+        let url = |config: &[(&str, &str)]| configured_bucket(&map(config)).unwrap().object_url("a/b").to_string();
         assert_eq!(url(&config), "https://s3.example.org:9000/safe/a/b");
         assert_eq!(url(&[config[0], config[1], ("s3.path_style", "false")]), "https://safe.s3.example.org:9000/a/b");
-        assert!(bucket(&map(&[("s3.endpoint", "http://s3.example.org"), config[1]])).is_err(), "it is not encrypted");
+        assert!(
+            configured_bucket(&map(&[("s3.endpoint", "http://s3.example.org"), config[1]])).is_err(),
+            "it is not encrypted"
+        );
     }
 
     #[test]
     fn a_prefix_has_no_dot_segments() {
-        let of = |text: &str| prefix(&map(&[("s3.prefix", text)]));
+        let of = |text: &str| key_prefix(&map(&[("s3.prefix", text)]));
         assert_eq!(["/", "/a/", "a//.b"].map(|text| of(text).unwrap()), ["", "a/", "a//.b/"]);
         for bad in [".", "./a", "a/../b", "../bucket"] {
             assert!(of(bad).is_err(), "{bad}");

@@ -15,7 +15,7 @@ use crate::store::s3::Login;
 const MAX_FILE_SIZE: u64 = 64 << 10;
 
 /// Reads the key of a target.
-pub(super) async fn key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
+pub(super) async fn read_key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
     let remedy = "create it with `basalt backup key`, and copy it to all members";
     let (what, text) = read(directory, format!("{name}.key"), remedy).await?;
     let why = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
@@ -23,7 +23,7 @@ pub(super) async fn key(directory: &Path, name: &BackupTargetName) -> Result<Key
 }
 
 /// Reads the login for the store of a target.
-pub(super) async fn login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
+pub(super) async fn read_login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
     let remedy = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
     let (what, text) = read(directory, format!("{name}.s3"), remedy).await?;
     Login::parse(&text).map_err(|why| Error::Invalid { what, why })
@@ -60,7 +60,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let name = BackupTargetName::new("nas").unwrap();
         let path = dir.path().join("nas.key");
-        let said = async || key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
+        let said = async || read_key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
         assert!(said().await.unwrap_err().contains("basalt backup key"));
         std::fs::write(&path, "a".repeat(64)).unwrap();
         for (mode, word) in [(0o644, Some("chmod 600")), (0o400, None), (0o600, None)] {

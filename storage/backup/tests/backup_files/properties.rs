@@ -12,7 +12,7 @@ use basalt_model::{Epoch, PoolName, Timestamp, VolumeId};
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::confined::Tree;
 use basalt_storage::confined::flags::Flags;
-use basalt_storage::delta::{self, Before, State};
+use basalt_storage::delta::{self, ReceiverContent, State};
 use basalt_storage::{Content, NewVolume, Origin, Point, Progress, Store, has_protected_files, open_pool, remove_pool};
 use futures_util::FutureExt;
 
@@ -32,17 +32,17 @@ async fn empty(store: &Store) -> VolumeId {
 }
 
 async fn state(store: &Store, id: VolumeId) -> State {
-    State { view: view(store, id, Point::Now).await.into(), live: false }
+    State { view: view(store, id, Point::Now).await.into(), is_live: false }
 }
 
 /// Brings a volume up to date as a file-based copy does. Returns how many subvolumes became directories.
 async fn refresh(source: State, store: &Store, to: VolumeId) -> u64 {
     let mut stream = Vec::new();
-    delta::send_changes(Before::Tree(state(store, to).await), &source, &mut stream).await.unwrap();
+    delta::send_changes(ReceiverContent::Tree(state(store, to).await), &source, &mut stream).await.unwrap();
     let attached = store.volumes.open(to).await.unwrap().unwrap();
     let progress = Progress::new();
     delta::receive_changes("test", &attached, &mut stream.as_slice(), &progress).await.unwrap();
-    progress.flattened()
+    progress.flattened_subvolumes()
 }
 
 /// Exports a volume and imports it. Returns the new one, and how many subvolumes became directories.
@@ -66,7 +66,7 @@ async fn through_file(from: &Store, volume: VolumeId, store: &Store) -> (VolumeI
     let progress = Progress::new();
     let file = BackupFile::open(Box::new(Cursor::new(bytes))).await.unwrap();
     file.restore(store, "test", &to, &contents(Subject::Volume, &[]), &progress).await.unwrap();
-    (to.id, progress.flattened())
+    (to.id, progress.flattened_subvolumes())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,7 +166,9 @@ async fn check_subvolumes(btrfs: &Store, directories: &Store) {
     delta::describe(state(btrfs, source).await, &mut description).await.unwrap();
     let mut differences = Vec::new();
     let restored = state(directories, flat).await;
-    delta::send_changes(Before::Original(&mut description.as_slice()), &restored, &mut differences).await.unwrap();
+    delta::send_changes(ReceiverContent::Original(&mut description.as_slice()), &restored, &mut differences)
+        .await
+        .unwrap();
     assert!(differences.is_empty());
 }
 

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use super::Ceph;
 use crate::backend::Blocklist;
 
-const HOUR: i64 = 3600;
-const YEAR: i64 = 31_556_952;
+const HOUR_SECS: i64 = 3600;
+const YEAR_SECS: i64 = 31_556_952;
 
 #[derive(Deserialize)]
 struct Status {
@@ -23,16 +23,16 @@ struct Watcher {
 
 #[async_trait]
 impl Blocklist for Ceph {
-    async fn watchers(&self, image: &str) -> Result<Vec<String>, Error> {
+    async fn list_watchers(&self, image: &str) -> Result<Vec<String>, Error> {
         let step = "list clients";
-        let Some(json) = self.run_if_exists(step, self.rbd(&["status", image, "--format=json"])).await? else {
+        let Some(json) = self.run_if_exists(step, self.rbd_command(&["status", image, "--format=json"])).await? else {
             return Ok(Vec::new());
         };
-        Ok(self.link.parse::<Status>(step, &json)?.watchers.into_iter().map(|watcher| watcher.address).collect())
+        Ok(self.link.parse_json::<Status>(step, &json)?.watchers.into_iter().map(|watcher| watcher.address).collect())
     }
 
-    async fn fence_dead(&self, address: &str) -> Result<(), Error> {
-        self.blocklist(address, HOUR).await
+    async fn fence_dead_client(&self, address: &str) -> Result<(), Error> {
+        self.add_to_blocklist(address, HOUR_SECS).await
     }
 
     async fn fence_clients(&self, addresses: &[&str]) -> Result<(), Error> {
@@ -40,11 +40,11 @@ impl Blocklist for Ceph {
             return Ok(());
         }
         for address in addresses {
-            self.blocklist(address, 10 * YEAR).await?;
+            self.add_to_blocklist(address, 10 * YEAR_SECS).await?;
         }
-        let list = self.run("read blocklist", self.mon(&["osd", "blocklist", "ls"])).await?;
+        let list = self.run("read blocklist", self.ceph_command(&["osd", "blocklist", "ls"])).await?;
         let list = String::from_utf8_lossy(&list);
-        let this_year = 1970 + filesystem::now() / YEAR;
+        let this_year = 1970 + filesystem::unix_time() / YEAR_SECS;
         for address in addresses {
             let until = list.lines().find_map(|line| line.strip_prefix(address)?.strip_prefix(' ')?.get(..4));
             match until.and_then(|year| year.parse::<i64>().ok()) {
@@ -52,7 +52,11 @@ impl Blocklist for Ceph {
                 Some(_) => self.extend_blocklist_entry(address).await?,
                 None => {
                     let source = format!("{address} is not in the blocklist").into();
-                    return Err(Error::Host { place: self.link.place.clone(), step: "fence client".into(), source });
+                    return Err(Error::Host {
+                        place: self.link.error_context.clone(),
+                        step: "fence client".into(),
+                        source,
+                    });
                 }
             }
         }
@@ -64,14 +68,18 @@ impl Ceph {
     /// Replaces a blocklist entry that expires soon. Adding an existing entry again does not extend it.
     async fn extend_blocklist_entry(&self, address: &str) -> Result<(), Error> {
         // `profile rbd` may only add entries.
-        if let Err(error) = self.run("replace blocklist entry", self.mon(&["osd", "blocklist", "rm", address])).await {
+        if let Err(error) =
+            self.run("replace blocklist entry", self.ceph_command(&["osd", "blocklist", "rm", address])).await
+        {
             tracing::warn!(address, %error, "the blocklist entry of a former client expires soon");
         }
-        self.blocklist(address, 10 * YEAR).await
+        self.add_to_blocklist(address, 10 * YEAR_SECS).await
     }
 
-    async fn blocklist(&self, address: &str, seconds: i64) -> Result<(), Error> {
-        tracing::info!(place = self.link.place, address, seconds, "fencing a client");
-        self.run("fence client", self.mon(&["osd", "blocklist", "add", address, &seconds.to_string()])).await.map(drop)
+    async fn add_to_blocklist(&self, address: &str, seconds: i64) -> Result<(), Error> {
+        tracing::info!(place = self.link.error_context, address, seconds, "fencing a client");
+        self.run("fence client", self.ceph_command(&["osd", "blocklist", "add", address, &seconds.to_string()]))
+            .await
+            .map(drop)
     }
 }

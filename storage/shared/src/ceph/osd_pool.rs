@@ -9,8 +9,8 @@ use super::programs::is_missing_osd_pool;
 use crate::backend::{Backend, foreign_owner_message};
 
 /// An object with a lock that never expires, and whose description names the owner. Only one party can take a lock.
-pub(super) const MARKER: &str = "basalt.pool";
-const LOCK: &str = "owner";
+pub(super) const MARKER_OBJECT: &str = "basalt.pool";
+const MARKER_LOCK: &str = "owner";
 
 /// Returns the text in the marker, if there is one.
 pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
@@ -23,49 +23,58 @@ pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
         description: String,
     }
     let step = "read marker";
-    let Some(json) = ceph.probe(step, ceph.rados(&["lock", "info", MARKER, LOCK])).await? else { return Ok(None) };
-    Ok(ceph.link.parse::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
+    let Some(json) = ceph.run_as_probe(step, ceph.rados_command(&["lock", "info", MARKER_OBJECT, MARKER_LOCK])).await?
+    else {
+        return Ok(None);
+    };
+    Ok(ceph.link.parse_json::<Info>(step, &json)?.lockers.pop().map(|locker| locker.description))
 }
 
 /// Checks that the OSD pool belongs to this pool. If the pool `is_new`, a missing OSD pool is created.
-pub(super) async fn prepare(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
-    let owner = ceph.owner.as_str();
-    let found = match read_marker(ceph).await {
+pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
+    let owner = ceph.marker_text.as_str();
+    let marker = match read_marker(ceph).await {
         Err(error) if is_new && is_missing_osd_pool(&chain(&error)) => create(ceph).await.map(|()| None)?,
-        found => found?,
+        marker => marker?,
     };
-    let refused = |why: &str| Error::invalid(&ceph.link.place, format!("OSD pool {} {why}", ceph.settings.osd_pool));
-    let found = match found {
-        Some(found) => found,
+    let refused =
+        |why: &str| Error::invalid(&ceph.link.error_context, format!("OSD pool {} {why}", ceph.settings.osd_pool));
+    let marker = match marker {
+        Some(marker) => marker,
         None => {
-            if ceph.images().await?.iter().any(|image| image.starts_with("incus_") || image.starts_with("lxd_")) {
+            if ceph.list_images().await?.iter().any(|image| image.starts_with("incus_") || image.starts_with("lxd_")) {
                 return Err(refused("belongs to Incus or LXD: choose another source"));
             }
-            let taken = ceph.run("mark pool", ceph.rados(&["lock", "get", MARKER, LOCK, "--lock-description", owner]));
-            let taken = taken.await;
+            let lock_result = ceph.run(
+                "mark pool",
+                ceph.rados_command(&["lock", "get", MARKER_OBJECT, MARKER_LOCK, "--lock-description", owner]),
+            );
+            let lock_result = lock_result.await;
             // Read the marker even if taking the lock failed: another member may have taken it first.
-            read_marker(ceph).await?.ok_or_else(|| taken.err().unwrap_or_else(|| refused("has lost its marker")))?
+            read_marker(ceph)
+                .await?
+                .ok_or_else(|| lock_result.err().unwrap_or_else(|| refused("has lost its marker")))?
         }
     };
-    let release = format!("rados --pool {} rm {MARKER}", ceph.settings.osd_pool);
-    if found == owner { Ok(()) } else { Err(refused(&foreign_owner_message(&found, &release))) }
+    let release_command = format!("rados --pool {} rm {MARKER_OBJECT}", ceph.settings.osd_pool);
+    if marker == owner { Ok(()) } else { Err(refused(&foreign_owner_message(&marker, &release_command))) }
 }
 
 async fn create(ceph: &Ceph) -> Result<(), Error> {
     let pool = &ceph.settings.osd_pool;
     let groups = ceph.settings.placement_groups.to_string();
-    match ceph.run("create OSD pool", ceph.mon(&["osd", "pool", "create", pool, &groups])).await {
+    match ceph.run("create OSD pool", ceph.ceph_command(&["osd", "pool", "create", pool, &groups])).await {
         Err(error) if chain(&error).contains("EACCES") => {
             let why = format!(
                 "OSD pool {pool} does not exist, and client.{} may not create it: run `ceph osd pool create {pool}` and \
                  `rbd pool init {pool}`",
                 ceph.settings.user
             );
-            return Err(Error::invalid(&ceph.link.place, why));
+            return Err(Error::invalid(&ceph.link.error_context, why));
         }
         created => created?,
     };
-    ceph.run("initialise OSD pool", ceph.rbd(&["pool", "init"])).await.map(drop)
+    ceph.run("initialise OSD pool", ceph.rbd_command(&["pool", "init"])).await.map(drop)
 }
 
 pub(super) async fn read_space(ceph: &Ceph) -> Result<Space, Error> {
@@ -85,7 +94,8 @@ pub(super) async fn read_space(ceph: &Ceph) -> Result<Space, Error> {
         quota_bytes: u64,
     }
     let step = "measure pool";
-    let report: Report = ceph.link.parse(step, &ceph.run(step, ceph.mon(&["df", "detail", "--format=json"])).await?)?;
+    let report: Report =
+        ceph.link.parse_json(step, &ceph.run(step, ceph.ceph_command(&["df", "detail", "--format=json"])).await?)?;
     let name = ceph.settings.data_pool.as_ref().unwrap_or(&ceph.settings.osd_pool);
     let Some(Pool { stats, .. }) = report.pools.into_iter().find(|pool| pool.name == *name) else {
         return Ok(Space { total: 0, used: 0 });

@@ -8,59 +8,59 @@ use basalt_storage::Error;
 use super::{Ceph, Settings};
 
 /// Seconds that a monitor or an OSD may take for one request.
-const TIMEOUT: u32 = 15;
+const REQUEST_TIMEOUT_SECS: u32 = 15;
 /// Deadline for a command that makes only a few requests. It may have to wait until a dead client's lock expires.
 const SHORT_DEADLINE: Duration = Duration::from_secs(90);
 const ETIMEDOUT: i32 = 110;
 
 impl Ceph {
-    fn program(&self, program: &str) -> Invocation {
+    fn command(&self, program: &str) -> Invocation {
         let timeouts = ["rados_osd_op_timeout", "rados_mon_op_timeout", "client_mount_timeout"];
         Invocation::new(program)
-            .args(["--conf", &self.settings.conf, "--id", &self.settings.user])
-            .args(timeouts.map(|option| format!("--{option}={TIMEOUT}")))
+            .args(["--conf", &self.settings.config_file, "--id", &self.settings.user])
+            .args(timeouts.map(|option| format!("--{option}={REQUEST_TIMEOUT_SECS}")))
             .deadline(SHORT_DEADLINE)
     }
 
-    pub(super) fn rbd(&self, args: &[&str]) -> Invocation {
-        self.program("rbd").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
+    pub(super) fn rbd_command(&self, args: &[&str]) -> Invocation {
+        self.command("rbd").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
     }
 
-    pub(super) fn rados(&self, args: &[&str]) -> Invocation {
-        self.program("rados").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
+    pub(super) fn rados_command(&self, args: &[&str]) -> Invocation {
+        self.command("rados").args(["--pool", &self.settings.osd_pool]).args(args.iter().copied())
     }
 
-    pub(super) fn mon(&self, args: &[&str]) -> Invocation {
-        self.program("ceph").args(args.iter().copied())
+    pub(super) fn ceph_command(&self, args: &[&str]) -> Invocation {
+        self.command("ceph").args(args.iter().copied())
     }
 
     /// Runs a command, and returns its output.
     pub(super) async fn run(&self, step: &str, command: Invocation) -> Result<Vec<u8>, Error> {
-        let missing = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.place));
+        let missing = || Error::not_found(format!("{}: {step}: an object in Ceph was", self.link.error_context));
         self.run_if_exists(step, command).await?.ok_or_else(missing)
     }
 
     /// Like `run`. `None` if the image, snapshot, object or key does not exist.
     pub(super) async fn run_if_exists(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
-        let _permit = self.link.admit(&command).await?;
-        self.probe(step, command).await
+        let _permit = self.link.acquire_permit(&command).await?;
+        self.run_as_probe(step, command).await
     }
 
     /// Like `run_if_exists`, but runs even while Ceph is marked unreachable. A response clears that mark.
-    pub(super) async fn probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
+    pub(super) async fn run_as_probe(&self, step: &str, command: Invocation) -> Result<Option<Vec<u8>>, Error> {
         let output = match self.link.runner.run(command).await {
             Ok(output) => Some(output.stdout),
-            Err(error) if is_timeout(&error) => return Err(self.link.note_timeout(step, &error)),
+            Err(error) if is_timeout(&error) => return Err(self.link.mark_unreachable(step, &error)),
             Err(error) if is_missing(error.stderr()) => None,
             Err(error) => return Err(self.classify_error(step, error)),
         };
-        self.link.note_answer();
+        self.link.mark_reachable();
         Ok(output)
     }
 
     fn classify_error(&self, step: &str, error: ExecError) -> Error {
-        let place = self.link.place.clone();
-        let Settings { conf, user, .. } = &self.settings;
+        let place = self.link.error_context.clone();
+        let Settings { config_file: conf, user, .. } = &self.settings;
         match error {
             ExecError::NotFound { program } => {
                 Error::unsupported(place, format!("{program} is not installed: apt-get install ceph-common"))
@@ -88,9 +88,9 @@ fn is_connection_failure(stderr: &str) -> bool {
 }
 
 fn is_missing(stderr: &str) -> bool {
-    let mut own = stderr.lines().filter(|line| !line.is_empty() && !is_log_line(line));
-    let is_absent = own.clone().any(|line| line.starts_with("No such key"))
-        || own.next_back().is_some_and(|line| line.contains("(2) No such file or directory"));
+    let mut program_lines = stderr.lines().filter(|line| !line.is_empty() && !is_log_line(line));
+    let is_absent = program_lines.clone().any(|line| line.starts_with("No such key"))
+        || program_lines.next_back().is_some_and(|line| line.contains("(2) No such file or directory"));
     is_absent && !is_connection_failure(stderr) && !is_missing_osd_pool(stderr)
 }
 

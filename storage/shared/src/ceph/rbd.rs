@@ -11,11 +11,11 @@ const FEATURES: &str = "layering,exclusive-lock,object-map,fast-diff,deep-flatte
 
 #[derive(Deserialize)]
 pub(super) struct Usage {
-    images: Vec<Used>,
+    images: Vec<ImageUsage>,
 }
 
 #[derive(Deserialize)]
-struct Used {
+struct ImageUsage {
     used_size: u64,
 }
 
@@ -36,9 +36,10 @@ impl Ceph {
 impl KernelClient for Ceph {
     async fn map(&self, image: &str) -> Result<String, Error> {
         // Without `noshare`, all images of the host would have one address, and be fenced together.
-        let command = |more| self.rbd(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{more}")]);
+        let command =
+            |more| self.rbd_command(&["map", image, &format!("--options=noshare,noudev,mount_timeout=30{more}")]);
         // Bypass `run`: a kernel client that cannot connect does not mean that the pool is unreachable.
-        let _permit = self.link.admit(&command("")).await?;
+        let _permit = self.link.acquire_permit(&command("")).await?;
         let mapped = match self.link.runner.run(command("")).await {
             // The monitors support only msgr2. The option is not passed at first, as it would override the mode in
             // `ceph.conf`.
@@ -47,7 +48,7 @@ impl KernelClient for Ceph {
             }
             mapped => mapped,
         };
-        let output = mapped.map_err(|error| Error::exec(&self.link.place, "map image", error))?;
+        let output = mapped.map_err(|error| Error::exec(&self.link.error_context, "map image", error))?;
         Ok(output.text().trim().to_owned())
     }
 }

@@ -14,40 +14,45 @@ use crate::Member;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     /// Path of the configuration file, which leads to the keyring.
-    pub(crate) conf: String,
+    pub(crate) config_file: String,
     pub(crate) user: String,
     pub(crate) osd_pool: String,
     pub(crate) data_pool: Option<String>,
     pub(crate) placement_groups: u32,
-    pub(crate) may_map: bool,
+    pub(crate) may_use_kernel_client: bool,
 }
 
 impl Settings {
-    pub(crate) fn of(name: &PoolName, config: &BTreeMap<String, String>, member: &Member) -> Result<Self, Error> {
+    pub(crate) fn from_config(
+        name: &PoolName,
+        config: &BTreeMap<String, String>,
+        member: &Member,
+    ) -> Result<Self, Error> {
         let osd_pool = match (SOURCE.of(config), CEPH_OSD_POOL_NAME.of(config)) {
             (Some(source), Some(named)) if source != named => {
                 return Err(Error::invalid(SOURCE.name(), format!("differs from {CEPH_OSD_POOL_NAME}: set only one")));
             }
-            (Some(source), _) => checked(SOURCE.name(), source)?,
-            (None, named) => checked(CEPH_OSD_POOL_NAME.name(), named.unwrap_or_else(|| name.to_string()))?,
+            (Some(source), _) => validate_name(SOURCE.name(), source)?,
+            (None, named) => validate_name(CEPH_OSD_POOL_NAME.name(), named.unwrap_or_else(|| name.to_string()))?,
         };
-        let cluster = checked(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
-        let conf = if cluster == CEPH_CLUSTER_NAME.entry.default { member.conf.clone() } else { None };
-        let data_pool = CEPH_OSD_DATA_POOL_NAME.of(config).map(|pool| checked(CEPH_OSD_DATA_POOL_NAME.name(), pool));
+        let cluster = validate_name(CEPH_CLUSTER_NAME.name(), CEPH_CLUSTER_NAME.of(config))?;
+        let conf = if cluster == CEPH_CLUSTER_NAME.entry.default { member.ceph_config_file.clone() } else { None };
+        let data_pool =
+            CEPH_OSD_DATA_POOL_NAME.of(config).map(|pool| validate_name(CEPH_OSD_DATA_POOL_NAME.name(), pool));
         Ok(Settings {
-            conf: conf.unwrap_or_else(|| format!("/etc/ceph/{cluster}.conf")),
-            user: checked(CEPH_USER_NAME.name(), CEPH_USER_NAME.of(config))?,
+            config_file: conf.unwrap_or_else(|| format!("/etc/ceph/{cluster}.conf")),
+            user: validate_name(CEPH_USER_NAME.name(), CEPH_USER_NAME.of(config))?,
             osd_pool,
             data_pool: data_pool.transpose()?,
             placement_groups: CEPH_OSD_PG_NUM.of(config),
-            may_map: member.may_map,
+            may_use_kernel_client: member.may_use_kernel_client,
         })
     }
 
     /// Returns QEMU's block node for an image, without its name.
-    pub(crate) fn node(&self, image: &str) -> Value {
+    pub(crate) fn block_node(&self, image: &str) -> Value {
         json!({
-            "driver": "rbd", "pool": self.osd_pool, "image": image, "user": self.user, "conf": self.conf,
+            "driver": "rbd", "pool": self.osd_pool, "image": image, "user": self.user, "conf": self.config_file,
             // Without the client's cache, a write is in Ceph once it is acknowledged.
             "cache": { "direct": true }, "discard": "unmap",
         })
@@ -55,7 +60,7 @@ impl Settings {
 }
 
 /// Refuses a name that a program could take for an option, a path or a snapshot.
-fn checked(key: &str, name: String) -> Result<String, Error> {
+fn validate_name(key: &str, name: String) -> Result<String, Error> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_plain) {
         Ok(name)

@@ -14,8 +14,8 @@ use basalt_runtime::{Backoff, chain};
 use basalt_storage::Error;
 use serde_json::json;
 
-use super::{Directory, file};
-use crate::backend::Locks;
+use super::{Directory, image_path};
+use crate::backend::FileLocks;
 
 /// How long a claim waits for the lock. The default lease of a Linux NFS server is 90 seconds.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,9 +27,9 @@ impl Directory {
     pub(super) async fn is_locked(&self, image: &str) -> Result<bool, Error> {
         // `convert` refuses a source that has a writer. It reads one sector, and writes nothing.
         let script = r#"qemu-img convert -n --target-image-opts "json:$1" driver=null-co,size=512"#;
-        let file = json!({ "driver": "file", "filename": file(image, None), "locking": "on" });
+        let file = json!({ "driver": "file", "filename": image_path(image, None), "locking": "on" });
         let node = json!({ "driver": "raw", "size": 512, "file": file }).to_string();
-        match self.run("test lock", self.script(script, &[&node]).deadline(OPEN_TIMEOUT)).await {
+        match self.run("test lock", self.pool_command(script, &[&node]).deadline(OPEN_TIMEOUT)).await {
             Err(error) if chain(&error).contains("Is another process using the image") => Ok(true),
             tested => tested.map(|_| false),
         }
@@ -37,7 +37,7 @@ impl Directory {
 }
 
 #[async_trait]
-impl Locks for Directory {
+impl FileLocks for Directory {
     async fn await_writers(&self, image: &str) -> Result<(), Error> {
         // With unsafe mount options, a free lock would not prove that the former holder has stopped writing.
         self.check_mount().await?;
@@ -51,7 +51,10 @@ impl Locks for Directory {
                 Ok(true) => {
                     let why = "its former holder still has a lock on it: turn that host off, or disconnect it from the \
                                file server";
-                    return Err(Error::Busy { what: format!("{}: image {image}", self.link.place), why: why.into() });
+                    return Err(Error::Busy {
+                        what: format!("{}: image {image}", self.link.error_context),
+                        why: why.into(),
+                    });
                 }
                 Err(error) => return Err(error),
             }

@@ -3,29 +3,30 @@
 use basalt_storage::Error;
 
 use super::Directory;
-use super::scripts::shell;
+use super::scripts::shell_command;
 
 const RECOVER_LOST_LOCKS: &str = "/sys/module/nfs/parameters/recover_lost_locks";
 const IO_URING_DISABLED: &str = "/proc/sys/kernel/io_uring_disabled";
 /// Prints the file system's type and options, and then up to three flags: `one-kernel`, `recovers-locks` and
 /// `no-io-uring`. `cd` triggers an automount, which `findmnt` lists last.
-const DESCRIBE: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
+const DESCRIBE_MOUNT_SCRIPT: &str = r#"ls -d "$1/." >/dev/null; cd "$1"; mounts=$(findmnt --raw --noheadings --output FSTYPE,OPTIONS --target .)
     echo "$mounts" | tail -n 1; [ ! -e basalt/one-kernel ] || echo one-kernel; ! grep -qs Y "$2" || echo recovers-locks
     case $mounts in *nfs*) ! grep -qs '[12]' "$3" && said=$(qemu-img bench -f raw -i io_uring -c 1 -U /bin/sh 2>&1 >/dev/null) &&
         [ -z "$said" ] || echo no-io-uring; esac"#;
 
 impl Directory {
     pub(super) async fn check_mount(&self) -> Result<(), Error> {
-        let command = shell(DESCRIBE, &[&self.source, RECOVER_LOST_LOCKS, IO_URING_DISABLED]);
-        let described = self.probe("inspect mount", command).await?;
-        let described = described.ok_or_else(|| self.refused("does not exist: mount it on each member"))?;
-        mount_problem(&String::from_utf8_lossy(&described)).map_or(Ok(()), |why| Err(self.refused(&why)))
+        let command = shell_command(DESCRIBE_MOUNT_SCRIPT, &[&self.source, RECOVER_LOST_LOCKS, IO_URING_DISABLED]);
+        let description = self.run_as_probe("inspect mount", command).await?;
+        let description =
+            description.ok_or_else(|| self.invalid_source_error("does not exist: mount it on each member"))?;
+        mount_problem(&String::from_utf8_lossy(&description)).map_or(Ok(()), |why| Err(self.invalid_source_error(&why)))
     }
 }
 
-/// Returns why the mount is unsafe, if it is, given the output of [`DESCRIBE`].
-fn mount_problem(described: &str) -> Option<String> {
-    let mut words = described.split_whitespace();
+/// Returns why the mount is unsafe, if it is, given the output of [`DESCRIBE_MOUNT_SCRIPT`].
+fn mount_problem(description: &str) -> Option<String> {
+    let mut words = description.split_whitespace();
     let kind = words.next().unwrap_or_default();
     let options = words.next().unwrap_or_default();
     let options: Vec<&str> = options.split(',').collect();

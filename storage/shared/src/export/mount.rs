@@ -5,19 +5,19 @@ use std::path::Path;
 use basalt_runtime::{Invocation, fs};
 use basalt_storage::{Error, make_directory};
 
-use super::{Export, text};
+use super::{Export, path_text};
 use crate::link::LONG_DEADLINE;
 
-const MOUNT: &str = "mount file system";
+const MOUNT_STEP: &str = "mount file system";
 /// Mounts a loop device if its backing file is still `$2`. The script keeps the device open, so that the kernel cannot
 /// reassign it to another volume.
-const MOUNT_LOOP: &str = r#"command exec 3<"$1" && [ "$(cat "/sys/block/${1##*/}/loop/backing_file")" = "$2" ] || exit 70
+const MOUNT_LOOP_SCRIPT: &str = r#"command exec 3<"$1" && [ "$(cat "/sys/block/${1##*/}/loop/backing_file")" = "$2" ] || exit 70
     mount -t ext4 -o "$3" "$1" "$4""#;
-const LOOP_IS_GONE: i32 = 70;
+const LOOP_GONE_EXIT_CODE: i32 = 70;
 
 impl Export<'_> {
     pub(crate) fn is_mounted(&self) -> bool {
-        is_mount(&self.volume)
+        is_mount_point(&self.volume_directory)
     }
 
     /// Creates an empty ext4. The image reads as zeros, so that nothing has to be initialised.
@@ -26,7 +26,7 @@ impl Export<'_> {
         let command = Invocation::new("mkfs.ext4").args(["-q", "-F", "-T", "default", "-b", "4096", "-m", "0"]).args([
             "-E",
             "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
-            &text(&self.file()),
+            &path_text(&self.fuse_file()),
         ]);
         self.backend.run_on_host("create file system", command.deadline(LONG_DEADLINE)).await
     }
@@ -34,7 +34,7 @@ impl Export<'_> {
     /// Grows the unmounted ext4 to the size of the image. That is not crash-safe.
     pub(crate) async fn grow_file_system(&self) -> Result<(), Error> {
         let step = "grow file system";
-        let file = text(&self.file());
+        let file = path_text(&self.fuse_file());
         match self
             .backend
             .runner()
@@ -42,48 +42,59 @@ impl Export<'_> {
             .await
         {
             // Exit code 1 means that errors were corrected, such as files that were deleted while they were open.
-            Err(error) if error.exit_code() != Some(1) => return Err(Error::exec(self.backend.place(), step, error)),
+            Err(error) if error.exit_code() != Some(1) => {
+                return Err(Error::exec(self.backend.error_context(), step, error));
+            }
             Ok(_) | Err(_) => {}
         }
         self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).deadline(LONG_DEADLINE)).await
     }
 
     pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
-        make_directory(&self.volume, 0o700).map_err(|error| self.backend.failed(MOUNT, error))?;
+        make_directory(&self.volume_directory, 0o700).map_err(|error| self.backend.io_error(MOUNT_STEP, error))?;
         // Snapshots are taken of frozen file systems, whose journals are empty.
         let options = if writable { "discard,noinit_itable" } else { "ro,noload" };
         match self.mapping().device() {
-            Some(device) => self.mount_device(&text(&device), options).await?,
-            None if self.mount_again(options).await? => {}
+            Some(device) => self.mount_device(&path_text(&device), options).await?,
+            None if self.mount_existing_loop_device(options).await? => {}
             None => self.mount_new_loop_device(writable, options).await?,
         }
         if !writable {
             return Ok(());
         }
         // Streams and backups would treat `lost+found` as part of the volume. It is removed only if it is empty.
-        let found = self.volume.join("lost+found");
+        let lost_and_found = self.volume_directory.join("lost+found");
         self.backend
-            .blocking(MOUNT, move || {
-                let _ = std::fs::remove_dir(found);
+            .run_blocking(MOUNT_STEP, move || {
+                let _ = std::fs::remove_dir(lost_and_found);
                 Ok(())
             })
             .await
     }
 
     async fn mount_device(&self, device: &str, options: &str) -> Result<(), Error> {
-        let command = Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &text(&self.volume)]);
-        self.backend.run_on_host(MOUNT, command.deadline(LONG_DEADLINE)).await
+        let command =
+            Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &path_text(&self.volume_directory)]);
+        self.backend.run_on_host(MOUNT_STEP, command.deadline(LONG_DEADLINE)).await
     }
 
     /// Mounts the loop device that a container still uses, and returns whether there is one. With a second loop device,
     /// the kernel would run two instances of the same file system.
-    async fn mount_again(&self, options: &str) -> Result<bool, Error> {
+    async fn mount_existing_loop_device(&self, options: &str) -> Result<bool, Error> {
         let Some(device) = self.loop_devices()?.pop() else { return Ok(false) };
-        let args = ["-c", MOUNT_LOOP, "sh", &device, &text(&self.file()), options, &text(&self.volume)];
+        let args = [
+            "-c",
+            MOUNT_LOOP_SCRIPT,
+            "sh",
+            &device,
+            &path_text(&self.fuse_file()),
+            options,
+            &path_text(&self.volume_directory),
+        ];
         match self.backend.runner().run(Invocation::new("sh").args(args).deadline(LONG_DEADLINE)).await {
             Ok(_) => self.release_loop_devices().await.map(|()| true),
-            Err(error) if error.exit_code() == Some(LOOP_IS_GONE) => Ok(false),
-            Err(error) => Err(Error::exec(self.backend.place(), MOUNT, error)),
+            Err(error) if error.exit_code() == Some(LOOP_GONE_EXIT_CODE) => Ok(false),
+            Err(error) => Err(Error::exec(self.backend.error_context(), MOUNT_STEP, error)),
         }
     }
 
@@ -91,21 +102,22 @@ impl Export<'_> {
         // `mount -o loop` inspects all loop devices of the host, so an export that hangs would block those of other
         // pools. Direct I/O would avoid a second cache, but on a FUSE file, Linux 7.3 then writes wrong data.
         let read_only = (!writable).then_some("--read-only");
-        let command = Invocation::new("losetup").args(read_only).args(["--find", "--show", &text(&self.file())]);
+        let command =
+            Invocation::new("losetup").args(read_only).args(["--find", "--show", &path_text(&self.fuse_file())]);
         let output = self
             .backend
             .runner()
             .run(command)
             .await
-            .map_err(|error| Error::exec(self.backend.place(), MOUNT, error))?;
+            .map_err(|error| Error::exec(self.backend.error_context(), MOUNT_STEP, error))?;
         let mounted = self.mount_device(String::from_utf8_lossy(&output.stdout).trim(), options).await;
         mounted.and(self.release_loop_devices().await)
     }
 
     fn loop_devices(&self) -> Result<Vec<String>, Error> {
-        let all = fs::read_dir("/sys/block").map_err(|error| self.backend.failed("list loop devices", error))?;
-        let devices = all.flatten().map(|device| text(&Path::new("/dev").join(device.file_name())));
-        Ok(devices.filter(|device| loop_setting(device, "backing_file") == text(&self.file())).collect())
+        let all = fs::read_dir("/sys/block").map_err(|error| self.backend.io_error("list loop devices", error))?;
+        let devices = all.flatten().map(|device| path_text(&Path::new("/dev").join(device.file_name())));
+        Ok(devices.filter(|device| loop_setting(device, "backing_file") == path_text(&self.fuse_file())).collect())
     }
 
     /// Has the kernel remove the export's loop devices as soon as nothing uses them.
@@ -118,9 +130,10 @@ impl Export<'_> {
         Ok(())
     }
 
-    pub(crate) async fn freeze(&self, is_frozen: bool) -> Result<(), Error> {
+    pub(crate) async fn set_frozen(&self, is_frozen: bool) -> Result<(), Error> {
         let option = if is_frozen { "--freeze" } else { "--unfreeze" };
-        let command = Invocation::new("fsfreeze").args([option, &text(&self.volume)]).deadline(LONG_DEADLINE);
+        let command =
+            Invocation::new("fsfreeze").args([option, &path_text(&self.volume_directory)]).deadline(LONG_DEADLINE);
         self.backend.run_on_host("freeze or thaw file system", command).await
     }
 
@@ -130,10 +143,10 @@ impl Export<'_> {
         }
         let command = Invocation::new("umount").arg("--no-canonicalize").args(options.iter().copied());
         self.backend
-            .run_on_host("unmount file system", command.arg(text(&self.volume)).deadline(LONG_DEADLINE))
+            .run_on_host("unmount file system", command.arg(path_text(&self.volume_directory)).deadline(LONG_DEADLINE))
             .await?;
         // This also removes the mount from other namespaces, and makes writes through an old path fail.
-        fs::remove_dir(&self.volume).map_err(|error| self.backend.failed("remove mount point", error))
+        fs::remove_dir(&self.volume_directory).map_err(|error| self.backend.io_error("remove mount point", error))
     }
 }
 
@@ -142,7 +155,7 @@ fn loop_setting(device: &str, name: &str) -> String {
     fs::read_to_string(file).unwrap_or_default().trim_end().to_owned()
 }
 
-pub(crate) fn is_mount(path: &Path) -> bool {
+pub(crate) fn is_mount_point(path: &Path) -> bool {
     mount(path).is_some()
 }
 
@@ -152,7 +165,7 @@ pub(crate) struct Mount {
 
 /// Returns what is mounted at a path, without accessing it.
 pub(crate) fn mount(path: &Path) -> Option<Mount> {
-    let escaped = text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
+    let escaped = path_text(path).replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let mounts = fs::read("/proc/self/mounts").ok()?;
     String::from_utf8_lossy(&mounts).lines().find_map(|line| {
         let mut fields = line.split(' ');

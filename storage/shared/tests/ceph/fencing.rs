@@ -6,7 +6,7 @@ use std::time::Duration;
 use basalt_facility::{ceph, require};
 use basalt_model::Epoch;
 use basalt_model::volume::Custody;
-use basalt_storage::testing::{make_files, open_root};
+use basalt_storage::testing::{make_container_volume, open_root};
 use basalt_storage::{Error, ErrorKind, Origin};
 
 use super::Bed;
@@ -63,7 +63,7 @@ async fn the_next_holder_waits_for_what_is_not_flushed() {
     let id = id();
     let old = a.open().await;
     let new = b.open().await;
-    let root = make_files(&old, id, Epoch(1), Origin::Empty, Some(32 << 20)).await.unwrap();
+    let root = make_container_volume(&old, id, Epoch(1), Origin::Empty, Some(32 << 20)).await.unwrap();
     std::fs::write(root.path.join("cached"), "kept").unwrap();
     a.set(id, Custody::None);
     b.set(id, Custody::Hold(Epoch(2)));

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use basalt_facility::{ceph, require};
 use basalt_model::Epoch;
 use basalt_runtime::chain;
-use basalt_storage::testing::make_files;
-use basalt_storage::{Built, Content, ErrorKind, NewVolume, Origin};
+use basalt_storage::testing::make_container_volume;
+use basalt_storage::{BuildStart, Content, ErrorKind, NewVolume, Origin};
 use uuid::Uuid;
 
 use super::Bed;
@@ -33,7 +33,7 @@ async fn pools_of_others_are_refused_and_never_changed() {
     assert!(refusal(bed.host(3).with(&[("ceph.user.name", "nobody")])).await.contains("keyring of client.nobody"));
     assert!(refusal(bed.host(3).with(&[("ceph.cluster_name", "none")])).await.contains("/etc/ceph/none.conf"));
 
-    make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
+    make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
     assert_eq!(bed.host(3).remove().await.unwrap_err().kind(), ErrorKind::Busy);
     store.volumes.destroy(id).await.unwrap();
     host.remove().await.unwrap();
@@ -41,7 +41,7 @@ async fn pools_of_others_are_refused_and_never_changed() {
 
     let own = bed.host(4).with(&[("source", "q"), ("ceph.user.name", "admin"), ("ceph.osd.data_pool_name", "p")]);
     let store = own.open().await;
-    make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
+    make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await.unwrap();
     assert!(bed.ceph.run("rados -p p ls").contains("rbd_data."), "the data is in the other pool");
     store.volumes.destroy(id).await.unwrap();
     for _ in 0..2 {
@@ -57,7 +57,7 @@ async fn calls_fail_at_once_while_ceph_does_not_respond() {
     let bed = Bed::start();
     let store = bed.host(1).open().await;
     let first = id();
-    let make = async |id| make_files(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await;
+    let make = async |id| make_container_volume(&store, id, Epoch(1), Origin::Empty, Some(16 << 20)).await;
     make(first).await.unwrap();
     bed.ceph.suspend_osd(true);
     assert!(chain(&make(id()).await.unwrap_err()).contains("pool shared: Ceph does not respond"));
@@ -78,7 +78,7 @@ async fn a_full_pool_refuses_volumes_and_leaks_none() {
     let bed = Bed::with_manager();
     let host = bed.host(1);
     let first = id();
-    let root = make_files(&host.open().await, first, Epoch(1), Origin::Empty, Some(64 << 20)).await.unwrap();
+    let root = make_container_volume(&host.open().await, first, Epoch(1), Origin::Empty, Some(64 << 20)).await.unwrap();
     std::fs::write(root.path.join("data"), vec![7; 40 << 20]).unwrap();
     std::fs::File::open(root.path.join("data")).unwrap().sync_all().unwrap();
     bed.ceph.run("ceph osd pool set-quota p max_bytes 32M");
@@ -92,7 +92,7 @@ async fn a_full_pool_refuses_volumes_and_leaks_none() {
     wait_until_full(true);
     // Another agent has no earlier figures.
     let store = host.open().await;
-    let make = async || make_files(&store, id(), Epoch(1), Origin::Empty, Some(16 << 20)).await;
+    let make = async || make_container_volume(&store, id(), Epoch(1), Origin::Empty, Some(16 << 20)).await;
     let space = store.volumes.space().await.unwrap();
     assert_eq!((space.used, space.total), (32 << 20, 32 << 20));
     assert_eq!(make().await.unwrap_err().kind(), ErrorKind::NoSpace);
@@ -115,8 +115,8 @@ async fn a_volume_is_destroyed_after_the_client_of_its_build_was_killed() {
     let host = bed.host(1);
     let store = host.open().await;
     let volume = NewVolume::custom(id(), Epoch(1), Content::Block, Some(16 << 20));
-    let Built::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
-    build.state(false, Some(16 << 20)).await.unwrap();
+    let BuildStart::New(mut build) = store.streams.build(&volume, None).await.unwrap() else { panic!("it exists") };
+    build.begin_state(false, Some(16 << 20)).await.unwrap();
     signal(&host.scratch_daemon(), "KILL");
     drop(build);
     store.volumes.destroy(volume.id).await.unwrap();

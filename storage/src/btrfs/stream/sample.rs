@@ -4,17 +4,20 @@ use uuid::Uuid;
 
 use super::{Attribute, Kind, MAGIC, encode};
 
-pub(in crate::btrfs) const ONE: Uuid = Uuid::from_bytes([1; 16]);
-pub(in crate::btrfs) const TWO: Uuid = Uuid::from_bytes([2; 16]);
+pub(in crate::btrfs) const STATE_UUID: Uuid = Uuid::from_bytes([1; 16]);
+pub(in crate::btrfs) const PARENT_UUID: Uuid = Uuid::from_bytes([2; 16]);
 
 /// A command with its attributes.
 pub(in crate::btrfs) type Step<'a> = (Kind, &'a [(Attribute, &'a [u8])]);
 
-/// A stream with state [`ONE`], perhaps as changes to state [`TWO`].
-pub(in crate::btrfs) fn stream(is_change: bool, steps: &[Step<'_>]) -> Vec<u8> {
-    let names: [(Attribute, &[u8]); 3] =
-        [(Attribute::Path, b"x"), (Attribute::Uuid, ONE.as_bytes()), (Attribute::CloneUuid, TWO.as_bytes())];
-    let first: Step<'_> = if is_change { (Kind::Snapshot, &names) } else { (Kind::Subvolume, &names[..2]) };
+/// A stream with state [`STATE_UUID`], perhaps as changes to state [`PARENT_UUID`].
+pub(in crate::btrfs) fn stream(is_incremental: bool, steps: &[Step<'_>]) -> Vec<u8> {
+    let names: [(Attribute, &[u8]); 3] = [
+        (Attribute::Path, b"x"),
+        (Attribute::Uuid, STATE_UUID.as_bytes()),
+        (Attribute::CloneUuid, PARENT_UUID.as_bytes()),
+    ];
+    let first: Step<'_> = if is_incremental { (Kind::Snapshot, &names) } else { (Kind::Subvolume, &names[..2]) };
     let last: Step<'_> = (Kind::End, &[]);
     let mut bytes = [&MAGIC[..], &[1, 0, 0, 0]].concat();
     for (kind, attributes) in std::iter::once(&first).chain(steps).chain([&last]) {

@@ -35,7 +35,7 @@ fn links_are_resolved_inside_the_guest() {
     }
     let link = chroot.node(Path::new("absolute"), false).unwrap();
     assert_eq!(link.attributes().kind, NodeKind::Symlink);
-    assert_eq!(link.target().unwrap(), Path::new("/etc/passwd"));
+    assert_eq!(link.link_target().unwrap(), Path::new("/etc/passwd"));
 }
 
 #[test]
@@ -52,10 +52,10 @@ fn parents_are_inside_the_guest() {
     symlink(dir.path(), dir.path().join("root/out")).unwrap();
     symlink("..", dir.path().join("root/etc/up")).unwrap();
     for path in ["/", "", "..", "etc/..", "a/b/.."] {
-        assert!(chroot.place(Path::new(path)).is_err(), "{path}");
+        assert!(chroot.open_parent(Path::new(path)).is_err(), "{path}");
     }
-    assert!(chroot.place(Path::new("out/outside")).is_err());
-    let (directory, name) = chroot.place(Path::new("etc/up/etc/up/outside/")).unwrap();
+    assert!(chroot.open_parent(Path::new("out/outside")).is_err());
+    let (directory, name) = chroot.open_parent(Path::new("etc/up/etc/up/outside/")).unwrap();
     assert_eq!(name, "outside");
     directory.create(&name, 0o640, false).unwrap();
     assert!(dir.path().join("root/outside").exists());
@@ -80,7 +80,7 @@ fn listings_continue_and_end() {
     let mut names = std::collections::BTreeSet::new();
     let mut rounds = 0;
     loop {
-        let found = listing.next(7).unwrap();
+        let found = listing.next_entries(7).unwrap();
         assert!(found.len() <= 7);
         if found.is_empty() {
             break;
@@ -89,7 +89,7 @@ fn listings_continue_and_end() {
         rounds += 1;
     }
     assert_eq!((names.len(), rounds), (301, 43));
-    assert!(listing.next(7).unwrap().is_empty());
+    assert!(listing.next_entries(7).unwrap().is_empty());
     assert!(chroot.node(Path::new("etc/passwd"), true).unwrap().list().is_err());
 }
 
@@ -115,7 +115,7 @@ fn replacing_a_directory_does_not_open_the_host() {
             if let Ok(text) = read(&chroot, "a/outside") {
                 assert_eq!(text, "the guest's");
             }
-            if let Ok((directory, _)) = chroot.place(Path::new("a/x")) {
+            if let Ok((directory, _)) = chroot.open_parent(Path::new("a/x")) {
                 let here = directory.node().attributes().identity;
                 assert_ne!(here, chroot_parent(dir.path()), "it left the guest");
             }

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use basalt_layers::{Chain, Family, Format, Layer, MAX_LAYERS, stream};
+use basalt_layers::{Chain, Format, Layer, MAX_LAYERS, VolumeChains, merge_into_top};
 use basalt_model::VolumeId;
 use basalt_runtime::chain;
 use tokio::runtime::Handle;
@@ -31,7 +31,7 @@ impl Inner {
 
     /// Merges layers only if the volume has too many, as its guest may be paused.
     pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
-        if self.chain(&self.volume(id))?.layers().len() >= MAX_LAYERS {
+        if self.read_chain(&self.volume_path(id))?.layers().len() >= MAX_LAYERS {
             self.merge_layers(id);
         }
         Ok(())
@@ -39,40 +39,40 @@ impl Inner {
 
     /// Performs the next worthwhile merge. Returns `false` if nothing was merged.
     fn merge_once(&self, id: VolumeId) -> Result<bool, Error> {
-        if !self.stamp(id)?.is_some_and(|stamp| stamp.layered) {
+        if !self.read_stamp(id)?.is_some_and(|stamp| stamp.layered) {
             return Ok(false);
         }
-        let failed = |error| self.failed("merge layers", error);
+        let failed = |error| self.io_error("merge layers", error);
         let guard = self.chain_locks.lock(id);
-        self.switch_guest(id, &self.chain(&self.volume(id))?)?;
-        let chains = self.chains(id)?;
-        let family = Family::measure(&chains).map_err(failed)?;
+        self.switch_guest(id, &self.read_chain(&self.volume_path(id))?)?;
+        let chains = self.read_chains(id)?;
+        let family = VolumeChains::measure(&chains).map_err(failed)?;
         let Some((index, range)) = family.next_merge() else { return Ok(false) };
         let directory = &chains[index].directory;
         let layers = chains[index].layers();
         let old = &layers[..range.end];
         // Filling the pool would pause running guests.
-        if reserve::spare_blocking(&self.base).map_err(failed)? < family.bytes(&old[range.start..]) {
+        if reserve::spare_bytes_blocking(&self.base).map_err(failed)? < family.allocated_bytes(&old[range.start..]) {
             return Err(failed(std::io::ErrorKind::StorageFull.into()));
         }
-        let Some(source) = Chain::of(directory, old) else { return Ok(false) };
+        let Some(source) = Chain::from_layers(directory, old) else { return Ok(false) };
         let temp = self.temp_directory()?;
         let merged = Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.size);
-        let work = Chain { directory: temp.path.clone(), lower: old.to_vec(), top: merged };
+        let merge_chain = Chain { directory: temp.path.clone(), lower: old.to_vec(), top: merged };
         if merged.format == Format::Raw {
-            let export = self.export(&source, false)?;
+            let export = self.export_chain(&source, false)?;
             drop(guard);
-            copy_file(&export.file, &work.path(&merged), merged.size).map_err(failed)?;
+            copy_file(&export.file, &merge_chain.path(&merged), merged.size).map_err(failed)?;
         } else {
             old.iter()
-                .try_for_each(|layer| std::fs::hard_link(source.path(layer), work.path(layer)))
+                .try_for_each(|layer| std::fs::hard_link(source.path(layer), merge_chain.path(layer)))
                 .map_err(failed)?;
             drop(guard);
-            self.create_top(&work)?;
-            Handle::current().block_on(stream(&*self.runner, &work, range.start)).map_err(failed)?;
-            std::fs::File::open(work.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
+            self.create_top_file(&merge_chain)?;
+            Handle::current().block_on(merge_into_top(&*self.runner, &merge_chain, range.start)).map_err(failed)?;
+            std::fs::File::open(merge_chain.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
         }
-        let replaced = self.replace(id, old, range.start, merged, &work.path(&merged));
+        let replaced = self.replace_merged_layers(id, old, range.start, merged, &merge_chain.path(&merged));
         drop(temp);
         self.remove_unused();
         replaced
@@ -80,27 +80,36 @@ impl Inner {
 
     /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any
     /// did.
-    fn replace(&self, id: VolumeId, old: &[Layer], keep: usize, new: Layer, file: &Path) -> Result<bool, Error> {
-        let failed = |error| self.failed("merge layers", error);
+    fn replace_merged_layers(
+        &self,
+        id: VolumeId,
+        old: &[Layer],
+        keep: usize,
+        new: Layer,
+        file: &Path,
+    ) -> Result<bool, Error> {
+        let failed = |error| self.io_error("merge layers", error);
         let _guard = self.chain_locks.lock(id);
-        let mut any = false;
-        for (index, chain) in self.chains(id)?.into_iter().enumerate() {
+        let mut has_replaced = false;
+        for (index, chain) in self.read_chains(id)?.into_iter().enumerate() {
             let layers = chain.layers();
             let replaced = layers.strip_prefix(old).map(|above| [&old[..keep], &[new], above].concat());
-            let Some(chain) = replaced.and_then(|layers| Chain::of(&chain.directory, &layers)) else { continue };
+            let Some(chain) = replaced.and_then(|layers| Chain::from_layers(&chain.directory, &layers)) else {
+                continue;
+            };
             std::fs::hard_link(file, chain.path(&new)).and_then(|()| chain.write()).map_err(failed)?;
             if index > 0 {
                 chain.remove_unlisted().map_err(failed)?;
             }
-            any = true;
+            has_replaced = true;
         }
-        self.switch_guest(id, &self.chain(&self.volume(id))?).map(|_| any)
+        self.switch_guest(id, &self.read_chain(&self.volume_path(id))?).map(|_| has_replaced)
     }
 
     /// The chain of a volume, followed by those of its snapshots that have one.
-    fn chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
-        let snapshots = self.snapshots_of(id)?.into_iter().filter(|stamp| stamp.layered);
+    fn read_chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
+        let snapshots = self.list_snapshot_stamps(id)?.into_iter().filter(|stamp| stamp.layered);
         let points = [Point::Now].into_iter().chain(snapshots.map(|stamp| Point::Snapshot(stamp.snapshot)));
-        points.map(|point| self.chain(&self.stored(id, point)?.directory)).collect()
+        points.map(|point| self.read_chain(&self.find_state_directory(id, point)?.directory)).collect()
     }
 }

@@ -24,7 +24,7 @@ struct Attributes {
 const GET_ATTRIBUTES: Opcode = opcode::read::<Attributes>(b'X', 31);
 const SET_ATTRIBUTES: Opcode = opcode::write::<Attributes>(b'X', 32);
 /// New entries of the directory belong to its project.
-const INHERITED: u32 = 0x200;
+const PROJECT_INHERIT_FLAG: u32 = 0x200;
 
 const PROJECT_QUOTAS: u32 = 2;
 const GET_QUOTA: u32 = 0x80_0007;
@@ -33,15 +33,15 @@ const SET_QUOTA: u32 = 0x80_0008;
 const SPACE_LIMITS: u32 = 1;
 
 /// The project of a file or directory; 0 for none.
-pub(super) fn project(file: impl AsFd) -> io::Result<u32> {
+pub(super) fn project_id(file: impl AsFd) -> io::Result<u32> {
     Ok(attributes(file)?.project)
 }
 
 /// Assigns a file or directory to a project. New entries of a directory inherit the project.
-pub(super) fn join(file: impl AsFd, project: u32, is_directory: bool) -> io::Result<()> {
-    let found = attributes(&file)?;
-    let flags = if is_directory { found.flags | INHERITED } else { found.flags };
-    let wanted = Attributes { flags, project, ..found };
+pub(super) fn assign_project(file: impl AsFd, project: u32, is_directory: bool) -> io::Result<()> {
+    let current = attributes(&file)?;
+    let flags = if is_directory { current.flags | PROJECT_INHERIT_FLAG } else { current.flags };
+    let wanted = Attributes { flags, project, ..current };
     // SAFETY: this operation reads one `struct fsxattr`.
     unsafe { ioctl::ioctl(file, Setter::<SET_ATTRIBUTES, Attributes>::new(wanted))? };
     Ok(())

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
 
 /// Size of the chunks that are passed to the image store; at most eight are queued.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Passes data from the blocking thread to the image store, in chunks.
 #[derive(Debug)]
@@ -21,12 +21,12 @@ pub struct ChunkWriter {
 
 impl ChunkWriter {
     pub fn new(chunks: mpsc::Sender<Bytes>) -> Self {
-        ChunkWriter { chunks, chunk: BytesMut::with_capacity(CHUNK), sent: VecDeque::new() }
+        ChunkWriter { chunks, chunk: BytesMut::with_capacity(CHUNK_BYTES), sent: VecDeque::new() }
     }
 
     fn send(&mut self) -> io::Result<()> {
-        let free = self.sent.iter().rposition(Bytes::is_unique).and_then(|at| self.sent.remove(at));
-        let mut next = free.map_or_else(|| BytesMut::with_capacity(CHUNK), BytesMut::from);
+        let reusable = self.sent.iter().rposition(Bytes::is_unique).and_then(|at| self.sent.remove(at));
+        let mut next = reusable.map_or_else(|| BytesMut::with_capacity(CHUNK_BYTES), BytesMut::from);
         next.clear();
         let chunk = std::mem::replace(&mut self.chunk, next).freeze();
         self.sent.push_back(chunk.clone());
@@ -40,10 +40,10 @@ impl ChunkWriter {
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.chunk.len() >= CHUNK {
+        if self.chunk.len() >= CHUNK_BYTES {
             self.send()?;
         }
-        let taken = bytes.len().min(CHUNK - self.chunk.len());
+        let taken = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }

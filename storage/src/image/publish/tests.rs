@@ -3,7 +3,7 @@ use std::path::Path;
 
 use basalt_runtime::HostRunner;
 
-use super::super::pack::{MAX_RUNS, merged};
+use super::super::pack::{MAX_EXTENTS, merge_extents};
 use super::super::{ImageFiles, Limits, inspect, unpack};
 use super::*;
 use crate::confined::{Node, NodeKind, Visit};
@@ -61,7 +61,7 @@ fn shown(root: &Path) -> Vec<String> {
         }
         let content = match found.kind {
             NodeKind::File => crc32fast::hash(&std::fs::read(root.join(path)).unwrap()).to_string(),
-            NodeKind::Symlink => format!("{:?}", node.target()?),
+            NodeKind::Symlink => format!("{:?}", node.link_target()?),
             _ => String::new(),
         };
         let mut xattrs: Vec<_> = node.xattrs()?.into_iter().map(|name| (node.xattr(&name).unwrap(), name)).collect();
@@ -93,7 +93,7 @@ async fn unpacked(store: &ImageStore, info: &ImageInfo, into: &Path) -> ImageFil
     std::fs::create_dir(into).unwrap();
     let limits = Limits::default();
     let progress = Progress::new();
-    let job = image::Job { place: "test", files: &files, into, limits, progress: &progress };
+    let job = image::UnpackJob { error_context: "test", files: &files, target: into, limits, progress: &progress };
     unpack::unpack(&HostRunner, job).await.unwrap();
     files
 }
@@ -112,7 +112,7 @@ async fn an_image_equals_its_volume() {
         let progress = Progress::new();
         let view = TreeView::new(from.clone(), None, None);
         let info = store.publish(&HostRunner, view, publication(packing), &progress).await.unwrap();
-        assert!(progress.get().0 > 70_001);
+        assert!(progress.done_and_total().0 > 70_001);
         assert_eq!((info.architecture.as_str(), info.creation_date.secs()), ("x86_64", 1_700_000_000));
         assert_eq!(info.properties, publication(packing).properties.unwrap());
         let to = dir.path().join(at.to_string());
@@ -146,7 +146,7 @@ async fn ids_are_the_guests_own() {
     };
     let plain = publish(None).await;
     shift::shift(&from.join("rootfs"), 1_000_000, 65_536).await.unwrap();
-    let map = shift::recover(&from.join("rootfs")).unwrap();
+    let map = shift::finish_interrupted(&from.join("rootfs")).unwrap();
     assert_eq!(map.unwrap().base, 1_000_000);
     let shifted = publish(map).await;
     assert_eq!(shifted.fingerprint, plain.fingerprint, "the same bytes");
@@ -170,7 +170,7 @@ async fn sparse_files_and_properties_survive() {
     lastlog.write_all_at(b"user", 99 << 30).unwrap();
     lastlog.set_len(100 << 30).unwrap();
     let database = File::create(from.join("rootfs/database")).unwrap();
-    for page in 0..=MAX_RUNS as u64 {
+    for page in 0..=MAX_EXTENTS as u64 {
         database.write_all_at(&page.to_le_bytes(), page * 8192).unwrap();
     }
     let store = ImageStore::new(dir.path().join("images"));
@@ -198,10 +198,10 @@ async fn sparse_files_and_properties_survive() {
 #[test]
 fn the_smallest_holes_are_filled() {
     let runs = vec![(0, 10), (11, 20), (50, 60), (61, 70), (71, 80)];
-    assert_eq!(merged(runs.clone(), 5), runs);
-    assert_eq!(merged(runs.clone(), 2), [(0, 20), (50, 80)]);
-    assert_eq!(merged(runs.clone(), 1), [(0, 80)]);
-    assert_eq!(merged(runs, 4).len(), 4, "also if holes are of the same size");
+    assert_eq!(merge_extents(runs.clone(), 5), runs);
+    assert_eq!(merge_extents(runs.clone(), 2), [(0, 20), (50, 80)]);
+    assert_eq!(merge_extents(runs.clone(), 1), [(0, 80)]);
+    assert_eq!(merge_extents(runs, 4).len(), 4, "also if holes are of the same size");
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ fn member(path: &[u8], kind: u8, link: &[u8], size: u64) -> Member {
 }
 
 fn admit(rules: &mut Rules, path: &str, kind: u8, link: &str) -> Result<Action, Refusal> {
-    rules.admit(Part::Root, &member(path.as_bytes(), kind, link.as_bytes(), 0))
+    rules.admit(ImagePart::Root, &member(path.as_bytes(), kind, link.as_bytes(), 0))
 }
 
 fn rules() -> Rules {
@@ -30,7 +30,7 @@ fn rules() -> Rules {
 #[test]
 fn members_are_mapped_to_paths() {
     let mut unified = rules();
-    let mut at = |path: &str, kind| unified.admit(Part::Unified, &member(path.as_bytes(), kind, b"x", 0)).unwrap();
+    let mut at = |path: &str, kind| unified.admit(ImagePart::Unified, &member(path.as_bytes(), kind, b"x", 0)).unwrap();
     assert_eq!(at("./metadata.yaml", b'0'), Action::Metadata);
     assert_eq!(at("rootfs/", b'5'), Action::Dir("rootfs".into()));
     assert_eq!(at("./rootfs//etc/./x", b'0'), Action::File("rootfs/etc/x".into()));
@@ -93,7 +93,7 @@ fn the_last_member_with_a_path_counts() {
 
 #[test]
 fn the_root_is_a_directory() {
-    for (part, path) in [(Part::Root, "./"), (Part::Unified, "rootfs"), (Part::Unified, "templates")] {
+    for (part, path) in [(ImagePart::Root, "./"), (ImagePart::Unified, "rootfs"), (ImagePart::Unified, "templates")] {
         for kind in *b"01236" {
             let mut rules = rules();
             rules.admit(part, &member(path.as_bytes(), b'5', b"", 0)).unwrap();
@@ -105,13 +105,13 @@ fn the_root_is_a_directory() {
 #[test]
 fn hard_links_stay_in_their_tree() {
     let mut rules = rules();
-    rules.admit(Part::Unified, &member(b"metadata.yaml", b'0', b"", 0)).unwrap();
-    rules.admit(Part::Unified, &member(b"templates/t", b'0', b"", 0)).unwrap();
+    rules.admit(ImagePart::Unified, &member(b"metadata.yaml", b'0', b"", 0)).unwrap();
+    rules.admit(ImagePart::Unified, &member(b"templates/t", b'0', b"", 0)).unwrap();
     for link in [&b"metadata.yaml"[..], b"templates/t"] {
-        assert!(rules.admit(Part::Unified, &member(b"rootfs/h", b'1', link, 0)).is_err());
+        assert!(rules.admit(ImagePart::Unified, &member(b"rootfs/h", b'1', link, 0)).is_err());
     }
-    assert!(rules.admit(Part::Unified, &member(b"templates/l", b'2', b"/etc/shadow", 0)).is_err());
-    assert!(rules.admit(Part::Unified, &member(b"templates/l", b'1', b"templates/t", 0)).is_ok());
+    assert!(rules.admit(ImagePart::Unified, &member(b"templates/l", b'2', b"/etc/shadow", 0)).is_err());
+    assert!(rules.admit(ImagePart::Unified, &member(b"templates/l", b'1', b"templates/t", 0)).is_ok());
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn bombs() {
     assert_eq!(admit(&mut few, "c", b'0', ""), Err(Refusal::TooMany(2)));
     let limits = Limits { ratio: 10, ratio_floor: 50, bytes: 500, ..Limits::default() };
     let mut dense = Rules::new(limits, 10);
-    dense.admit(Part::Root, &member(b"a", b'0', b"", 60)).unwrap();
-    assert_eq!(dense.admit(Part::Root, &member(b"b", b'0', b"", 41)), Err(Refusal::TooLarge(100)));
+    dense.admit(ImagePart::Root, &member(b"a", b'0', b"", 60)).unwrap();
+    assert_eq!(dense.admit(ImagePart::Root, &member(b"b", b'0', b"", 41)), Err(Refusal::TooLarge(100)));
     let mut full = Rules::new(limits, 1000);
-    assert_eq!(full.admit(Part::Root, &member(b"b", b'0', b"", 501)), Err(Refusal::NoSpace(500)));
+    assert_eq!(full.admit(ImagePart::Root, &member(b"b", b'0', b"", 501)), Err(Refusal::NoSpace(500)));
 }

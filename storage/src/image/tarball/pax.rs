@@ -4,9 +4,9 @@ use std::io;
 
 use crate::confined::acl;
 
-use super::bad;
+use super::malformed_error;
 
-const XATTR: &str = "SCHILY.xattr.";
+const XATTR_PREFIX: &str = "SCHILY.xattr.";
 
 /// The records of one extension header; a later one wins.
 #[derive(Debug, Default)]
@@ -14,14 +14,14 @@ pub(super) struct Records(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Records {
     pub(super) fn parse(mut bytes: &[u8]) -> io::Result<Self> {
-        let broken = || bad("a pax record is malformed");
+        let malformed = || malformed_error("a pax record is malformed");
         let mut records = Vec::new();
         while !bytes.is_empty() {
-            let space = bytes.iter().position(|byte| *byte == b' ').ok_or_else(broken)?;
-            let length = number(&bytes[..space]).and_then(|n| usize::try_from(n).ok()).ok_or_else(broken)?;
-            let record = bytes.get(space + 1..length).ok_or_else(broken)?;
-            let record = record.strip_suffix(b"\n").ok_or_else(broken)?;
-            let equals = record.iter().position(|byte| *byte == b'=').ok_or_else(broken)?;
+            let space = bytes.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
+            let length = parse_decimal(&bytes[..space]).and_then(|n| usize::try_from(n).ok()).ok_or_else(malformed)?;
+            let record = bytes.get(space + 1..length).ok_or_else(malformed)?;
+            let record = record.strip_suffix(b"\n").ok_or_else(malformed)?;
+            let equals = record.iter().position(|byte| *byte == b'=').ok_or_else(malformed)?;
             records.push((record[..equals].to_vec(), record[equals + 1..].to_vec()));
             bytes = &bytes[length..];
         }
@@ -35,7 +35,7 @@ impl Records {
     }
 
     /// The values of several keys, in the order of the archive.
-    pub(super) fn all<'a>(&'a self, keys: &'a [&str]) -> impl Iterator<Item = &'a [u8]> {
+    pub(super) fn values_of<'a>(&'a self, keys: &'a [&str]) -> impl Iterator<Item = &'a [u8]> {
         let wanted = move |name: &[u8]| keys.iter().any(|key| key.as_bytes() == name);
         self.0.iter().filter(move |(name, _)| wanted(name)).map(|(_, value)| value.as_slice())
     }
@@ -45,29 +45,31 @@ impl Records {
     }
 
     pub(super) fn number(&self, key: &str) -> io::Result<Option<u64>> {
-        let parse = |value| number(value).ok_or_else(|| bad(&format!("the pax record {key} is not a number")));
+        let parse = |value| {
+            parse_decimal(value).ok_or_else(|| malformed_error(&format!("the pax record {key} is not a number")))
+        };
         self.get(key).map(parse).transpose()
     }
 
     /// Seconds with an optional sign and fraction.
     pub(super) fn time(&self, key: &str) -> io::Result<Option<(i64, u32)>> {
         let Some(value) = self.get(key) else { return Ok(None) };
-        let broken = || bad(&format!("the pax record {key} is not a timestamp"));
-        let text = std::str::from_utf8(value).map_err(|_| broken())?;
+        let malformed = || malformed_error(&format!("the pax record {key} is not a timestamp"));
+        let text = std::str::from_utf8(value).map_err(|_| malformed())?;
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let seconds: i64 = whole.parse().map_err(|_| broken())?;
+        let seconds: i64 = whole.parse().map_err(|_| malformed())?;
         if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(broken());
+            return Err(malformed());
         }
-        let nanos: u32 = format!("{fraction:0<9.9}").parse().map_err(|_| broken())?;
+        let nanos: u32 = format!("{fraction:0<9.9}").parse().map_err(|_| malformed())?;
         // In a negative pax time, the fraction counts away from zero.
         let borrows = whole.starts_with('-') && nanos > 0;
         Ok(Some(if borrows { (seconds.saturating_sub(1), 1_000_000_000 - nanos) } else { (seconds, nanos) }))
     }
 
     pub(super) fn xattrs(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let named = self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix(XATTR.as_bytes())?, value)));
-        let mut xattrs: Vec<_> = named.map(|(name, value)| (unescaped(name), value.clone())).collect();
+        let named = self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix(XATTR_PREFIX.as_bytes())?, value)));
+        let mut xattrs: Vec<_> = named.map(|(name, value)| (unescape_xattr_name(name), value.clone())).collect();
         // Prefer the binary attribute, which is exact, to the text form of an ACL, which may name users.
         for (name, value) in self.0.iter().rev().filter_map(|(key, value)| acl::from_pax_record(key, value)) {
             if xattrs.iter().all(|(known, _)| *known != name) {
@@ -79,7 +81,7 @@ impl Records {
 }
 
 /// The name of an extended attribute, without the escapes of GNU tar.
-fn unescaped(mut key: &[u8]) -> Vec<u8> {
+fn unescape_xattr_name(mut key: &[u8]) -> Vec<u8> {
     let mut name = Vec::new();
     loop {
         let (byte, rest) = match key {
@@ -93,7 +95,7 @@ fn unescaped(mut key: &[u8]) -> Vec<u8> {
     }
 }
 
-pub(super) fn number(bytes: &[u8]) -> Option<u64> {
+pub(super) fn parse_decimal(bytes: &[u8]) -> Option<u64> {
     let digits = !bytes.is_empty() && bytes.iter().all(u8::is_ascii_digit);
     if digits { std::str::from_utf8(bytes).ok()?.parse().ok() } else { None }
 }

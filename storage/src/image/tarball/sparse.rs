@@ -5,8 +5,8 @@ use std::io::{self, Read};
 
 use tar::{GnuExtSparseHeader, GnuHeader, GnuSparseHeader};
 
-use super::pax::{Records, number};
-use super::{BLOCK, MAX_EXTENSION, bad, map_eof};
+use super::pax::{Records, parse_decimal};
+use super::{BLOCK_BYTES, MAX_EXTENSION_BYTES, malformed_error, map_eof};
 
 /// A run of stored bytes and its offset in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,28 +16,28 @@ pub(super) struct Segment {
 }
 
 /// A sparse map and the length of the whole file.
-pub(super) type Map = (Vec<Segment>, u64);
+pub(super) type SparseMap = (Vec<Segment>, u64);
 
 const MAX_SEGMENTS: usize = 65_536;
 
 /// The map of an old GNU member: four entries in its header, more in blocks that follow it.
-pub(super) fn gnu(header: &GnuHeader, stream: &mut dyn Read) -> io::Result<Map> {
+pub(super) fn read_gnu_map(header: &GnuHeader, stream: &mut dyn Read) -> io::Result<SparseMap> {
     let mut segments = Vec::new();
-    collect(&header.sparse, &mut segments)?;
+    append_segments(&header.sparse, &mut segments)?;
     let mut more = header.is_extended();
     while more {
         let mut block = GnuExtSparseHeader::new();
         stream.read_exact(block.as_mut_bytes()).map_err(map_eof)?;
-        collect(&block.sparse, &mut segments)?;
+        append_segments(&block.sparse, &mut segments)?;
         more = block.is_extended();
     }
     Ok((segments, header.real_size()?))
 }
 
-fn collect(entries: &[GnuSparseHeader], segments: &mut Vec<Segment>) -> io::Result<()> {
+fn append_segments(entries: &[GnuSparseHeader], segments: &mut Vec<Segment>) -> io::Result<()> {
     for entry in entries.iter().filter(|entry| !entry.is_empty()) {
         if segments.len() >= MAX_SEGMENTS {
-            return Err(bad("a sparse file has too many extents"));
+            return Err(malformed_error("a sparse file has too many extents"));
         }
         segments.push(Segment { offset: entry.offset()?, length: entry.length()? });
     }
@@ -45,70 +45,70 @@ fn collect(entries: &[GnuSparseHeader], segments: &mut Vec<Segment>) -> io::Resu
 }
 
 /// Reads the map of a pax sparse member. Also returns the number of bytes that the map occupies before the data.
-pub(super) fn pax(records: &Records, stream: &mut dyn Read, stored: u64) -> io::Result<(Map, u64)> {
+pub(super) fn read_pax_map(records: &Records, stream: &mut dyn Read, stored: u64) -> io::Result<(SparseMap, u64)> {
     match records.get("GNU.sparse.major") {
         Some(b"1") => {}
-        Some(b"0") | None => return Ok((in_records(records)?, 0)),
-        Some(_) => return Err(bad("a sparse file has an unknown pax format")),
+        Some(b"0") | None => return Ok((map_from_records(records)?, 0)),
+        Some(_) => return Err(malformed_error("a sparse file has an unknown pax format")),
     }
-    let size = records.number("GNU.sparse.realsize")?.ok_or_else(|| bad("a sparse file has no size"))?;
-    let mut map = Reader { stream, line: Vec::new(), block: [0; BLOCK], at: BLOCK, taken: 0 };
-    let count = map.number()?;
+    let size = records.number("GNU.sparse.realsize")?.ok_or_else(|| malformed_error("a sparse file has no size"))?;
+    let mut map = NumberReader { stream, line: Vec::new(), block: [0; BLOCK_BYTES], at: BLOCK_BYTES, bytes_read: 0 };
+    let count = map.next_number()?;
     let count = usize::try_from(count).ok().filter(|count| *count <= MAX_SEGMENTS);
-    let count = count.ok_or_else(|| bad("a sparse file has too many extents"))?;
+    let count = count.ok_or_else(|| malformed_error("a sparse file has too many extents"))?;
     let mut segments = Vec::new();
     for _ in 0..count {
-        segments.push(Segment { offset: map.number()?, length: map.number()? });
+        segments.push(Segment { offset: map.next_number()?, length: map.next_number()? });
     }
-    if map.taken > stored {
-        return Err(bad("a sparse map is longer than its entry"));
+    if map.bytes_read > stored {
+        return Err(malformed_error("a sparse map is longer than its entry"));
     }
-    Ok(((segments, size), map.taken))
+    Ok(((segments, size), map.bytes_read))
 }
 
 /// Reads a map from pax records: one list in format 0.1, or two records per segment in format 0.0.
-fn in_records(records: &Records) -> io::Result<Map> {
-    let size = records.number("GNU.sparse.size")?.ok_or_else(|| bad("a sparse file has no size"))?;
+fn map_from_records(records: &Records) -> io::Result<SparseMap> {
+    let size = records.number("GNU.sparse.size")?.ok_or_else(|| malformed_error("a sparse file has no size"))?;
     let numbers: Vec<&[u8]> = match records.get("GNU.sparse.map") {
         Some(list) => list.split(|byte| *byte == b',').collect(),
-        None => records.all(&["GNU.sparse.offset", "GNU.sparse.numbytes"]).collect(),
+        None => records.values_of(&["GNU.sparse.offset", "GNU.sparse.numbytes"]).collect(),
     };
     let piece = |pair: &[&[u8]]| match pair {
-        [offset, length] => Some(Segment { offset: number(offset)?, length: number(length)? }),
+        [offset, length] => Some(Segment { offset: parse_decimal(offset)?, length: parse_decimal(length)? }),
         _ => None,
     };
     let segments: Option<Vec<Segment>> = numbers.chunks(2).map(piece).collect();
-    Ok((segments.ok_or_else(|| bad("a sparse map is malformed"))?, size))
+    Ok((segments.ok_or_else(|| malformed_error("a sparse map is malformed"))?, size))
 }
 
 /// Reads decimal numbers, one per line, from whole blocks.
-struct Reader<'a> {
+struct NumberReader<'a> {
     stream: &'a mut dyn Read,
     line: Vec<u8>,
-    block: [u8; BLOCK],
+    block: [u8; BLOCK_BYTES],
     at: usize,
-    taken: u64,
+    bytes_read: u64,
 }
 
-impl Reader<'_> {
-    fn number(&mut self) -> io::Result<u64> {
+impl NumberReader<'_> {
+    fn next_number(&mut self) -> io::Result<u64> {
         self.line.clear();
         loop {
-            if self.at == BLOCK {
-                if self.taken >= MAX_EXTENSION {
-                    return Err(bad("a sparse map is too long"));
+            if self.at == BLOCK_BYTES {
+                if self.bytes_read >= MAX_EXTENSION_BYTES {
+                    return Err(malformed_error("a sparse map is too long"));
                 }
                 self.stream.read_exact(&mut self.block).map_err(map_eof)?;
-                self.taken += BLOCK as u64;
+                self.bytes_read += BLOCK_BYTES as u64;
                 self.at = 0;
             }
             let byte = self.block[self.at];
             self.at += 1;
             if byte == b'\n' {
-                return number(&self.line).ok_or_else(|| bad("a sparse map is malformed"));
+                return parse_decimal(&self.line).ok_or_else(|| malformed_error("a sparse map is malformed"));
             }
             if self.line.len() >= 20 {
-                return Err(bad("a sparse map is malformed"));
+                return Err(malformed_error("a sparse map is malformed"));
             }
             self.line.push(byte);
         }
@@ -116,7 +116,7 @@ impl Reader<'_> {
 }
 
 /// Checks a sparse map against the number of stored bytes; without a map, they are one run.
-pub(super) fn validate(map: Option<Map>, stored: u64) -> io::Result<Map> {
+pub(super) fn validate(map: Option<SparseMap>, stored: u64) -> io::Result<SparseMap> {
     let Some((segments, size)) = map else {
         return Ok((vec![Segment { offset: 0, length: stored }], stored));
     };
@@ -124,13 +124,14 @@ pub(super) fn validate(map: Option<Map>, stored: u64) -> io::Result<Map> {
     let mut sum = 0u64;
     for segment in &segments {
         if segment.offset < end {
-            return Err(bad("extents of a sparse file overlap"));
+            return Err(malformed_error("extents of a sparse file overlap"));
         }
-        end = segment.offset.checked_add(segment.length).ok_or_else(|| bad("a sparse file is too large"))?;
+        end =
+            segment.offset.checked_add(segment.length).ok_or_else(|| malformed_error("a sparse file is too large"))?;
         sum += segment.length;
     }
     if end > size || sum != stored {
-        return Err(bad("a sparse map does not match its entry"));
+        return Err(malformed_error("a sparse map does not match its entry"));
     }
     Ok((segments, size))
 }

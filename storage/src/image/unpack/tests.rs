@@ -91,7 +91,7 @@ impl Place {
         let limits = Limits { bytes: 64 << 20, ..Limits::default() };
         let into = self.directory();
         let progress = Progress::new();
-        let job = Job { place: "pool test", files: &files, into: &into, limits, progress: &progress };
+        let job = UnpackJob { error_context: "pool test", files: &files, target: &into, limits, progress: &progress };
         unpack(&HostRunner, job).await
     }
 

@@ -8,7 +8,7 @@ use crate::confined::{Node, Visit};
 use crate::image::Limits;
 
 /// Script that creates the tree to pack, in `$PWD`.
-const TREE: &str = r"
+const MAKE_TREE_SCRIPT: &str = r"
 umask 022
 mkdir -p rootfs/bin rootfs/dev rootfs/empty rootfs/etc rootfs/lib/udev/devices rootfs/var/log rootfs/run templates
 printf 'architecture: x86_64\nproperties: {release: 22.10}\n' > metadata.yaml
@@ -109,7 +109,7 @@ async fn sh(directory: &Path, out: &Path, script: &str) -> String {
 }
 
 /// Everything in a tree that an image keeps, but the times of directories, which the scripts change.
-fn shown(tree: &Path) -> Vec<String> {
+fn describe_tree(tree: &Path) -> Vec<String> {
     let mut all = Vec::new();
     let mut show = |path: &Path, node: &Node, visit: Visit| {
         let found = node.attributes();
@@ -118,7 +118,7 @@ fn shown(tree: &Path) -> Vec<String> {
             NodeKind::File => {
                 format!("{:x}, {}", crc32fast::hash(&std::fs::read(tree.join(path))?), found.modified.0)
             }
-            NodeKind::Symlink => format!("{:?}", node.target()?),
+            NodeKind::Symlink => format!("{:?}", node.link_target()?),
             NodeKind::Dir | NodeKind::Fifo => String::new(),
             NodeKind::Socket | NodeKind::CharDevice | NodeKind::BlockDevice => return Ok(()),
         };
@@ -132,12 +132,12 @@ fn shown(tree: &Path) -> Vec<String> {
 }
 
 /// Makes an image, imports and unpacks it, and compares.
-async fn accepted(script: &str, is_split: bool) -> Result<(), Error> {
+async fn check_accepted(script: &str, is_split: bool) -> Result<(), Error> {
     let dir = tempfile::tempdir().unwrap();
     let [from, into, out] = ["from", "into", "image"].map(|name| dir.path().join(name));
     std::fs::create_dir(&from).unwrap();
     std::fs::create_dir(&into).unwrap();
-    sh(&from, &out, &format!("{TREE}\n{script}")).await;
+    sh(&from, &out, &format!("{MAKE_TREE_SCRIPT}\n{script}")).await;
     let store = ImageStore::new(dir.path().join("store"));
     let mut import = store.begin_import().await.unwrap();
     import.write(&std::fs::read(&out).unwrap()).await.unwrap();
@@ -150,10 +150,11 @@ async fn accepted(script: &str, is_split: bool) -> Result<(), Error> {
     assert_eq!((info.architecture.as_str(), info.properties.get("release").map(String::as_str)), expect, "{script}");
     let files: ImageFiles = store.get(&info.fingerprint).await.unwrap().unwrap();
     let limits = Limits { bytes: 256 << 20, ..Limits::default() };
-    let job = Job { place: "pool test", files: &files, into: &into, limits, progress: &Progress::new() };
+    let job =
+        UnpackJob { error_context: "pool test", files: &files, target: &into, limits, progress: &Progress::new() };
     unpack(&HostRunner, job).await?;
     for part in ["rootfs", "templates"] {
-        assert_eq!(shown(&into.join(part)), shown(&from.join(part)), "{script}");
+        assert_eq!(describe_tree(&into.join(part)), describe_tree(&from.join(part)), "{script}");
     }
     let devices = sh(&into, &out, "find . -type b -o -type c").await;
     assert_eq!(devices, "", "{script}");
@@ -170,7 +171,7 @@ async fn honest_images_are_accepted() {
     for ((program, script), is_split) in all {
         if HostRunner.run(Invocation::new("which").arg(*program)).await.is_err() {
             basalt_facility::skip(module_path!(), &format!("{program} is not installed"));
-        } else if let Err(error) = accepted(script, is_split).await {
+        } else if let Err(error) = check_accepted(script, is_split).await {
             refused.push(format!("{script}: {error}"));
         }
     }

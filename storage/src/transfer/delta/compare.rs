@@ -10,11 +10,11 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 use super::State;
-use super::content::{Differences, Earlier};
+use super::content::{Differences, ReceiverFile};
 use super::kept::ChecksumCache;
-use super::known::{Known, is_stamp_or_disk};
+use super::known::{ReceiverState, is_stamp_or_disk};
 use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
-use crate::copy::next_data;
+use crate::copy::next_data_extent;
 use crate::shift::Unshift;
 use crate::transfer::block::Writer;
 use crate::transfer::is_basic_xattr;
@@ -26,28 +26,29 @@ use crate::{TreeView, disk};
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 /// Writes how a state differs from what the receiver has; nothing if it does not.
-pub(super) fn changes(
-    known: Known,
-    now: &State,
-    own: Option<ChecksumCache>,
+pub(super) fn write_changes(
+    known: ReceiverState,
+    state: &State,
+    own_checksums: Option<ChecksumCache>,
     blocks: mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> io::Result<()> {
     let mut out = match known {
-        Known::Nothing => Writer::new(blocks),
-        Known::Tree(_) | Known::Described(_) => Writer::holding(blocks),
+        ReceiverState::Nothing => Writer::new(blocks),
+        ReceiverState::Tree(_) | ReceiverState::Described(_) => Writer::holding(blocks),
     };
-    let view = &now.view;
-    let ids = Unshift::of(view.shifted());
-    let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !now.live };
-    let kept = match &known {
-        Known::Described(_) => own.unwrap_or_else(|| ChecksumCache::open(view.volume())),
-        Known::Nothing | Known::Tree(_) => ChecksumCache::NOTHING,
+    let view = &state.view;
+    let ids = Unshift::of(view.id_map());
+    let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, must_be_complete: !state.is_live };
+    let checksum_cache = match &known {
+        ReceiverState::Described(_) => own_checksums.unwrap_or_else(|| ChecksumCache::open(view.volume())),
+        ReceiverState::Nothing | ReceiverState::Tree(_) => ChecksumCache::NOTHING,
     };
-    let mut comparison = Comparison { packer, known, kept, same: 0, directories: Vec::new() };
+    let mut comparison =
+        Comparison { packer, receiver: known, checksum_cache, unreported_bytes: 0, entry_counts: Vec::new() };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if is_stamp_or_disk(path) { Ok(()) } else { comparison.visit(path, node, visit) }
     })?;
-    comparison.disk(view)?;
+    comparison.compare_disk(view)?;
     let entries = comparison.end()?;
     Record::End { entries }.write(&mut out)?;
     Record::Last.write(&mut out)?;
@@ -56,111 +57,113 @@ pub(super) fn changes(
 
 struct Comparison<'a> {
     packer: Packer<'a>,
-    known: Known,
+    receiver: ReceiverState,
     /// Checksums of the files that are compared with a description.
-    kept: ChecksumCache,
+    checksum_cache: ChecksumCache,
     /// Bytes in unchanged files not yet reported to the receiver.
-    same: u64,
+    unreported_bytes: u64,
     /// Number of entries in each directory from the root to the current one.
-    directories: Vec<usize>,
+    entry_counts: Vec<usize>,
 }
 
 impl Comparison<'_> {
     fn visit(&mut self, path: &Path, node: &Node, visit: Visit) -> io::Result<()> {
         let is_root = path.as_os_str().is_empty();
         if visit == Visit::Leave {
-            self.leave(path)?;
+            self.leave_directory(path)?;
             return if is_root { Ok(()) } else { Record::Up.write(self.packer.out) };
         }
-        if let Some(entries) = self.directories.last_mut() {
+        if let Some(entries) = self.entry_counts.last_mut() {
             *entries += 1;
         }
         if node.attributes().kind == NodeKind::Dir {
-            self.directories.push(0);
+            self.entry_counts.push(0);
         }
-        if is_root { Ok(()) } else { self.entry(path, node) }
+        if is_root { Ok(()) } else { self.compare_entry(path, node) }
     }
 
     /// While nothing differs, looks for entries that only the receiver has.
-    fn leave(&mut self, directory: &Path) -> io::Result<()> {
-        let entries = self.directories.pop().unwrap_or_default();
-        if let Known::Tree(known) = &self.known
-            && self.packer.out.holds()
-            && known.count(directory)? != entries
+    fn leave_directory(&mut self, directory: &Path) -> io::Result<()> {
+        let entries = self.entry_counts.pop().unwrap_or_default();
+        if let ReceiverState::Tree(known) = &self.receiver
+            && self.packer.out.is_holding()
+            && known.count_entries(directory)? != entries
         {
             self.packer.out.release()?;
         }
         Ok(())
     }
 
-    fn entry(&mut self, path: &Path, node: &Node) -> io::Result<()> {
+    fn compare_entry(&mut self, path: &Path, node: &Node) -> io::Result<()> {
         self.packer.entries += 1;
-        let found = node.attributes();
-        if let Some(link) = self.packer.link(path, found) {
+        let attributes = node.attributes();
+        if let Some(link) = self.packer.hard_link_record(path, attributes) {
             if !self.has_link(path, &link)? {
                 self.packer.out.release()?;
             }
             return link.write(self.packer.out);
         }
-        let old = match &self.known {
-            Known::Tree(known) => known.node(path)?,
-            Known::Nothing | Known::Described(_) => None,
+        let old = match &self.receiver {
+            ReceiverState::Tree(known) => known.node(path)?,
+            ReceiverState::Nothing | ReceiverState::Described(_) => None,
         };
-        let is_file = found.kind == NodeKind::File;
-        let is_shared = match (&self.known, &old) {
-            (Known::Tree(known), Some(old)) => is_file && known.shares(old.attributes(), found),
-            (Known::Tree(_) | Known::Nothing | Known::Described(_), _) => false,
+        let is_file = attributes.kind == NodeKind::File;
+        let is_shared = match (&self.receiver, &old) {
+            (ReceiverState::Tree(known), Some(old)) => is_file && known.is_same_file(old.attributes(), attributes),
+            (ReceiverState::Tree(_) | ReceiverState::Nothing | ReceiverState::Described(_), _) => false,
         };
         if is_shared {
-            return self.keep(path, found);
+            return self.write_keep_record(path, attributes);
         }
-        let mut now = describe(self.packer.ids, path, node)?;
-        let mut before = match (&mut self.known, &old) {
-            (Known::Tree(known), Some(old)) => Some(describe(known.ids, path, old)?),
-            (Known::Described(known), _) => known.find(path)?,
-            (Known::Nothing | Known::Tree(_), _) => None,
+        let mut new_record = describe(self.packer.ids, path, node)?;
+        let mut old_record = match (&mut self.receiver, &old) {
+            (ReceiverState::Tree(known), Some(old)) => Some(describe(known.ids, path, old)?),
+            (ReceiverState::Described(known), _) => known.find(path)?,
+            (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,
         };
-        if matches!(&self.known, Known::Described(known) if known.is_original) {
-            before.iter_mut().chain([&mut now]).for_each(keep_basic_xattrs);
+        if matches!(&self.receiver, ReceiverState::Described(known) if known.is_original) {
+            old_record.iter_mut().chain([&mut new_record]).for_each(keep_basic_xattrs);
         }
-        match (now, before) {
-            (now @ Record::Dir(_), before) => {
-                if before.as_ref() != Some(&now) {
+        match (new_record, old_record) {
+            (new_record @ Record::Dir(_), old_record) => {
+                if old_record.as_ref() != Some(&new_record) {
                     self.packer.out.release()?;
                 }
-                now.write(self.packer.out)
+                new_record.write(self.packer.out)
             }
-            (Record::File(meta, size), Some(Record::File(had, had_size))) => {
-                let is_equal = (&meta, size) == (&had, had_size);
-                self.file(path, meta, size, is_equal, node, old.as_ref())
+            (Record::File(meta, size), Some(Record::File(old_meta, old_size))) => {
+                let is_equal = (&meta, size) == (&old_meta, old_size);
+                self.compare_file(path, meta, size, is_equal, node, old.as_ref())
             }
             // If the old entry has other hard links, they may now be separate files, so it cannot simply be kept.
-            (now, Some(before)) if now == before && old.as_ref().is_none_or(|old| old.attributes().links < 2) => {
-                self.keep(path, found)
+            (new_record, Some(old_record))
+                if new_record == old_record && old.as_ref().is_none_or(|old| old.attributes().links < 2) =>
+            {
+                self.write_keep_record(path, attributes)
             }
-            (now, _) => {
+            (new_record, _) => {
                 self.packer.out.release()?;
-                now.write(self.packer.out)?;
-                if is_file { self.packer.data(node) } else { Ok(()) }
+                new_record.write(self.packer.out)?;
+                if is_file { self.packer.write_data(node) } else { Ok(()) }
             }
         }
     }
 
     /// Whether the receiver has the same two names for one file.
     fn has_link(&mut self, path: &Path, link: &Record) -> io::Result<bool> {
-        match (&mut self.known, link) {
-            (Known::Tree(known), Record::HardLink { existing, .. }) => {
+        match (&mut self.receiver, link) {
+            (ReceiverState::Tree(known), Record::HardLink { existing, .. }) => {
                 let first = known.node(Path::new(OsStr::from_bytes(existing)))?;
                 let identity = |node: Option<Node>| node.map(|node| node.attributes().identity);
                 Ok(identity(first) == identity(known.node(path)?))
             }
-            (Known::Described(known), link) => Ok(known.find(path)?.as_ref() == Some(link)),
-            (Known::Nothing | Known::Tree(_), _) => Ok(false),
+            (ReceiverState::Described(known), link) => Ok(known.find(path)?.as_ref() == Some(link)),
+            (ReceiverState::Nothing | ReceiverState::Tree(_), _) => Ok(false),
         }
     }
 
     /// Compares a file that also exists at the receiver, possibly with other attributes or content.
-    fn file(
+    fn compare_file(
         &mut self,
         path: &Path,
         meta: Meta,
@@ -169,25 +172,28 @@ impl Comparison<'_> {
         node: &Node,
         old: Option<&Node>,
     ) -> io::Result<()> {
-        let found = node.attributes();
+        let attributes = node.attributes();
         if is_equal && size == 0 {
-            return self.same(path, found, old);
+            return self.keep_unchanged_file(path, attributes, old);
         }
-        let Comparison { packer, known, kept, .. } = self;
+        let Comparison { packer, receiver: known, checksum_cache, .. } = self;
         let earlier = match (old, known) {
-            (Some(old), _) => Earlier::file(old.reopen(true, false, false)?),
-            (None, Known::Described(known)) if known.has_sums => Earlier::Sums(known, kept.find(path, found)),
+            (Some(old), _) => ReceiverFile::file(old.reopen(true, false, false)?),
+            (None, ReceiverState::Described(known)) if known.has_sums => {
+                ReceiverFile::Sums(known, checksum_cache.find(path, attributes))
+            }
             (None, _) => {
                 packer.out.release()?;
                 Record::File(meta, size).write(packer.out)?;
-                return packer.data(node);
+                return packer.write_data(node);
             }
         };
-        let mut differences = Differences::new(node.reopen(true, false, false)?, size, earlier, packer.whole);
+        let mut differences =
+            Differences::new(node.reopen(true, false, false)?, size, earlier, packer.must_be_complete);
         // Equal times prove nothing: anybody can set them, and tools that copy or unpack files do.
         if is_equal && differences.is_empty()? {
             drop(differences);
-            return self.same(path, found, old);
+            return self.keep_unchanged_file(path, attributes, old);
         }
         packer.out.release()?;
         Record::Patch(meta, size).write(packer.out)?;
@@ -195,53 +201,53 @@ impl Comparison<'_> {
     }
 
     /// Keeps an unchanged file. A changed link count counts as a difference, because hard links were added or removed.
-    fn same(&mut self, path: &Path, found: &Attributes, old: Option<&Node>) -> io::Result<()> {
-        if old.is_some_and(|old| old.attributes().links != found.links) {
+    fn keep_unchanged_file(&mut self, path: &Path, attributes: &Attributes, old: Option<&Node>) -> io::Result<()> {
+        if old.is_some_and(|old| old.attributes().links != attributes.links) {
             self.packer.out.release()?;
         }
-        self.keep(path, found)
+        self.write_keep_record(path, attributes)
     }
 
-    fn keep(&mut self, path: &Path, found: &Attributes) -> io::Result<()> {
+    fn write_keep_record(&mut self, path: &Path, attributes: &Attributes) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().as_bytes().to_vec();
         Record::Keep(name).write(self.packer.out)?;
-        self.same += weight(found);
-        if self.same < PROGRESS_STEP_BYTES {
+        self.unreported_bytes += estimated_bytes(attributes);
+        if self.unreported_bytes < PROGRESS_STEP_BYTES {
             return Ok(());
         }
-        Record::Mark(std::mem::take(&mut self.same)).write(self.packer.out)
+        Record::Mark(std::mem::take(&mut self.unreported_bytes)).write(self.packer.out)
     }
 
     /// Compares the disk or ISO image, which has no entry in the tree.
-    fn disk(&mut self, view: &TreeView) -> io::Result<()> {
-        let Comparison { packer, known, kept, .. } = self;
+    fn compare_disk(&mut self, view: &TreeView) -> io::Result<()> {
+        let Comparison { packer, receiver: known, checksum_cache, .. } = self;
         let found = disk::image(view)?;
         let is_unchanged = match (&*known, &found) {
-            (Known::Tree(known), Some((path, _))) => known.has_disk(path)?,
-            (Known::Tree(_) | Known::Nothing | Known::Described(_), _) => false,
+            (ReceiverState::Tree(known), Some((path, _))) => known.has_same_disk(path)?,
+            (ReceiverState::Tree(_) | ReceiverState::Nothing | ReceiverState::Described(_), _) => false,
         };
-        let (earlier, had) = match known {
-            Known::Tree(known) => match &known.disk {
-                Some((path, size)) => (Earlier::file(File::open(path)?), Some(*size)),
-                None => (Earlier::Empty, None),
+        let (earlier, old_size) = match known {
+            ReceiverState::Tree(known) => match &known.disk {
+                Some((path, size)) => (ReceiverFile::file(File::open(path)?), Some(*size)),
+                None => (ReceiverFile::Empty, None),
             },
-            Known::Described(known) => match known.disk()? {
+            ReceiverState::Described(known) => match known.skip_to_disk()? {
                 Some(size) => {
                     let own = match &found {
-                        Some((path, size)) => kept.disk(path, *size)?,
+                        Some((path, size)) => checksum_cache.find_disk(path, *size)?,
                         None => None,
                     };
-                    (Earlier::Sums(known, own), Some(size))
+                    (ReceiverFile::Sums(known, own), Some(size))
                 }
-                None => (Earlier::Empty, None),
+                None => (ReceiverFile::Empty, None),
             },
-            Known::Nothing => (Earlier::Empty, None),
+            ReceiverState::Nothing => (ReceiverFile::Empty, None),
         };
         let Some((path, size)) = found else {
-            return if had.is_some() { packer.out.release() } else { Ok(()) };
+            return if old_size.is_some() { packer.out.release() } else { Ok(()) };
         };
-        let mut differences = Differences::new(File::open(&path)?, size, earlier, packer.whole);
-        if had == Some(size) && (is_unchanged || differences.is_empty()?) {
+        let mut differences = Differences::new(File::open(&path)?, size, earlier, packer.must_be_complete);
+        if old_size == Some(size) && (is_unchanged || differences.is_empty()?) {
             return Record::Mark(data_size(&File::open(&path)?, size)?).write(packer.out);
         }
         packer.out.release()?;
@@ -252,9 +258,9 @@ impl Comparison<'_> {
     /// Checks for entries that only the receiver has, reports the remaining progress, and returns the number of
     /// entries.
     fn end(self) -> io::Result<u64> {
-        let Comparison { packer, known, same, .. } = self;
-        if let Known::Described(known) = known {
-            if known.has_more {
+        let Comparison { packer, receiver: known, unreported_bytes: same, .. } = self;
+        if let ReceiverState::Described(known) = known {
+            if known.has_extra_entries {
                 packer.out.release()?;
             }
             known.end()?;
@@ -271,8 +277,8 @@ fn keep_basic_xattrs(record: &mut Record) {
 }
 
 /// About how many bytes of a file have to be compared or sent. File systems that compress allocate less than that.
-fn weight(found: &Attributes) -> u64 {
-    if found.allocated < found.size / 8 { found.allocated } else { found.size }
+fn estimated_bytes(attributes: &Attributes) -> u64 {
+    if attributes.allocated < attributes.size / 8 { attributes.allocated } else { attributes.size }
 }
 
 /// About how many bytes a state has, and the size of its disk.
@@ -280,7 +286,7 @@ pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
     let mut bytes = 0u64;
     Tree::open(view.volume())?.walk(&mut |path, node, visit| {
         if visit == Visit::Enter && node.attributes().kind == NodeKind::File && !is_stamp_or_disk(path) {
-            bytes = bytes.saturating_add(weight(node.attributes()));
+            bytes = bytes.saturating_add(estimated_bytes(node.attributes()));
         }
         Ok::<_, io::Error>(())
     })?;
@@ -292,7 +298,7 @@ pub(super) fn measure(view: &TreeView) -> io::Result<(u64, Option<u64>)> {
 pub(super) fn data_size(file: &File, size: u64) -> io::Result<u64> {
     let mut at = 0;
     let mut bytes = 0u64;
-    while let Some((start, end)) = next_data(file, at, size)? {
+    while let Some((start, end)) = next_data_extent(file, at, size)? {
         bytes += end - start;
         at = end;
     }

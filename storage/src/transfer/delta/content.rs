@@ -6,24 +6,24 @@ use std::os::unix::fs::FileExt;
 
 use ring::digest::{SHA256, digest};
 
-use super::known::{Description, Sum};
-pub(super) use crate::changed_blocks::PIECE;
-use crate::copy::next_data;
-use crate::sparse::{PAGE, append_zeros, is_zero, runs};
+use super::known::{Checksum, Description};
+pub(super) use crate::changed_blocks::PIECE_BYTES;
+use crate::copy::next_data_extent;
+use crate::sparse::{PAGE_BYTES, append_zeros, is_zero, split_at_zeros};
 use crate::transfer::block::Writer;
 use crate::transfer::record::Run;
 
 /// Number of equal bytes after which progress is reported to the receiver.
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
-pub(super) fn sum(piece: &[u8]) -> Sum {
+pub(super) fn piece_checksum(piece: &[u8]) -> Checksum {
     // Unlike `sha2`, this has vector code for processors without SHA instructions.
     let digest = digest(&SHA256, piece);
     std::array::from_fn(|at| digest.as_ref()[at])
 }
 
 /// The receiver's version of a file.
-pub(super) enum Earlier<'a> {
+pub(super) enum ReceiverFile<'a> {
     /// Nothing but zeros.
     Empty,
     /// A local file with the same content, and a read buffer.
@@ -32,29 +32,29 @@ pub(super) enum Earlier<'a> {
     Sums(&'a mut Description, Option<&'a mut Description>),
 }
 
-impl Earlier<'_> {
+impl ReceiverFile<'_> {
     pub(super) fn file(file: File) -> Self {
-        Earlier::File(file, Vec::new())
+        ReceiverFile::File(file, Vec::new())
     }
 
     /// Returns the offset of the receiver's next data at or after `at`.
     fn next_data(&mut self, at: u64, size: u64) -> io::Result<Option<u64>> {
         match self {
-            Earlier::Empty => Ok(None),
-            Earlier::File(file, _) => Ok(next_data(file, at, size)?.map(|(start, _)| start)),
-            Earlier::Sums(description, _) => next_piece(description, size),
+            ReceiverFile::Empty => Ok(None),
+            ReceiverFile::File(file, _) => Ok(next_data_extent(file, at, size)?.map(|(start, _)| start)),
+            ReceiverFile::Sums(description, _) => next_piece(description, size),
         }
     }
 
-    pub(super) fn has(&mut self, at: u64, piece: &[u8]) -> io::Result<bool> {
+    pub(super) fn has_piece(&mut self, at: u64, piece: &[u8]) -> io::Result<bool> {
         match self {
-            Earlier::Empty => Ok(is_zero(piece)),
-            Earlier::File(file, held) => {
-                read(file, at, piece.len(), held, false)?;
-                Ok(held.as_slice() == piece)
+            ReceiverFile::Empty => Ok(is_zero(piece)),
+            ReceiverFile::File(file, buffer) => {
+                read(file, at, piece.len(), buffer, false)?;
+                Ok(buffer.as_slice() == piece)
             }
-            Earlier::Sums(description, _) => match description.take_sum(at / PIECE as u64)? {
-                Some(known) => Ok(known == sum(piece)),
+            ReceiverFile::Sums(description, _) => match description.take_sum(at / PIECE_BYTES as u64)? {
+                Some(known) => Ok(known == piece_checksum(piece)),
                 None => Ok(is_zero(piece)),
             },
         }
@@ -63,18 +63,18 @@ impl Earlier<'_> {
 
 /// Returns the offset of the next piece that has a checksum in a description.
 fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64>> {
-    let next = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE as u64));
+    let next = description.next_sum()?.map(|(piece, _)| piece.saturating_mul(PIECE_BYTES as u64));
     Ok(next.filter(|start| *start < size))
 }
 
-/// Reads a piece. Beyond the end of the file, pads with zeros, or fails if `whole` is set.
-pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, whole: bool) -> io::Result<()> {
+/// Reads a piece. Beyond the end of the file, pads with zeros, or fails if `must_be_complete` is set.
+pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, must_be_complete: bool) -> io::Result<()> {
     piece.truncate(length);
     append_zeros(piece, length - piece.len());
     let mut filled = 0;
     while filled < length {
         match file.read_at(&mut piece[filled..], at + filled as u64) {
-            Ok(0) if whole => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(0) if must_be_complete => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(0) => break,
             Ok(got) => filled += got,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -86,7 +86,7 @@ pub(super) fn read(file: &File, at: u64, length: usize, piece: &mut Vec<u8>, who
 }
 
 /// Result of a comparison.
-enum Found {
+enum ComparisonStep {
     /// The current piece differs.
     Change(Run),
     /// This many bytes are unchanged.
@@ -99,53 +99,63 @@ pub(super) struct Differences<'a> {
     file: File,
     size: u64,
     /// Whether the file cannot change, so that a short read is an error.
-    whole: bool,
-    earlier: Earlier<'a>,
+    must_be_complete: bool,
+    receiver: ReceiverFile<'a>,
     at: u64,
     /// The current run of data in the file. Finding its end takes time in proportion to its length.
-    data: Option<(u64, u64)>,
+    data_extent: Option<(u64, u64)>,
     piece: Vec<u8>,
-    same: u64,
+    unreported_bytes: u64,
     /// The first difference, if `is_empty` has found one.
-    first: Option<Run>,
+    first_difference: Option<Run>,
 }
 
 impl<'a> Differences<'a> {
-    pub(super) fn new(file: File, size: u64, earlier: Earlier<'a>, whole: bool) -> Self {
-        Differences { file, size, whole, earlier, at: 0, data: None, piece: Vec::new(), same: 0, first: None }
+    pub(super) fn new(file: File, size: u64, earlier: ReceiverFile<'a>, must_be_complete: bool) -> Self {
+        Differences {
+            file,
+            size,
+            must_be_complete,
+            receiver: earlier,
+            at: 0,
+            data_extent: None,
+            piece: Vec::new(),
+            unreported_bytes: 0,
+            first_difference: None,
+        }
     }
 
     /// Whether there are no differences. Must be called before [`write`](Self::write).
     pub(super) fn is_empty(&mut self) -> io::Result<bool> {
         let mut same = 0;
         let found = loop {
-            match self.next()? {
-                Found::Change(run) => break Some(run),
-                Found::Same(bytes) => same += bytes,
-                Found::End => break None,
+            match self.next_step()? {
+                ComparisonStep::Change(run) => break Some(run),
+                ComparisonStep::Same(bytes) => same += bytes,
+                ComparisonStep::End => break None,
             }
         };
-        self.same += same;
-        self.first = found;
+        self.unreported_bytes += same;
+        self.first_difference = found;
         Ok(found.is_none())
     }
 
     /// Writes all differences, with the end of the runs.
     pub(super) fn write(&mut self, out: &mut Writer) -> io::Result<()> {
-        if let Some(run) = self.first.take() {
-            self.put(run, out)?;
+        if let Some(run) = self.first_difference.take() {
+            self.write_piece(run, out)?;
         }
         loop {
-            match self.next()? {
-                Found::Change(run) => self.put(run, out)?,
-                Found::Same(bytes) => Run::same(bytes).write(out)?,
-                Found::End => return Run::END.write(out),
+            match self.next_step()? {
+                ComparisonStep::Change(run) => self.write_piece(run, out)?,
+                ComparisonStep::Same(bytes) => Run::unchanged(bytes).write(out)?,
+                ComparisonStep::End => return Run::END.write(out),
             }
         }
     }
 
-    fn put(&self, run: Run, out: &mut Writer) -> io::Result<()> {
-        for (offset, bytes, zeros) in runs(run.offset, &self.piece, 16 * PAGE) {
+    fn write_piece(&self, run: Run, out: &mut Writer) -> io::Result<()> {
+        for (offset, bytes, zeros) in split_at_zeros(run.offset, &self.piece, 16 * PAGE_BYTES) {
             let length = bytes.len() as u64;
             if zeros {
                 Run::hole(offset, length).write(out)?;
@@ -157,49 +167,49 @@ impl<'a> Differences<'a> {
         Ok(())
     }
 
-    fn next(&mut self) -> io::Result<Found> {
+    fn next_step(&mut self) -> io::Result<ComparisonStep> {
         while self.at < self.size {
-            let mine = match &mut self.earlier {
-                Earlier::Sums(_, Some(kept)) => next_piece(kept, self.size)?,
-                Earlier::Empty | Earlier::File(..) | Earlier::Sums(_, None) => {
-                    if self.data.is_none_or(|(_, end)| end <= self.at) {
-                        self.data = next_data(&self.file, self.at, self.size)?;
+            let local_start = match &mut self.receiver {
+                ReceiverFile::Sums(_, Some(cached)) => next_piece(cached, self.size)?,
+                ReceiverFile::Empty | ReceiverFile::File(..) | ReceiverFile::Sums(_, None) => {
+                    if self.data_extent.is_none_or(|(_, end)| end <= self.at) {
+                        self.data_extent = next_data_extent(&self.file, self.at, self.size)?;
                     }
-                    self.data.map(|(start, _)| start)
+                    self.data_extent.map(|(start, _)| start)
                 }
             };
-            let theirs = self.earlier.next_data(self.at, self.size)?;
+            let receiver_start = self.receiver.next_data(self.at, self.size)?;
             // Where neither has data, both have zeros.
-            let Some(start) = mine.into_iter().chain(theirs).min() else { break };
-            let start = (start - start % PIECE as u64).max(self.at);
-            let length = PIECE.min(usize::try_from(self.size - start).unwrap_or(PIECE));
+            let Some(start) = local_start.into_iter().chain(receiver_start).min() else { break };
+            let start = (start - start % PIECE_BYTES as u64).max(self.at);
+            let length = PIECE_BYTES.min(usize::try_from(self.size - start).unwrap_or(PIECE_BYTES));
             self.at = start + length as u64;
             if !self.is_same(start, length)? {
-                return Ok(Found::Change(Run { offset: start, length: length as u64 }));
+                return Ok(ComparisonStep::Change(Run { offset: start, length: length as u64 }));
             }
-            self.same += length as u64;
-            if self.same >= PROGRESS_STEP_BYTES {
-                return Ok(Found::Same(std::mem::take(&mut self.same)));
+            self.unreported_bytes += length as u64;
+            if self.unreported_bytes >= PROGRESS_STEP_BYTES {
+                return Ok(ComparisonStep::Same(std::mem::take(&mut self.unreported_bytes)));
             }
         }
         self.at = self.size;
-        match std::mem::take(&mut self.same) {
-            0 => Ok(Found::End),
-            same => Ok(Found::Same(same)),
+        match std::mem::take(&mut self.unreported_bytes) {
+            0 => Ok(ComparisonStep::End),
+            same => Ok(ComparisonStep::Same(same)),
         }
     }
 
     /// Whether the receiver has the same data in this piece. If not, the data is in `self.piece` afterwards.
     fn is_same(&mut self, start: u64, length: usize) -> io::Result<bool> {
-        if let Earlier::Sums(theirs, Some(kept)) = &mut self.earlier {
-            let piece = start / PIECE as u64;
-            if theirs.take_sum(piece)? == kept.take_sum(piece)? {
+        if let ReceiverFile::Sums(theirs, Some(cached)) = &mut self.receiver {
+            let piece = start / PIECE_BYTES as u64;
+            if theirs.take_sum(piece)? == cached.take_sum(piece)? {
                 return Ok(true);
             }
-            read(&self.file, start, length, &mut self.piece, self.whole)?;
+            read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
             return Ok(false);
         }
-        read(&self.file, start, length, &mut self.piece, self.whole)?;
-        self.earlier.has(start, &self.piece)
+        read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
+        self.receiver.has_piece(start, &self.piece)
     }
 }

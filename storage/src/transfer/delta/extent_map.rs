@@ -12,12 +12,12 @@ use std::path::Path;
 
 use crate::btrfs_kernel::extents::Extents;
 
-use super::content::{PIECE, sum};
-use super::known::Sum;
+use super::content::{PIECE_BYTES, piece_checksum};
+use super::known::Checksum;
 use crate::TreeView;
 use crate::changed_blocks::ChangedBlocks;
 use crate::transfer::block::{Reader, Writer};
-use crate::transfer::record::number;
+use crate::transfer::record::read_u64;
 
 /// How the pool shows that a piece has not changed.
 enum Evidence<'a> {
@@ -30,7 +30,7 @@ pub(super) struct ExtentMap<'a> {
     evidence: Evidence<'a>,
     earlier: Reader,
     /// The next entry of `earlier`.
-    next: Option<(u64, Sum, Sum)>,
+    next: Option<(u64, Checksum, Checksum)>,
     out: Writer,
 }
 
@@ -41,35 +41,37 @@ impl<'a> ExtentMap<'a> {
             Some(changes) => Some(Evidence::Changes(changes)),
             None => Extents::open(disk)?.map(Evidence::Extents),
         };
-        Ok(evidence.map(|evidence| ExtentMap { evidence, next: entry(&mut earlier), earlier, out }))
+        Ok(evidence.map(|evidence| ExtentMap { evidence, next: read_entry(&mut earlier), earlier, out }))
     }
 
     /// Returns the checksum of a piece; `compute` is called unless it is known. Pieces must be requested in order.
-    pub(super) fn sum(
+    pub(super) fn checksum(
         &mut self,
         piece: Range<u64>,
-        compute: impl FnOnce() -> io::Result<Option<Sum>>,
-    ) -> io::Result<Option<Sum>> {
-        let number = piece.start / PIECE as u64 + 1;
-        let place = match &mut self.evidence {
-            Evidence::Extents(extents) => extents.identify(piece.clone())?.map(|identity| sum(&identity)),
+        compute: impl FnOnce() -> io::Result<Option<Checksum>>,
+    ) -> io::Result<Option<Checksum>> {
+        let number = piece.start / PIECE_BYTES as u64 + 1;
+        let extents_hash = match &mut self.evidence {
+            Evidence::Extents(extents) => {
+                extents.content_identity(piece.clone())?.map(|identity| piece_checksum(&identity))
+            }
             Evidence::Changes(changes) => Some(changes.state),
         };
-        let Some(place) = place else { return compute() };
+        let Some(extents_hash) = extents_hash else { return compute() };
         while self.next.is_some_and(|(next, ..)| next < number) {
-            self.next = entry(&mut self.earlier);
+            self.next = read_entry(&mut self.earlier);
         }
-        let holds = |former: Sum, checksum: Sum| match &self.evidence {
-            Evidence::Extents(_) => former == place,
-            Evidence::Changes(changes) => changes.is_unchanged(piece.start, former, checksum == Sum::default()),
+        let is_still_valid = |old_hash: Checksum, checksum: Checksum| match &self.evidence {
+            Evidence::Extents(_) => old_hash == extents_hash,
+            Evidence::Changes(changes) => changes.is_unchanged(piece.start, old_hash, checksum == Checksum::default()),
         };
         let checksum = match self.next {
-            Some((next, former, checksum)) if next == number && holds(former, checksum) => checksum,
+            Some((next, old_hash, checksum)) if next == number && is_still_valid(old_hash, checksum) => checksum,
             Some(_) | None => compute()?.unwrap_or_default(),
         };
         self.out.put(&number.to_le_bytes())?;
-        self.out.put([place, checksum].as_flattened())?;
-        Ok((checksum != Sum::default()).then_some(checksum))
+        self.out.put([extents_hash, checksum].as_flattened())?;
+        Ok((checksum != Checksum::default()).then_some(checksum))
     }
 
     pub(super) fn end(mut self) -> io::Result<()> {
@@ -78,9 +80,9 @@ impl<'a> ExtentMap<'a> {
     }
 }
 
-fn entry(input: &mut Reader) -> Option<(u64, Sum, Sum)> {
-    let piece = number(input).ok().filter(|piece| *piece > 0)?;
-    let mut sums = [Sum::default(); 2];
-    input.exact(sums.as_flattened_mut()).ok()?;
+fn read_entry(input: &mut Reader) -> Option<(u64, Checksum, Checksum)> {
+    let piece = read_u64(input).ok().filter(|piece| *piece > 0)?;
+    let mut sums = [Checksum::default(); 2];
+    input.read_exact(sums.as_flattened_mut()).ok()?;
     Some((piece, sums[0], sums[1]))
 }

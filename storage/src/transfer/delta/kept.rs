@@ -7,9 +7,9 @@
 use std::io;
 use std::path::Path;
 
-use super::known::{Description, Version, attributes};
+use super::known::{Description, FileVersion, disk_attributes};
 use crate::confined::{Attributes, Tree};
-use crate::transfer::CHECKSUMS;
+use crate::transfer::CHECKSUMS_FILE;
 use crate::transfer::block::Reader;
 use crate::transfer::record::Record;
 
@@ -28,7 +28,7 @@ impl ChecksumCache {
     }
 
     pub(super) fn open(volume: &Path) -> Self {
-        let file = Tree::open(volume).and_then(|volume| volume.open_file(CHECKSUMS));
+        let file = Tree::open(volume).and_then(|volume| volume.open_file(CHECKSUMS_FILE));
         ChecksumCache { description: file.and_then(Reader::open).ok().map(Description::new), is_current: false }
     }
 
@@ -42,22 +42,23 @@ impl ChecksumCache {
                 return None;
             }
         };
-        let is_same =
-            |known: &&mut Description| size == found.size && (self.is_current || known.version == Version::of(found));
+        let is_same = |cached: &&mut Description| {
+            size == found.size && (self.is_current || cached.version == FileVersion::of(found))
+        };
         self.description.as_mut().filter(is_same)
     }
 
     /// Returns the checksums that a file had, whether or not it has changed since. Paths must be asked for in order.
-    pub(super) fn earlier(&mut self, path: &Path) -> Option<&mut Description> {
-        let known = self.description.as_mut()?;
-        matches!(known.find(path), Ok(Some(Record::File(..)))).then_some(known)
+    pub(super) fn find_possibly_stale(&mut self, path: &Path) -> Option<&mut Description> {
+        let cached = self.description.as_mut()?;
+        matches!(cached.find(path), Ok(Some(Record::File(..)))).then_some(cached)
     }
 
     /// Like [`ChecksumCache::find`], for the disk or ISO image with this path and size.
-    pub(super) fn disk(&mut self, path: &Path, size: u64) -> io::Result<Option<&mut Description>> {
-        let Some(known) = &mut self.description else { return Ok(None) };
-        let version = attributes(path)?.as_ref().map(Version::of);
-        let has_size = known.disk().ok().flatten() == Some(size);
-        Ok(Some(known).filter(|known| has_size && (self.is_current || Some(known.version) == version)))
+    pub(super) fn find_disk(&mut self, path: &Path, size: u64) -> io::Result<Option<&mut Description>> {
+        let Some(cached) = &mut self.description else { return Ok(None) };
+        let version = disk_attributes(path)?.as_ref().map(FileVersion::of);
+        let has_size = cached.skip_to_disk().ok().flatten() == Some(size);
+        Ok(Some(cached).filter(|cached| has_size && (self.is_current || Some(cached.version) == version)))
     }
 }

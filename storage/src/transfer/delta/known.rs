@@ -13,57 +13,57 @@ use crate::confined::{Attributes, Node, NodeKind, Tree};
 use crate::disk;
 use crate::shift::Unshift;
 use crate::transfer::STAMPS;
-use crate::transfer::block::{Reader, Writer, bad};
-use crate::transfer::record::{Record, number, read_u32};
+use crate::transfer::block::{Reader, Writer, malformed_error};
+use crate::transfer::record::{Record, read_u32, read_u64};
 
 /// Longest path in bytes that a description may have: that of the deepest tree.
 const MAX_PATH_BYTES: usize = crate::confined::MAX_PATH;
 
 /// Whether a top-level entry is not part of the tree: a stamp, or the disk, which is sent by itself.
 pub(super) fn is_stamp_or_disk(path: &Path) -> bool {
-    STAMPS.iter().chain(&disk::IMAGES).any(|name| path == Path::new(name))
+    STAMPS.iter().chain(&disk::IMAGE_FILES).any(|name| path == Path::new(name))
 }
 
 /// What the receiver has.
-pub(super) enum Known {
+pub(super) enum ReceiverState {
     Nothing,
-    Tree(KnownTree),
+    Tree(BaseTree),
     Described(Box<Description>),
 }
 
 /// A state of the receiver that this pool has too.
-pub(super) struct KnownTree {
+pub(super) struct BaseTree {
     pub(super) tree: Tree,
     pub(super) ids: Unshift,
     /// Path and size of the state's disk or ISO image.
     pub(super) disk: Option<(PathBuf, u64)>,
     /// A ctime from this second on does not prove that a file is unchanged.
-    settled: i64,
+    reliable_before: i64,
     /// Keeps the view open.
     _state: State,
 }
 
 /// Returns the second from which the ctimes in a state are unreliable. In a live state, all are reliable.
-fn settled(state: &State) -> i64 {
-    if state.live { i64::MAX } else { state.view.begun().unwrap_or(i64::MIN) }
+fn ctimes_reliable_before(state: &State) -> i64 {
+    if state.is_live { i64::MAX } else { state.view.started_at().unwrap_or(i64::MIN) }
 }
 
-impl KnownTree {
+impl BaseTree {
     /// Opens a state, to compare another one with it.
-    pub(super) fn open(state: &State, now: &State) -> io::Result<Self> {
+    pub(super) fn open(state: &State, other_state: &State) -> io::Result<Self> {
         block_in_place(|| {
             let tree = Tree::open(state.view.volume())?;
             let disk = disk::image(&state.view)?;
-            let ids = Unshift::of(state.view.shifted());
-            let settled = settled(state).min(settled(now));
-            Ok(KnownTree { tree, ids, disk, settled, _state: state.clone() })
+            let ids = Unshift::of(state.view.id_map());
+            let settled = ctimes_reliable_before(state).min(ctimes_reliable_before(other_state));
+            Ok(BaseTree { tree, ids, disk, reliable_before: settled, _state: state.clone() })
         })
     }
 
     /// Whether a file in this state is known to be identical to one in the other state. File systems share files with
     /// their snapshots, and each change has its own timestamp. In other pools the content must be compared.
-    pub(super) fn shares(&self, old: &Attributes, new: &Attributes) -> bool {
-        Version::of(old) == Version::of(new) && old.changed.0.saturating_add(1) < self.settled
+    pub(super) fn is_same_file(&self, old: &Attributes, new: &Attributes) -> bool {
+        FileVersion::of(old) == FileVersion::of(new) && old.status_changed.0.saturating_add(1) < self.reliable_before
     }
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Option<Node>> {
@@ -78,23 +78,23 @@ impl KnownTree {
     }
 
     /// Whether this state's disk is known to be identical to the disk at `path`, which must have the same size.
-    pub(super) fn has_disk(&self, path: &Path) -> io::Result<bool> {
+    pub(super) fn has_same_disk(&self, path: &Path) -> io::Result<bool> {
         let Some((old, _)) = &self.disk else { return Ok(false) };
-        Ok(match (attributes(old)?, attributes(path)?) {
-            (Some(old), Some(new)) => self.shares(&old, &new),
+        Ok(match (disk_attributes(old)?, disk_attributes(path)?) {
+            (Some(old), Some(new)) => self.is_same_file(&old, &new),
             (_, _) => false,
         })
     }
 
     /// Number of entries in a directory that are part of the tree.
-    pub(super) fn count(&self, directory: &Path) -> io::Result<usize> {
+    pub(super) fn count_entries(&self, directory: &Path) -> io::Result<usize> {
         let entries = self.tree.read_dir(directory)?;
         Ok(entries.iter().filter(|entry| !is_stamp_or_disk(&directory.join(&entry.name))).count())
     }
 }
 
 /// Attributes of a disk or ISO image that is a file.
-pub(super) fn attributes(disk: &Path) -> io::Result<Option<Attributes>> {
+pub(super) fn disk_attributes(disk: &Path) -> io::Result<Option<Attributes>> {
     let (Some(directory), Some(name)) = (disk.parent(), disk.file_name()) else { return Ok(None) };
     let found = Tree::open(directory)?.stat(name)?;
     Ok(Some(found).filter(|found| found.kind == NodeKind::File))
@@ -108,15 +108,15 @@ pub(super) struct Description {
     /// The next entry.
     next: Option<(PathBuf, Record)>,
     /// Version of the current file.
-    pub(super) version: Version,
+    pub(super) version: FileVersion,
     /// Whether checksums of the current file follow.
     pub(super) has_sums: bool,
     /// The next checksum, with the number of its piece.
-    sum: Option<(u64, Sum)>,
+    sum: Option<(u64, Checksum)>,
     disk: Option<u64>,
     has_ended: bool,
     /// Whether an entry was skipped because the sender does not have it.
-    pub(super) has_more: bool,
+    pub(super) has_extra_entries: bool,
     /// See [`Before::Original`](super::Before::Original).
     pub(super) is_original: bool,
 }
@@ -127,12 +127,12 @@ impl Description {
             input,
             directory: PathBuf::new(),
             next: None,
-            version: Version::UNKNOWN,
+            version: FileVersion::UNKNOWN,
             has_sums: false,
             sum: None,
             disk: None,
             has_ended: false,
-            has_more: false,
+            has_extra_entries: false,
             is_original: false,
         }
     }
@@ -145,7 +145,7 @@ impl Description {
             }
             match self.next.take() {
                 Some((known, record)) if known == path => return Ok(Some(record)),
-                Some((known, _)) if known.as_path() < path => self.has_more = true,
+                Some((known, _)) if known.as_path() < path => self.has_extra_entries = true,
                 later => {
                     self.next = later;
                     return Ok(None);
@@ -155,9 +155,9 @@ impl Description {
     }
 
     /// Skips to the end of the tree, and returns the size of the disk or ISO image, whose checksums come next.
-    pub(super) fn disk(&mut self) -> io::Result<Option<u64>> {
+    pub(super) fn skip_to_disk(&mut self) -> io::Result<Option<u64>> {
         while !self.has_ended && self.disk.is_none() {
-            self.has_more |= self.next.take().is_some();
+            self.has_extra_entries |= self.next.take().is_some();
             self.advance()?;
         }
         Ok(self.disk)
@@ -181,9 +181,9 @@ impl Description {
             let record = Record::read(&mut self.input)?;
             let path = match &record {
                 Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, _, _) => {
-                    self.directory.join(name(&meta.name))
+                    self.directory.join(as_path(&meta.name))
                 }
-                Record::HardLink { name: new, .. } => self.directory.join(name(new)),
+                Record::HardLink { name: new, .. } => self.directory.join(as_path(new)),
                 Record::Up => {
                     self.directory.pop();
                     continue;
@@ -197,11 +197,11 @@ impl Description {
                     return Ok(());
                 }
                 Record::End { .. } | Record::Keep(_) | Record::Patch(..) | Record::Mark(_) => {
-                    return Err(bad("is not the description of a volume"));
+                    return Err(malformed_error("is not the description of a volume"));
                 }
             };
             if path.as_os_str().len() > MAX_PATH_BYTES {
-                return Err(bad("contains a path that is too long"));
+                return Err(malformed_error("contains a path that is too long"));
             }
             if let Record::Dir(_) = &record {
                 self.directory.clone_from(&path);
@@ -216,19 +216,19 @@ impl Description {
     }
 
     fn begin_sums(&mut self) -> io::Result<()> {
-        self.version = Version::read(&mut self.input)?;
+        self.version = FileVersion::read(&mut self.input)?;
         self.has_sums = true;
         Ok(())
     }
 
     /// The next checksum of the current file.
-    pub(super) fn next_sum(&mut self) -> io::Result<Option<(u64, Sum)>> {
+    pub(super) fn next_sum(&mut self) -> io::Result<Option<(u64, Checksum)>> {
         if self.sum.is_none() && self.has_sums {
-            match number(&mut self.input)? {
+            match read_u64(&mut self.input)? {
                 0 => self.has_sums = false,
                 piece => {
-                    let mut sum = Sum::default();
-                    self.input.exact(&mut sum)?;
+                    let mut sum = Checksum::default();
+                    self.input.read_exact(&mut sum)?;
                     self.sum = Some((piece - 1, sum));
                 }
             }
@@ -237,7 +237,7 @@ impl Description {
     }
 
     /// The checksum of this piece, if it is the next one.
-    pub(super) fn take_sum(&mut self, piece: u64) -> io::Result<Option<Sum>> {
+    pub(super) fn take_sum(&mut self, piece: u64) -> io::Result<Option<Checksum>> {
         while let Some((next, sum)) = self.next_sum()?.filter(|(next, _)| *next <= piece) {
             self.sum = None;
             if next == piece {
@@ -258,26 +258,26 @@ impl Description {
     }
 }
 
-fn name(bytes: &[u8]) -> &Path {
+fn as_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
 /// Checksum of a piece.
-pub(super) type Sum = [u8; 16];
+pub(super) type Checksum = [u8; 16];
 
 /// Identifies the content of a file by its inode number and ctime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Version {
+pub(super) struct FileVersion {
     inode: u64,
     changed: (i64, u32),
 }
 
-impl Version {
+impl FileVersion {
     /// The version of a file whose content may still change without a new ctime. It matches no real file.
-    pub(super) const UNKNOWN: Version = Version { inode: 0, changed: (0, 0) };
+    pub(super) const UNKNOWN: FileVersion = FileVersion { inode: 0, changed: (0, 0) };
 
-    pub(super) fn of(found: &Attributes) -> Self {
-        Version { inode: found.identity.1, changed: found.changed }
+    pub(super) fn of(attributes: &Attributes) -> Self {
+        FileVersion { inode: attributes.identity.1, changed: attributes.status_changed }
     }
 
     pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {
@@ -287,7 +287,7 @@ impl Version {
     }
 
     pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
-        let inode = number(input)?;
-        Ok(Version { inode, changed: (i64::from_le_bytes(number(input)?.to_le_bytes()), read_u32(input)?) })
+        let inode = read_u64(input)?;
+        Ok(FileVersion { inode, changed: (i64::from_le_bytes(read_u64(input)?.to_le_bytes()), read_u32(input)?) })
     }
 }

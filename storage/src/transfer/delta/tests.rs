@@ -12,7 +12,7 @@ use crate::transfer::tests::{forged, is_root, meta, run, shown, volume};
 use crate::{ErrorKind, Root, copy};
 
 fn state(volume: &Path) -> State {
-    State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), live: false }
+    State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), is_live: false }
 }
 
 fn files(volume: &Path) -> Attached {
@@ -56,12 +56,12 @@ async fn update(way: Method, old: &Path, new: &Path, to: &Attached) -> Vec<u8> {
     let mut stream = Vec::new();
     let mut description = Vec::new();
     let describes = TreeView::new(to.volume().to_owned(), None, None);
-    describe(State { view: Arc::new(describes), live: false }, &mut description).await.unwrap();
+    describe(State { view: Arc::new(describes), is_live: false }, &mut description).await.unwrap();
     let mut description = description.as_slice();
     let before = match way {
-        Method::Nothing => Before::Nothing,
-        Method::Tree => Before::Tree(state(old)),
-        Method::Described => Before::Described(&mut description),
+        Method::Nothing => ReceiverContent::Nothing,
+        Method::Tree => ReceiverContent::Tree(state(old)),
+        Method::Described => ReceiverContent::Described(&mut description),
     };
     send_changes(before, &state(new), &mut stream).await.unwrap();
     assert!(way != Method::Described || description.is_empty(), "a description is read to its end");
@@ -138,7 +138,7 @@ async fn one_pass_gives_the_state_and_its_description() {
 async fn stopping_releases_the_volume_and_leaves_no_checksums() {
     let dir = tempfile::tempdir().unwrap();
     let present = state(dir.path());
-    remember_until(present.clone(), async {}).await.unwrap_err();
+    cache_checksums_until(present.clone(), async {}).await.unwrap_err();
     assert_eq!((Arc::strong_count(&present.view), std::fs::read_dir(dir.path()).unwrap().count()), (1, 0));
 }
 
@@ -214,9 +214,9 @@ async fn a_file_that_was_replaced_under_its_old_time_is_sent() {
 
 /// Keeps the checksums of a volume, those of files that have just been written included.
 async fn keep_all(volume: &Path) {
-    let NewCache { kept, file, .. } = NewCache::begin(volume).unwrap();
+    let NewCache { old_cache: kept, file, .. } = NewCache::begin(volume).unwrap();
     let mut file = tokio::fs::File::from_std(file);
-    let options = Options { next: Some((kept, i64::MAX)), ..Options::default() };
+    let options = Options { cache_update: Some((kept, i64::MAX)), ..Options::default() };
     describe_with(state(volume), options, &mut file, pending()).await.unwrap();
 }
 
@@ -240,7 +240,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         assert!(has("rootfs/a/same") && has("rootfs/library"));
     }
     assert!(update(Method::Described, &volume, &volume, &files(&to)).await.is_empty());
-    let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().changed;
+    let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().status_changed;
     let before = changed();
     // The clock of a file system goes in steps.
     while changed() == before {
@@ -249,7 +249,7 @@ async fn checksums_are_kept_until_a_file_changes() {
     assert!(has("rootfs/a/same") && !has("rootfs/library"));
     update(Method::Described, &volume, &volume, &files(&to)).await;
     assert_eq!(std::fs::read(to.join("rootfs/library")).unwrap(), b"two");
-    assert!(!to.join(crate::transfer::CHECKSUMS).exists(), "they are never sent");
+    assert!(!to.join(crate::transfer::CHECKSUMS_FILE).exists(), "they are never sent");
     // Another directory has taken the place of the old one. Its files are as old as before.
     std::fs::rename(volume.join("rootfs/a"), volume.join("rootfs/b")).unwrap();
     std::fs::create_dir(volume.join("rootfs/a")).unwrap();
@@ -257,11 +257,11 @@ async fn checksums_are_kept_until_a_file_changes() {
     assert!(!has("rootfs/a/same") && !has("rootfs/b/same"));
     // Half of a description is none.
     keep_all(&volume).await;
-    let kept = volume.join(crate::transfer::CHECKSUMS);
+    let kept = volume.join(crate::transfer::CHECKSUMS_FILE);
     let whole = std::fs::read(&kept).unwrap();
     std::fs::write(&kept, &whole[..whole.len() - 1]).unwrap();
     assert!(!has("rootfs/a/same"));
-    remember(state(&volume)).await.unwrap();
+    cache_checksums(state(&volume)).await.unwrap();
     assert!(!has("rootfs/a/same"), "it has just been changed, and may change again within the same moment");
 }
 
@@ -308,9 +308,9 @@ async fn progress_reaches_the_size_of_the_volume() {
     assert_eq!((bytes, disk), (40 << 20, None));
     let mut stream = Vec::new();
     let progress = Progress::new();
-    send_changes(Before::Tree(state(&old)), &state(&new), &mut stream).await.unwrap();
+    send_changes(ReceiverContent::Tree(state(&old)), &state(&new), &mut stream).await.unwrap();
     receive_changes("test", &files(&to), &mut stream.as_slice(), &progress).await.unwrap();
-    assert_eq!(progress.get().0, bytes);
+    assert_eq!(progress.done_and_total().0, bytes);
 }
 
 type Attack = (&'static str, fn(&mut Writer) -> io::Result<()>);
@@ -430,7 +430,7 @@ async fn a_hostile_description_is_refused() {
     for record in [Record::Keep(b"a".to_vec()), Record::Patch(Meta { mode: 0o600, ..meta(b"a") }, 3), Record::Mark(1)] {
         let description = forged(move |out| record.write(out)).await;
         let mut input = description.as_slice();
-        let sent = send_changes(Before::Described(&mut input), &state(dir.path()), &mut Vec::new()).await;
+        let sent = send_changes(ReceiverContent::Described(&mut input), &state(dir.path()), &mut Vec::new()).await;
         assert!(sent.is_err());
     }
 }

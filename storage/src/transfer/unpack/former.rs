@@ -11,56 +11,56 @@ use std::os::unix::ffi::OsStrExt;
 use super::Unpacker;
 use crate::confined::flags::Flags;
 use crate::confined::{Node, NodeKind};
-use crate::copy::{SELINUX_LABEL, copy_attributes, copy_run, next_data};
-use crate::transfer::block::bad;
+use crate::copy::{SELINUX_LABEL, copy_attributes, copy_extent, next_data_extent};
+use crate::transfer::block::malformed_error;
 use crate::transfer::is_sent_xattr;
 use crate::{Error, properties};
 
 impl Unpacker<'_> {
     /// Marks an entry as named by a record. Returns whether the previous state has it and it was not named before.
-    pub(super) fn had(&mut self, name: &[u8]) -> bool {
-        let left = self.open.last_mut().map_or(&mut self.left, |open| &mut open.left);
+    pub(super) fn take_unvisited(&mut self, name: &[u8]) -> bool {
+        let left = self.open_directories.last_mut().map_or(&mut self.unvisited, |open| &mut open.unvisited);
         left.remove(OsStr::from_bytes(name))
     }
 
     /// Leaves an entry as it is.
-    pub(super) fn keep(&mut self, name: &[u8]) -> Result<(), Error> {
-        let node = self.former(name)?;
-        let found = node.attributes();
-        if found.links < 2 || self.kept.insert(found.identity) {
+    pub(super) fn keep_entry(&mut self, name: &[u8]) -> Result<(), Error> {
+        let node = self.open_old_entry(name)?;
+        let attributes = node.attributes();
+        if attributes.links < 2 || self.kept_inodes.insert(attributes.identity) {
             return Ok(());
         }
-        if found.kind != NodeKind::File {
-            return self.stream_context(Err(bad("keeps one entry twice")));
+        if attributes.kind != NodeKind::File {
+            return self.stream_context(Err(malformed_error("keeps one entry twice")));
         }
         let copied = self.replace_by_copy(name, &node);
         self.entry_context(name, copied)?;
-        let copy = self.current().node(OsStr::from_bytes(name));
+        let copy = self.current_directory().node(OsStr::from_bytes(name));
         self.entry_context(name, copy.and_then(|copy| copy_attributes(&node, &copy)))
     }
 
     /// Opens a file to change it.
-    pub(super) fn change(&mut self, name: &[u8]) -> Result<File, Error> {
-        let node = self.former(name)?;
+    pub(super) fn open_for_patch(&mut self, name: &[u8]) -> Result<File, Error> {
+        let node = self.open_old_entry(name)?;
         if node.attributes().kind != NodeKind::File {
-            return self.stream_context(Err(bad("changes an entry that is not a file")));
+            return self.stream_context(Err(malformed_error("changes an entry that is not a file")));
         }
         let opened = if node.attributes().links > 1 {
             self.replace_by_copy(name, &node)
         } else {
-            node.force(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
+            node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)))
         };
         self.entry_context(name, opened)
     }
 
-    fn former(&mut self, name: &[u8]) -> Result<Node, Error> {
-        self.check(name)?;
-        if !self.had(name) {
-            return self.stream_context(Err(bad("keeps an entry that is not there")));
+    fn open_old_entry(&mut self, name: &[u8]) -> Result<Node, Error> {
+        self.check_not_stamp(name)?;
+        if !self.take_unvisited(name) {
+            return self.stream_context(Err(malformed_error("keeps an entry that is not there")));
         }
-        let node = self.entry_context(name, self.current().node(OsStr::from_bytes(name)))?;
+        let node = self.entry_context(name, self.current_directory().node(OsStr::from_bytes(name)))?;
         if node.attributes().kind == NodeKind::Dir {
-            self.stream_context(Err(bad("keeps a whole directory")))
+            self.stream_context(Err(malformed_error("keeps a whole directory")))
         } else {
             Ok(node)
         }
@@ -68,7 +68,7 @@ impl Unpacker<'_> {
 
     /// Replaces a file by a copy of its content. Nobody sees the state yet, so it may be missing for a moment.
     fn replace_by_copy(&self, name: &[u8], node: &Node) -> io::Result<File> {
-        let directory = self.current();
+        let directory = self.current_directory();
         let name = OsStr::from_bytes(name);
         let size = node.attributes().size;
         let from = node.reopen(true, false, false)?;
@@ -79,8 +79,8 @@ impl Unpacker<'_> {
         let to = directory.create(name, 0o600)?;
         to.set_len(size)?;
         let mut at = 0;
-        while let Some((start, end)) = next_data(&from, at, size)? {
-            copy_run(&from, &to, start, end)?;
+        while let Some((start, end)) = next_data_extent(&from, at, size)? {
+            copy_extent(&from, &to, start, end)?;
             at = end;
         }
         Ok(to)
@@ -90,7 +90,7 @@ impl Unpacker<'_> {
 /// Makes a directory writable, and removes the attributes that new entries would inherit. All attributes are set again
 /// once the directory is complete.
 pub(super) fn clear_attributes(directory: &Node) -> io::Result<()> {
-    properties::unlock(directory)?;
+    properties::make_writable(directory)?;
     directory.set_flags(Flags::empty())?;
     clear_xattrs(directory)?;
     directory.chmod(0o700)

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::Progress;
 
 /// Size of the largest piece that is written.
-pub(super) const PIECE: usize = 256 << 10;
+pub(super) const MAX_PIECE_BYTES: usize = 256 << 10;
 
 /// A stream that is written.
 pub(super) struct Output<'a> {
@@ -23,7 +23,7 @@ impl Output<'_> {
         Ok(())
     }
 
-    pub(super) async fn piece(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) async fn write_piece(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.in_pieces {
             let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
             self.write(&length.to_le_bytes()).await?;
@@ -42,41 +42,41 @@ pub(super) struct Input<'a> {
     pub(super) progress: &'a Progress,
     pub(super) in_pieces: bool,
     /// Bytes left of the present piece.
-    pub(super) left: usize,
+    pub(super) remaining_in_piece: usize,
 }
 
 impl Input<'_> {
     /// Reads some bytes of the current part. Returns 0 at its end.
     pub(super) async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let mut most = into.len();
+        let mut max_bytes = into.len();
         if self.in_pieces {
-            if self.left == 0 {
+            if self.remaining_in_piece == 0 {
                 let mut length = [0; 4];
                 self.from.read_exact(&mut length).await?;
                 self.progress.add(4);
-                self.left = u32::from_le_bytes(length) as usize;
+                self.remaining_in_piece = u32::from_le_bytes(length) as usize;
             }
-            most = most.min(self.left);
+            max_bytes = max_bytes.min(self.remaining_in_piece);
         }
-        if most == 0 {
+        if max_bytes == 0 {
             return Ok(0);
         }
-        let got = self.from.read(&mut into[..most]).await?;
+        let got = self.from.read(&mut into[..max_bytes]).await?;
         if self.in_pieces && got == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.left = self.left.saturating_sub(got);
+        self.remaining_in_piece = self.remaining_in_piece.saturating_sub(got);
         self.progress.add(got as u64);
         Ok(got)
     }
 
     /// Writes `head` and the rest of the current part to a program. Returns whether the program has read everything.
-    pub(super) async fn give(
+    pub(super) async fn pipe_part_to(
         &mut self,
         head: &[u8],
         program: &mut (dyn AsyncWrite + Send + Unpin),
     ) -> io::Result<bool> {
-        let mut piece = vec![0; PIECE];
+        let mut piece = vec![0; MAX_PIECE_BYTES];
         let mut got = head.len();
         piece[..got].copy_from_slice(head);
         loop {
@@ -102,19 +102,19 @@ mod tests {
         let progress = Progress::new();
         let mut out = Output { out: &mut stream, progress: &progress, in_pieces: true };
         for part in [&b"volume"[..], b"disk"] {
-            out.piece(part).await.unwrap();
-            out.piece(b"!").await.unwrap();
+            out.write_piece(part).await.unwrap();
+            out.write_piece(b"!").await.unwrap();
             out.end_part().await.unwrap();
         }
-        assert_eq!(progress.get().0, stream.len() as u64);
+        assert_eq!(progress.done_and_total().0, stream.len() as u64);
         for length in [stream.len(), stream.len() - 1] {
             let mut from = &stream[..length];
-            let mut input = Input { from: &mut from, progress: &progress, in_pieces: true, left: 0 };
+            let mut input = Input { from: &mut from, progress: &progress, in_pieces: true, remaining_in_piece: 0 };
             let mut volume = Vec::new();
             let mut disk = Vec::new();
-            assert!(input.give(b"a ", &mut volume).await.unwrap());
+            assert!(input.pipe_part_to(b"a ", &mut volume).await.unwrap());
             assert_eq!(
-                (volume.as_slice(), input.give(b"", &mut disk).await.is_ok()),
+                (volume.as_slice(), input.pipe_part_to(b"", &mut disk).await.is_ok()),
                 (&b"a volume!"[..], length == stream.len())
             );
             assert_eq!(disk, b"disk!");

@@ -13,12 +13,12 @@ pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<
     let setup = PoolSetup::start(host, name, config).await?;
     // Only the default file can grow: the zpool may know an operator's file by another path.
     let Source::File { path, size: Some(size), own: true } = &setup.storage.source else {
-        return Err(loop_file::fixed(&setup.zfs.place));
+        return Err(loop_file::cannot_grow_error(&setup.zfs.error_context));
     };
     if setup.zfs.flavour == Flavour::Fuse {
         // zfs-fuse would report success without growing the pool.
-        return Err(Error::unsupported(&setup.zfs.place, "zfs-fuse cannot enlarge a pool"));
+        return Err(Error::unsupported(&setup.zfs.error_context, "zfs-fuse cannot enlarge a pool"));
     }
-    loop_file::grow(&setup.zfs.place, path, *size).await?;
+    loop_file::grow(&setup.zfs.error_context, path, *size).await?;
     setup.zfs.run("enlarge zpool", argv::expand_pool(&setup.storage.zpool, path)).await
 }

@@ -13,31 +13,31 @@ use crate::{Error, StorageHost, zpool};
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {
-        let old_name = zpool::name_on(vdev).map_err(|error| setup.io("read label", error))?;
+        let old_name = zpool::name_on(vdev).map_err(|error| setup.io_error("read label", error))?;
         let old_name = old_name.ok_or_else(|| Error::not_found(format!("a zpool on {}", vdev.display())))?;
         if old_name != setup.storage.zpool {
             setup.rename(vdev, &old_name).await?;
         }
     }
-    if !setup.find().await? {
+    if !setup.find_or_import().await? {
         return Err(Error::not_found(format!("zpool {}", setup.storage.zpool)));
     }
-    setup.check_free(&setup.stamps().await?)?;
-    setup.stamp().await
+    setup.check_can_take_over(&setup.read_stamps().await?)?;
+    setup.write_stamps().await
 }
 
 impl PoolSetup {
     /// Imports the zpool `old_name` under its new name. It may still be imported under the old name if the host has not
     /// rebooted. A zpool that is in use or belongs to another pool keeps its name.
     async fn rename(&self, vdev: &Path, old_name: &str) -> Result<(), Error> {
-        self.storage.link(vdev).map_err(|error| self.io("prepare import", error))?;
+        self.storage.prepare_import_directory(vdev).map_err(|error| self.io_error("prepare import", error))?;
         let was_imported = self.zfs.exists(old_name).await?;
         if !was_imported {
             self.import(old_name, None).await?;
         }
         let found = self.zfs.get(old_name, &[STATE_DIR, POOL]).await?;
         let found = found.ok_or_else(|| Error::not_found(format!("zpool {old_name}")));
-        let verdict = found.and_then(|found| self.check_free(&found));
+        let verdict = found.and_then(|found| self.check_can_take_over(&found));
         if verdict.is_ok() || !was_imported {
             self.zfs.run("export zpool", argv::export_pool(old_name)).await?;
         }
@@ -46,16 +46,17 @@ impl PoolSetup {
     }
 
     /// Refuses another pool, and one that another agent uses.
-    fn check_free(&self, found: &parse::Properties) -> Result<(), Error> {
-        match found.local(POOL) {
+    fn check_can_take_over(&self, properties: &parse::Properties) -> Result<(), Error> {
+        match properties.local(POOL) {
             Some(pool) if pool == self.owner.pool => {}
-            Some(_) | None => return Err(self.refuse(self.owned_by(found))),
+            Some(_) | None => return Err(self.invalid_error(self.foreign_owner_message(properties))),
         }
-        let Some(directory) = found.local(STATE_DIR).filter(|directory| **directory != self.owner.state_dir) else {
+        let Some(directory) = properties.local(STATE_DIR).filter(|directory| **directory != self.owner.state_dir)
+        else {
             return Ok(());
         };
-        if state_id::is_in_use(Path::new(directory)).map_err(|error| self.io("look for its basaltd", error))? {
-            Err(Error::Busy { what: self.zfs.place.clone(), why: format!("basaltd in {directory} uses it") })
+        if state_id::is_in_use(Path::new(directory)).map_err(|error| self.io_error("look for its basaltd", error))? {
+            Err(Error::Busy { what: self.zfs.error_context.clone(), why: format!("basaltd in {directory} uses it") })
         } else {
             Ok(())
         }

@@ -19,12 +19,12 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
     let mut storage = read_storage(&host, &name, &BTreeMap::new()).unwrap();
     if !source.is_empty() {
         storage.source = Source::Device(directory.join(source));
-        storage.import = directory.join("disks/fast.import");
+        storage.import_directory = directory.join("disks/fast.import");
     }
     let location = LocationRecord::new(&host, &name, storage.vdev().unwrap());
     let names = Names { root: ZPOOL.into(), mounts: host.pool_dir(&name) };
-    let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, place: "pool fast".into() };
-    let owner = Owner { member: "n1".into(), state_dir: text(directory), pool: "fast".into() };
+    let zfs = Zfs { flavour: Flavour::Kernel, runner: runner.clone(), names, error_context: "pool fast".into() };
+    let owner = Owner { member: "n1".into(), state_dir: path_text(directory), pool: "fast".into() };
     (PoolSetup { zfs, storage, owner, location }, runner)
 }
 
@@ -48,7 +48,8 @@ async fn volumes_inherit_their_properties_in_new_and_old_pools() {
     let (setup, runner) = setup(directory.path(), "");
     let mut found = format!("{ZPOOL}/instances\tacltype\toff\tdefault\n{ZPOOL}/instances\txattr\tdir\tlocal\n");
     for directory in ["branches", "deleted", "images"] {
-        found.extend(INHERITED.map(|(name, value)| format!("{ZPOOL}/{directory}\t{name}\t{value}\tlocal\n")));
+        found
+            .extend(INHERITED_PROPERTIES.map(|(name, value)| format!("{ZPOOL}/{directory}\t{name}\t{value}\tlocal\n")));
     }
     runner.on_prefix(&["zfs", "get"], Answer::ok(found)).on_prefix(&["zfs", "create"], Answer::ok(""));
     runner.on_prefix(&["zfs", "set"], Answer::fail(1, "out of space"));
@@ -68,7 +69,7 @@ async fn only_a_file_of_ours_is_imported_from_another_system_without_asking() {
         label(&directory.path().join(vdev), ZPOOL);
         runner.on_prefix(&["zpool", "import"], Answer::fail(1, FOREIGN));
         runner.on_prefix(&["zpool", "import", "-f"], Answer::ok(""));
-        let found = setup.find().await.map_err(|error| chain(&error));
+        let found = setup.find_or_import().await.map_err(|error| chain(&error));
         match source {
             "" => assert_eq!(found, Ok(true)),
             _ => assert!(found.as_ref().unwrap_err().contains("run `zpool import -f "), "{found:?}"),
@@ -83,19 +84,19 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
     let (setup, runner) = setup(directory.path(), "sdb");
     runner.on_prefix(&["zpool", "import"], Answer::ok(""));
     let imported = async || {
-        assert!(setup.find().await.unwrap());
-        std::fs::read_link(setup.storage.import.join("vdev")).unwrap()
+        assert!(setup.find_or_import().await.unwrap());
+        std::fs::read_link(setup.storage.import_directory.join("vdev")).unwrap()
     };
     label(&at("sdb"), ZPOOL);
     label(&at("by-id/clone"), ZPOOL);
     std::os::unix::fs::symlink("../sdb", at("by-id/ours")).unwrap();
     assert_eq!(imported().await, at("sdb"));
-    setup.location.keep().unwrap();
+    setup.location.save().unwrap();
     setup.storage.remember_disk(directory.path()).unwrap();
 
     std::fs::rename(at("sdb"), at("sdc")).unwrap();
     std::fs::remove_file(at("by-id/ours")).unwrap();
-    assert!(setup.find().await.is_err(), "the disk is missing");
+    assert!(setup.find_or_import().await.is_err(), "the disk is missing");
     std::os::unix::fs::symlink("../sdc", at("by-id/ours")).unwrap();
     assert_eq!(imported().await, at("by-id/ours"));
     for other in ["tank", ZPOOL] {

@@ -10,23 +10,23 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::ioctl::{self, Getter, Opcode, opcode};
 
-const LINKS: &str = "/dev/zvol";
+const LINKS_DIRECTORY: &str = "/dev/zvol";
 /// Size of the buffer in which the kernel returns a name.
-const NAME: usize = 256;
-const GET_NAME: Opcode = opcode::read::<[u8; NAME]>(0x12, 125);
+const NAME_BUFFER_BYTES: usize = 256;
+const GET_NAME: Opcode = opcode::read::<[u8; NAME_BUFFER_BYTES]>(0x12, 125);
 
 /// The link to the device of a zvol, whether it exists or not.
-pub(super) fn link(name: &str) -> PathBuf {
-    Path::new(LINKS).join(name)
+pub(super) fn link_path(name: &str) -> PathBuf {
+    Path::new(LINKS_DIRECTORY).join(name)
 }
 
 /// Whether the link leads to the device of this zvol now.
 pub(super) fn is_ready(name: &str) -> io::Result<bool> {
-    is_device_of(&link(name), name)
+    is_device_of(&link_path(name), name)
 }
 
 /// Asks udev to recreate the link of a zvol. udev loses links when zvols are renamed in quick succession.
-pub(super) fn announce(name: &str) -> io::Result<()> {
+pub(super) fn retrigger_udev(name: &str) -> io::Result<()> {
     for entry in std::fs::read_dir("/sys/block")?.flatten() {
         let device = entry.file_name();
         if device.as_encoded_bytes().starts_with(b"zd") && is_device_of(&Path::new("/dev").join(device), name)? {
@@ -45,12 +45,13 @@ fn is_device_of(path: &Path, name: &str) -> io::Result<bool> {
         Err(error) => return Err(error),
     };
     // SAFETY: this operation writes at most 256 bytes, the size of the buffer.
-    let found: [u8; NAME] = match unsafe { ioctl::ioctl(&device, Getter::<GET_NAME, [u8; NAME]>::new()) } {
-        Ok(found) => found,
-        // The device is not a zvol.
-        Err(Errno::NOTTY) => return Ok(false),
-        Err(error) => return Err(error.into()),
-    };
+    let found: [u8; NAME_BUFFER_BYTES] =
+        match unsafe { ioctl::ioctl(&device, Getter::<GET_NAME, [u8; NAME_BUFFER_BYTES]>::new()) } {
+            Ok(found) => found,
+            // The device is not a zvol.
+            Err(Errno::NOTTY) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        };
     Ok(found.split(|byte| *byte == 0).next() == Some(name.as_bytes()))
 }
 

@@ -14,7 +14,7 @@ use axum::extract::{Request, WebSocketUpgrade};
 use axum::routing::get;
 use axum::{Router, middleware};
 use basalt_api::Origin;
-use basalt_api::serve::{Limits, OtherProtocol, Reception, TlsSlot};
+use basalt_api::serve::{AcceptSettings, Limits, OtherProtocol, TlsSlot};
 use basalt_model::command::{InstanceCommand, MemberCommand, PoolCommand};
 use basalt_model::instance::{Instance, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
@@ -135,18 +135,24 @@ impl Host {
             ..testing::member(NodeId(0), "light").announced
         };
         let attempt = self.directory.path().join(ticket.name.as_str());
-        let identity = join::ask(&attempt, &ticket, ticket.name.clone(), announcement.clone()).await?;
+        let identity = join::request_admission(&attempt, &ticket, ticket.name.clone(), announcement.clone()).await?;
         let me = identity.node_id;
         let member = self.start(&identity, internal).await?;
         self.members.write().insert(me, Arc::clone(&member));
 
         let secrets = member.view().secrets.clone();
-        let certificate = basalt_api::serve::tls::public(&secrets.api_certificate, &secrets.api_key)?;
+        let certificate = basalt_api::serve::tls::public_config(&secrets.api_certificate, &secrets.api_key)?;
         let shutdown = self.supervisor.shutdown();
         let slot = TlsSlot::new(Some(certificate).into());
-        tokio::spawn(basalt_api::serve_tls(public, slot, Router::new(), Limits::within(1024), shutdown.token()));
+        tokio::spawn(basalt_api::serve_tls(
+            public,
+            slot,
+            Router::new(),
+            Limits::for_open_file_limit(1024),
+            shutdown.token(),
+        ));
         let peers = Arc::new(PeerClient::new(Arc::clone(&member), self.supervisor.clone()));
-        peers.identify(tls::client_config(&identity)?);
+        peers.set_identity(tls::client_config(&identity)?);
         tokio::spawn(heartbeat::run(
             Arc::clone(&member),
             peers,
@@ -182,12 +188,13 @@ impl Host {
             serve = Arc::new(move |stream| Box::pin(Arc::clone(&served).serve_frames(stream)) as _);
             Some(light)
         };
-        let other = Some(OtherProtocol { name: tls::FRAMES, serve, config: None });
-        let reception = Reception { other, ..TlsSlot::new(Some(tls::server_config(identity)?).into()).into() };
+        let other = Some(OtherProtocol { name: tls::FRAMES_PROTOCOL, serve, config: None });
+        let reception =
+            AcceptSettings { other_protocol: other, ..TlsSlot::new(Some(tls::server_config(identity)?).into()).into() };
         let events = get(async |upgrade: WebSocketUpgrade| upgrade.on_upgrade(no_events));
         let routes = live::routes(Arc::default()).route("/1.0/events", events).merge(raft);
         let stop = self.supervisor.shutdown().token();
-        tokio::spawn(basalt_api::serve_cluster(listener, reception, routes, Limits::within(1024), stop));
+        tokio::spawn(basalt_api::serve_cluster(listener, reception, routes, Limits::for_open_file_limit(1024), stop));
         let has_state = || {
             member.view().members.contains_key(&identity.node_id) && light.as_ref().is_none_or(|l| l.received().0 > 0)
         };

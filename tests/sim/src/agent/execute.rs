@@ -108,7 +108,9 @@ pub(super) fn execute(
             oracle::may_make_volume(world, at, id)?;
             transfer::make_volume(world, at, target).map_err(failed(false, Phase::Failed))
         }
-        HostStep::Prepare => world.node(at).host.prepare(target).map(|()| true).map_err(failed(true, Phase::Failed)),
+        HostStep::UpdateRunning => {
+            world.node(at).host.prepare(target).map(|()| true).map_err(failed(true, Phase::Failed))
+        }
         HostStep::Start => {
             oracle::may_start(world, at, target)?;
             world.count("starts");
@@ -133,7 +135,8 @@ pub(super) fn execute(
             resumed.map(|()| true).map_err(failed(true, Phase::Frozen))
         }
         HostStep::Volume(VolumeStep::RunJob(_)) => {
-            let snapshot = target.job.as_ref().and_then(Job::restores).ok_or("nobody has asked for a refresh")?;
+            let snapshot =
+                target.job.as_ref().and_then(Job::restored_snapshot).ok_or("nobody has asked for a refresh")?;
             oracle::may_restore(world, at, id, snapshot)?;
             world.count("restores");
             world.node(at).host.restore(id, snapshot).map(|()| true).map_err(failed(true, Phase::Failed))
@@ -161,12 +164,12 @@ fn injected(target: &Desired, step: HostStep) -> Option<Observed> {
     let failed = |made, reason: &str| Some(Observed { phase: Phase::Failed, made, reason: reason.into() });
     match step {
         HostStep::Volume(VolumeStep::Create) => Some(no_image()),
-        HostStep::Prepare | HostStep::Start => failed(true, "the host has failed"),
+        HostStep::UpdateRunning | HostStep::Start => failed(true, "the host has failed"),
         HostStep::Volume(VolumeStep::RunJob(_)) => failed(true, "the snapshot cannot be read"),
         HostStep::Volume(VolumeStep::TakeSnapshot(_)) | HostStep::Volume(VolumeStep::RemoveSnapshot(_)) => {
             failed(true, "the pool is full")
         }
-        HostStep::Destroy(_) => failed(target.report.as_ref().is_some_and(|r| r.made), "is busy"),
+        HostStep::Destroy(_) => failed(target.last_report.as_ref().is_some_and(|r| r.made), "is busy"),
         HostStep::Stop(_) | HostStep::Pause | HostStep::Resume => None,
     }
 }
@@ -185,7 +188,7 @@ pub(super) fn destroy(world: &mut World, at: NodeId, id: InstanceId, leftover: L
         Leftover::Volume => {
             host.volumes.remove(&id);
         }
-        Leftover::Strays => return Err("there is only one pool".into()),
+        Leftover::StrayVolumes => return Err("there is only one pool".into()),
     }
     Ok(())
 }
@@ -200,7 +203,7 @@ fn image_is_there(world: &World, at: NodeId, id: InstanceId) -> bool {
 }
 
 fn report(world: &mut World, at: NodeId, target: &Desired, request: u64, observed: Observed) {
-    let after_last = target.report.as_ref().map_or(Timestamp::NEVER, |r| Timestamp(r.at.0 + 1));
+    let after_last = target.last_report.as_ref().map_or(Timestamp::NEVER, |r| Timestamp(r.at.0 + 1));
     let report = Report {
         epoch: target.epoch,
         generation: target.generation,

@@ -87,7 +87,7 @@ pub(super) fn set_run(world: &mut World, id: InstanceId, intent: Intent, restart
 
 /// Moves a stopped instance.
 pub(super) fn relocate(world: &mut World, at: NodeId) {
-    let stopped = |i: &&Instance| i.settled() && i.phase() == Some(Phase::Stopped);
+    let stopped = |i: &&Instance| i.is_settled() && i.phase() == Some(Phase::Stopped);
     let stopped: Vec<Instance> = world.nodes[&at].replica.state.instances.values().filter(stopped).cloned().collect();
     let Some(instance) = world.pick(&stopped) else { return };
     let members: Vec<NodeId> = world.log.head().members.keys().copied().collect();

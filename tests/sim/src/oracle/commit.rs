@@ -120,7 +120,7 @@ fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), 
             let trip = instance.pending.evacuation.as_ref();
             let explained = trip.is_some_and(|trip| trip.order == order.at && trip.failed.is_some());
             let here = instance.placement.owner().is_some_and(|(owner, _)| owner == member.id);
-            let runs = instance.settled() && matches!(instance.phase(), Some(Phase::Running | Phase::Frozen));
+            let runs = instance.is_settled() && matches!(instance.phase(), Some(Phase::Running | Phase::Frozen));
             let wrong = match order.task {
                 // A user may have started it again in the meantime.
                 Task::Evacuate(_) => here && runs && trip.is_none_or(|trip| trip.order != order.at),

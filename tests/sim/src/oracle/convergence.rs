@@ -38,7 +38,7 @@ fn check_instance(world: &World, instance: &Instance) -> Result<(), String> {
     let Placement::On { node, epoch } = instance.placement else {
         return Err(format!("instance {name} has no owner in the end"));
     };
-    let Some(report) = instance.current_report().filter(|_| instance.settled()) else {
+    let Some(report) = instance.current_report().filter(|_| instance.is_settled()) else {
         return Err(format!("instance {name} is not settled in the end"));
     };
     let guest = world.nodes[&node].host.guests.get(&instance.id);
@@ -100,7 +100,7 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     if let Some(member) = head.members.values().find(|m| m.order.is_some()) {
         return Some(format!("member {} is still being evacuated or restored: {:?}", member.name, member.order));
     }
-    let evacuating = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::under_way);
+    let evacuating = |i: &&Instance| i.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress);
     if let Some(instance) = head.instances.values().find(evacuating) {
         return Some(format!("instance {} is being evacuated: {:?}", instance.name, instance.pending.evacuation));
     }

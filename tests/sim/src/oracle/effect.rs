@@ -43,7 +43,7 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
     if instance.placement.owner() != Some((at, target.epoch)) {
         return Err(format!("{at} starts {id}, whose owner is {:?}", instance.placement));
     }
-    let stopped = instance.run.intent == Intent::Stopped && instance.settled();
+    let stopped = instance.run.intent == Intent::Stopped && instance.is_settled();
     if stopped && target.autostart != Some(true) {
         Err(format!("{at} starts {}, which the user has stopped", instance.name))
     } else {

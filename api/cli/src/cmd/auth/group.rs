@@ -70,16 +70,16 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List(list) => list.run(&client, groups_path(), table).await,
         Command::Create { name, role, description } => {
-            let project = context.named_project();
+            let project = context.explicit_project();
             ensure!(role.is_some() || project.is_none(), "--project needs --role, such as `--role operator`");
             let permission = role.map(|role| Permission::new(project, &role));
             let granted = permission.as_ref().map_or_else(|| "no role".to_owned(), describe);
             let group = Group { name, description, permissions: permission.into_iter().collect(), ..Group::default() };
             client.apply(Method::POST, groups_path(), Some(&group)).await?;
-            context.say(format!("Created group {}, with {granted}", group.name))
+            context.report(format!("Created group {}, with {granted}", group.name))
         }
         Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
-        Command::Edit { name } => object::edit(context, path(&name), editable).await,
+        Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,
         Command::Rename(rename) => rename.run(&client, path).await,
         Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Permission(Change::Add(Grant { group, permission })) => {
@@ -96,7 +96,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
-fn editable(group: Group) -> GroupPut {
+fn editable_fields(group: Group) -> GroupPut {
     GroupPut { description: group.description, permissions: group.permissions }
 }
 
@@ -105,7 +105,7 @@ fn table(groups: &[Group]) -> Table {
     for group in groups {
         let permissions: Vec<String> = group.permissions.iter().map(describe).collect();
         let members = group.identities.values().map(Vec::len).sum::<usize>().to_string();
-        table.row([&group.name, &group.description, &permissions.join("\n"), &members]);
+        table.add_row([&group.name, &group.description, &permissions.join("\n"), &members]);
     }
     table
 }

@@ -22,7 +22,7 @@ pub(crate) enum Command {
     /// Print your own identity and rights as YAML
     Info,
     /// Print an identity as YAML
-    Show(Named),
+    Show(IdentityArgs),
     /// Trust a client certificate, with the rights of its groups; without a file, print a token for `basalt remote add`
     Create {
         /// tls/NAME
@@ -33,12 +33,12 @@ pub(crate) enum Command {
         groups: Vec<String>,
     },
     /// Refuse an identity and the tokens that it made, and end its logins
-    Disable(Named),
+    Disable(IdentityArgs),
     /// Accept a disabled identity again
-    Enable(Named),
+    Enable(IdentityArgs),
     /// Delete an identity, with its logins and the tokens that it made
     #[command(visible_alias = "rm")]
-    Delete(Named),
+    Delete(IdentityArgs),
     /// Add an identity to a group, or remove it
     #[command(subcommand)]
     Group(Change),
@@ -49,25 +49,25 @@ pub(crate) enum Change {
     /// Add an identity to a group
     Add {
         #[command(flatten)]
-        named: Named,
+        named: IdentityArgs,
         group: String,
     },
     /// Remove an identity from a group
     #[command(visible_alias = "rm")]
     Remove {
         #[command(flatten)]
-        named: Named,
+        named: IdentityArgs,
         group: String,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct IdentityArgs {
     /// METHOD/NAME or METHOD/ID, where METHOD is tls, oidc, local or bearer
     identity: String,
 }
 
-impl Named {
+impl IdentityArgs {
     fn path(&self) -> Result<Path> {
         match self.identity.split_once('/') {
             Some((method @ ("tls" | "oidc" | "local" | "bearer"), name)) if !name.is_empty() => {
@@ -80,7 +80,7 @@ impl Named {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let patch = async |named: &Named, change: IdentityPut| -> Result<()> {
+    let patch = async |named: &IdentityArgs, change: IdentityPut| -> Result<()> {
         Ok(client.apply(Method::PATCH, named.path()?, Some(&change)).await?)
     };
     match command {
@@ -95,11 +95,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             patch(&named, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
         }
         Command::Group(Change::Remove { named, group }) => {
-            let now = client.get_tagged::<Identity>(named.path()?).await?;
-            ensure!(now.value.groups.contains(&group), "{} is not in group {group}", named.identity);
-            let groups = Some(now.value.groups.into_iter().filter(|other| *other != group).collect());
+            let current = client.get_tagged::<Identity>(named.path()?).await?;
+            ensure!(current.value.groups.contains(&group), "{} is not in group {group}", named.identity);
+            let groups = Some(current.value.groups.into_iter().filter(|other| *other != group).collect());
             Ok(client
-                .replace(named.path()?, &IdentityPut { groups, ..IdentityPut::default() }, now.etag.as_deref())
+                .replace(named.path()?, &IdentityPut { groups, ..IdentityPut::default() }, current.etag.as_deref())
                 .await?)
         }
     }
@@ -110,20 +110,22 @@ async fn create(context: &Context, identity: &str, file: Option<PathBuf>, groups
         bail!("{identity:?} is not tls/NAME: `basalt auth user` adds local users, and `basalt auth token` API tokens");
     };
     let client = context.client()?;
-    let wanted = TlsPost { name: name.to_owned(), groups, ..TlsPost::default() };
+    let request = TlsPost { name: name.to_owned(), groups, ..TlsPost::default() };
     let Some(file) = file else {
-        let token = client.pending_identity(&wanted).await?;
-        output::note(format!("Token for {identity}, valid once; on the client, run `basalt remote add NAME TOKEN`:"));
-        return output::line(token.encode());
+        let token = client.create_pending_identity(&request).await?;
+        output::eprint_line(format!(
+            "Token for {identity}, valid once; on the client, run `basalt remote add NAME TOKEN`:"
+        ));
+        return output::print_line(token.encode());
     };
-    let pem = crate::edit::file(&file)?;
-    let wanted = TlsPost { certificate: der_base64(&pem)?, ..wanted };
-    client.apply(Method::POST, Path::of("auth/identities/tls"), Some(&wanted)).await?;
-    context.say(format!("Created identity {identity}"))
+    let pem = crate::edit::read_file(&file)?;
+    let request = TlsPost { certificate: der_base64(&pem)?, ..request };
+    client.apply(Method::POST, Path::of("auth/identities/tls"), Some(&request)).await?;
+    context.report(format!("Created identity {identity}"))
 }
 
-pub(super) fn state(identity: &Identity) -> &'static str {
-    let expiry = identity.expires_at.as_deref().filter(|time| !output::time(time).is_empty());
+pub(super) fn state_text(identity: &Identity) -> &'static str {
+    let expiry = identity.expires_at.as_deref().filter(|time| !output::format_date_time(time).is_empty());
     let expiry = expiry.and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
     if identity.disabled {
         "disabled"
@@ -142,7 +144,7 @@ fn table(identities: &[Identity]) -> Table {
     let mut table = Table::new(["METHOD", "NAME", "TYPE", "ID", "GROUPS", "STATE"]);
     for identity in identities {
         let Identity { authentication_method, name, kind, id, groups, .. } = identity;
-        table.row([authentication_method, name, kind, id, &groups.join("\n"), state(identity)]);
+        table.add_row([authentication_method, name, kind, id, &groups.join("\n"), state_text(identity)]);
     }
     table
 }

@@ -28,10 +28,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     let logins = Path::of("auth/logins");
     match command {
-        Command::List { all, list } => list.run(&client, logins.with_some("all", all.then_some("true")), table).await,
+        Command::List { all, list } => {
+            list.run(&client, logins.with_optional_query("all", all.then_some("true")), table).await
+        }
         Command::End { id } => {
             client.apply(Method::DELETE, logins.segment(&id), None::<&()>).await?;
-            context.say(format!("Ended login {id}"))
+            context.report(format!("Ended login {id}"))
         }
     }
 }
@@ -40,7 +42,15 @@ fn table(logins: &[Login]) -> Table {
     let mut table = Table::new(["ID", "NAME", "METHOD", "ADDRESS", "STARTED AT", "EXPIRES AT", "CURRENT"]);
     for Login { id, name, method, address, created_at, expires_at, current, .. } in logins.iter().cloned() {
         let current = if current { "YES" } else { "" };
-        table.row([id, name, method, address, output::time(&created_at), output::time(&expires_at), current.into()]);
+        table.add_row([
+            id,
+            name,
+            method,
+            address,
+            output::format_date_time(&created_at),
+            output::format_date_time(&expires_at),
+            current.into(),
+        ]);
     }
     table
 }

@@ -20,12 +20,12 @@ pub(crate) enum Command {
 }
 
 pub(super) async fn run(context: &Context, Command::List { output }: Command) -> Result<()> {
-    let client = context.client()?.in_project(context.named_project());
-    let all: Vec<PermissionInfo> = client.get(Path::of("auth/permissions").with("recursion", "1")).await?;
-    output.list(&all, || {
+    let client = context.client()?.in_project(context.explicit_project());
+    let all: Vec<PermissionInfo> = client.get(Path::of("auth/permissions").with_query("recursion", "1")).await?;
+    output.print_list(&all, || {
         let mut table = Table::new(["ON", "ROLE", "GROUPS"]);
         for PermissionInfo { permission, groups } in &all {
-            table.row([scope_text(permission), permission.entitlement.clone(), groups.join("\n")]);
+            table.add_row([scope_text(permission), permission.entitlement.clone(), groups.join("\n")]);
         }
         table
     })
@@ -42,7 +42,7 @@ pub(super) fn describe(permission: &Permission) -> String {
 /// Parses `server ROLE` or `project NAME ROLE`.
 pub(super) fn parse(context: &Context, words: &[String]) -> Result<Permission> {
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["server", role] => match context.named_project() {
+        ["server", role] => match context.explicit_project() {
             Some(project) => bail!("--project does not limit a role on the server: use `project {project} {role}`"),
             None => Ok(Permission::new(None, role)),
         },

@@ -56,7 +56,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List(list) => list.run(&client, mappings_path(), table).await,
         Command::Create { name, groups } => {
             client.apply(Method::POST, mappings_path(), Some(&ProviderGroup { name: name.clone(), groups })).await?;
-            context.say(format!("Created identity provider group {name}"))
+            context.report(format!("Created identity provider group {name}"))
         }
         Command::Show { name } => object::show::<ProviderGroup>(&client, path(&name)).await,
         Command::Rename(rename) => rename.run(&client, path).await,
@@ -79,7 +79,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(mappings: &[ProviderGroup]) -> Table {
     let mut table = Table::new(["NAME", "GROUPS"]);
     for mapping in mappings {
-        table.row([&mapping.name, &mapping.groups.join("\n")]);
+        table.add_row([&mapping.name, &mapping.groups.join("\n")]);
     }
     table
 }

@@ -35,33 +35,33 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let tokens = Path::of("auth/identities/bearer");
+    let tokens_path = Path::of("auth/identities/bearer");
     match command {
         Command::Create { name, groups, expiry, subnets } => {
-            let wanted = ApiTokenPost { name, groups, expiry: expiry.unwrap_or_default(), subnets };
-            let ApiToken { name, token, groups, expires_at, .. } = client.post(tokens, &wanted).await?;
+            let request = ApiTokenPost { name, groups, expiry: expiry.unwrap_or_default(), subnets };
+            let ApiToken { name, token, groups, expires_at, .. } = client.post(tokens_path, &request).await?;
             let groups = groups.join(", ");
             let expiry = expiry_text(&expires_at);
-            output::note(format!("Token {name} (groups: {groups}; expires: {expiry}). It is not shown again:"));
-            output::line(token)
+            output::eprint_line(format!("Token {name} (groups: {groups}; expires: {expiry}). It is not shown again:"));
+            output::print_line(token)
         }
-        Command::List(list) => list.run(&client, tokens, table).await,
-        Command::Delete { name } => object::delete(context, tokens.segment(&name), &format!("token {name}")).await,
+        Command::List(list) => list.run(&client, tokens_path, table).await,
+        Command::Delete { name } => object::delete(context, tokens_path.segment(&name), &format!("token {name}")).await,
     }
 }
 
 fn expiry_text(time: &str) -> String {
-    Some(output::time(time)).filter(|time| !time.is_empty()).unwrap_or_else(|| "never".to_owned())
+    Some(output::format_date_time(time)).filter(|time| !time.is_empty()).unwrap_or_else(|| "never".to_owned())
 }
 
 fn table(tokens: &[Identity]) -> Table {
     let mut table = Table::new(["NAME", "GROUPS", "SUBNETS", "EXPIRES AT", "MADE BY", "STATE"]);
     for token in tokens {
-        let state = super::identity::state(token).to_owned();
+        let state = super::identity::state_text(token).to_owned();
         let Identity { name, groups, subnets, expires_at, maker, .. } = token.clone();
         let subnets = subnets.unwrap_or_default().join("\n");
         let expiry = expiry_text(&expires_at.unwrap_or_default());
-        table.row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default(), state]);
+        table.add_row([name, groups.join("\n"), subnets, expiry, maker.unwrap_or_default(), state]);
     }
     table
 }

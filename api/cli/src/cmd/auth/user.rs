@@ -5,10 +5,10 @@ use basalt_client::{Method, Path};
 use basalt_types::login::{Link, PasswordPut, TotpPost, TotpResult, UserPost, UserReset};
 use clap::Subcommand;
 
-use crate::cmd::login::{enrol, print_recovery_codes};
+use crate::cmd::login::{enrol_totp, print_recovery_codes};
 use crate::cmd::web::print_link;
 use crate::context::Context;
-use crate::terminal::secret;
+use crate::terminal::read_secret;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -36,35 +36,37 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let users = Path::of("auth/identities/local");
+    let users_path = Path::of("auth/identities/local");
     match command {
         Command::Create { name, groups } => {
-            let link: Link = client.post(users, &UserPost { name: name.clone(), groups }).await?;
+            let link: Link = client.post(users_path, &UserPost { name: name.clone(), groups }).await?;
             print_link(context, &client, &link, &format!("Send this invitation to {name}"))
         }
         Command::Reset { name, totp } => {
-            let link: Link = client.post(users.segment(&name).segment("reset"), &UserReset { totp }).await?;
+            let link: Link = client.post(users_path.segment(&name).segment("reset"), &UserReset { totp }).await?;
             print_link(context, &client, &link, &format!("Send this link to {name}"))
         }
         Command::Password => {
-            let wanted = PasswordPut { password: secret("Current password")?, new_password: secret("New password")? };
-            ensure!(secret("Repeat the new password")? == wanted.new_password, "the new passwords differ");
-            client.apply(Method::PUT, Path::of("auth/account/password"), Some(&wanted)).await?;
-            context.say("Changed your password, and ended your other logins")
+            let request =
+                PasswordPut { password: read_secret("Current password")?, new_password: read_secret("New password")? };
+            ensure!(read_secret("Repeat the new password")? == request.new_password, "the new passwords differ");
+            client.apply(Method::PUT, Path::of("auth/account/password"), Some(&request)).await?;
+            context.report("Changed your password, and ended your other logins")
         }
         Command::EnableTotp => {
-            let mut wanted = TotpPost { password: secret("Password")?, ..TotpPost::default() };
-            let offered: TotpResult = client.post(Path::of("auth/account/totp"), &wanted).await?;
-            (wanted.totp_secret, wanted.code) = enrol(offered.totp.context("the server has offered no secret")?)?;
-            let enrolled: TotpResult = client.post(Path::of("auth/account/totp"), &wanted).await?;
+            let mut request = TotpPost { password: read_secret("Password")?, ..TotpPost::default() };
+            let offered: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
+            (request.totp_secret, request.code) =
+                enrol_totp(offered.totp.context("the server has offered no secret")?)?;
+            let enrolled: TotpResult = client.post(Path::of("auth/account/totp"), &request).await?;
             print_recovery_codes(&enrolled.recovery_codes)
         }
         Command::DisableTotp => {
-            let password = secret("Password")?;
-            let code = secret("Code, or a recovery code")?;
-            let wanted = TotpPost { password, code, ..TotpPost::default() };
-            client.apply(Method::POST, Path::of("auth/account/totp/disable"), Some(&wanted)).await?;
-            context.say("Removed your second factor")
+            let password = read_secret("Password")?;
+            let code = read_secret("Code, or a recovery code")?;
+            let request = TotpPost { password, code, ..TotpPost::default() };
+            client.apply(Method::POST, Path::of("auth/account/totp/disable"), Some(&request)).await?;
+            context.report("Removed your second factor")
         }
     }
 }

@@ -4,8 +4,8 @@ use anyhow::Result;
 use basalt_client::{Client, Tree};
 use clap::{Args, Subcommand};
 
-use super::names::Names;
-use crate::cmd::file::{self, Dereference, Directories, Place};
+use super::names::BackupNames;
+use crate::cmd::file::{self, DereferenceArgs, DirectoryArgs, RemotePath};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -14,7 +14,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        backup: Backup,
+        backup: BackupArgs,
         /// Directory in the container or volume
         #[arg(value_name = "PATH", default_value = "/")]
         directory: String,
@@ -22,44 +22,44 @@ pub(crate) enum Command {
     /// Copy files out of a backup; the destination `-` is standard output
     Pull {
         #[command(flatten)]
-        backup: Backup,
+        backup: BackupArgs,
         /// Paths in the container or volume, and the local destination
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        directories: Directories,
+        directories: DirectoryArgs,
         #[command(flatten)]
-        dereference: Dereference,
+        dereference: DereferenceArgs,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Backup {
+pub(crate) struct BackupArgs {
     #[arg(value_name = "TARGET")]
     backup_target: String,
     /// Instance or volume (POOL/VOLUME) to use its latest backup, or a backup as shown by `backup list`
     name: String,
 }
 
-impl Backup {
-    async fn find(self, client: &Client) -> Result<Tree> {
+impl BackupArgs {
+    async fn find_tree(self, client: &Client) -> Result<Tree> {
         let all = client.stored_backups(&self.backup_target).await?;
-        let id = Names::of(&all).newest(&self.name, client.project())?.id.clone();
+        let id = BackupNames::new(&all).find_newest(&self.name, client.project())?.id.clone();
         Ok(Tree::Backup { target: self.backup_target, id })
     }
 }
 
 pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
-    let place = |tree, path: &str| Place { tree, path: format!("/{}", path.trim_start_matches('/')) };
+    let file_in = |tree, path: &str| RemotePath { tree, path: format!("/{}", path.trim_start_matches('/')) };
     match command {
         Command::List { backup, directory } => {
-            file::list(&client, place(backup.find(&client).await?, &directory)).await
+            file::list(&client, file_in(backup.find_tree(&client).await?, &directory)).await
         }
         Command::Pull { backup, mut paths, directories, dereference } => {
-            let tree = backup.find(&client).await?;
+            let tree = backup.find_tree(&client).await?;
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| place(tree.clone(), path)).collect();
+            let sources = paths.iter().map(|path| file_in(tree.clone(), path)).collect();
             Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await
         }
     }

@@ -13,19 +13,19 @@ use basalt_types::backup_target::StoredBackup;
 use time::macros::format_description;
 
 /// Type of the backups of storage volumes.
-const VOLUME: &str = "custom";
+const VOLUME_TYPE: &str = "custom";
 /// Number of trailing characters that abbreviate a series ID. The leading characters are a timestamp.
 const SERIES_SUFFIX_LENGTH: usize = 8;
 
 /// The backups of a target, oldest first.
-pub(super) struct Names<'a> {
-    all: &'a [StoredBackup],
+pub(super) struct BackupNames<'a> {
+    backups: &'a [StoredBackup],
     /// For each project and source name, the qualified names that it can refer to.
     qualified_names: BTreeMap<(&'a str, String), BTreeSet<String>>,
 }
 
-impl<'a> Names<'a> {
-    pub(super) fn of(all: &'a [StoredBackup]) -> Self {
+impl<'a> BackupNames<'a> {
+    pub(super) fn new(all: &'a [StoredBackup]) -> Self {
         let mut qualified_names = BTreeMap::<_, BTreeSet<String>>::new();
         for backup in all {
             qualified_names
@@ -33,39 +33,44 @@ impl<'a> Names<'a> {
                 .or_default()
                 .insert(qualified_name(backup));
         }
-        Names { all, qualified_names }
+        BackupNames { backups: all, qualified_names }
     }
 
     /// Returns the name of a backup, with the member only where that is needed.
     pub(super) fn label(&self, backup: &'a StoredBackup) -> String {
         let qualified_names = self.qualified_names.get(&(backup.project.as_str(), source_name(backup)));
         let is_shared = qualified_names.is_some_and(|qualified_names| qualified_names.len() > 1);
-        format!("{}/{}", if is_shared { qualified_name(backup) } else { source_name(backup) }, time(backup))
+        format!(
+            "{}/{}",
+            if is_shared { qualified_name(backup) } else { source_name(backup) },
+            compact_timestamp(backup)
+        )
     }
 
     /// Returns the backup with this name, or else the newest backup of the instance or volume with this name.
-    pub(super) fn newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        let mut named =
-            self.all.iter().filter(|backup| is_backup_of(backup, name) || has_backup_name(backup, name)).peekable();
+    pub(super) fn find_newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
+        let mut matching =
+            self.backups.iter().filter(|backup| is_backup_of(backup, name) || has_backup_name(backup, name)).peekable();
         let contains_volume =
             |backup: &&StoredBackup| backup.volumes.iter().any(|one| format!("{}/{}", one.pool, one.name) == name);
-        if named.peek().is_none()
-            && let Some(StoredBackup { name: instance, .. }) = self.all.iter().rfind(contains_volume)
+        if matching.peek().is_none()
+            && let Some(StoredBackup { name: instance, .. }) = self.backups.iter().rfind(contains_volume)
         {
             bail!("{name} is in the backups of instance {instance}: restore it with `{instance} --volume {name}`");
         }
-        choose(named, name, project)
+        choose_newest(matching, name, project)
     }
 
     /// Returns the backup with this name.
-    pub(super) fn exact(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
-        if !self.all.iter().any(|backup| has_backup_name(backup, name))
-            && let Ok(newest) = choose(self.all.iter().filter(|backup| is_backup_of(backup, name)), name, project)
+    pub(super) fn find_exact(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
+        if !self.backups.iter().any(|backup| has_backup_name(backup, name))
+            && let Ok(newest) =
+                choose_newest(self.backups.iter().filter(|backup| is_backup_of(backup, name)), name, project)
         {
             let example = self.label(newest);
             bail!("{name} is not the ID of a backup: specify one from `basalt backup list`, such as {example}");
         }
-        choose(self.all.iter().filter(|backup| has_backup_name(backup, name)), name, project)
+        choose_newest(self.backups.iter().filter(|backup| has_backup_name(backup, name)), name, project)
     }
 }
 
@@ -75,13 +80,16 @@ pub(super) fn is_backup_of(backup: &StoredBackup, name: &str) -> bool {
 }
 
 fn has_backup_name(backup: &StoredBackup, name: &str) -> bool {
-    backup.id == name || name.rsplit_once('/').is_some_and(|(of, at)| at == time(backup) && is_backup_of(backup, of))
+    backup.id == name
+        || name
+            .rsplit_once('/')
+            .is_some_and(|(source, timestamp)| timestamp == compact_timestamp(backup) && is_backup_of(backup, source))
 }
 
 /// Returns the name of the backed-up object: `INSTANCE` or `POOL/VOLUME`.
 fn source_name(backup: &StoredBackup) -> String {
     match backup.kind.as_str() {
-        VOLUME => format!("{}/{}", backup.pool, backup.name),
+        VOLUME_TYPE => format!("{}/{}", backup.pool, backup.name),
         _ => backup.name.clone(),
     }
 }
@@ -91,28 +99,32 @@ fn source_name(backup: &StoredBackup) -> String {
 fn qualified_name(backup: &StoredBackup) -> String {
     let series = backup.series.get(backup.series.len().saturating_sub(SERIES_SUFFIX_LENGTH)..).unwrap_or_default();
     match (backup.kind.as_str(), backup.location.as_str()) {
-        (VOLUME, "") => format!("{}@{series}", source_name(backup)),
-        (VOLUME, member) => format!("{}@{member}", source_name(backup)),
+        (VOLUME_TYPE, "") => format!("{}@{series}", source_name(backup)),
+        (VOLUME_TYPE, member) => format!("{}@{member}", source_name(backup)),
         _ => source_name(backup),
     }
 }
 
-fn time(backup: &StoredBackup) -> String {
+fn compact_timestamp(backup: &StoredBackup) -> String {
     crate::output::format_time(&backup.created_at, format_description!("[year][month][day]-[hour][minute][second]"))
 }
 
 /// Returns the newest of the backups with a name: in the current project, or else in the only one that has any. Scheduled
 /// backups of several projects or members have the same time.
-fn choose<'a>(named: impl Iterator<Item = &'a StoredBackup>, name: &str, project: &str) -> Result<&'a StoredBackup> {
-    let mut named: Vec<&StoredBackup> = named.collect();
-    if named.iter().any(|backup| backup.project == project) {
-        named.retain(|backup| backup.project == project);
+fn choose_newest<'a>(
+    matching: impl Iterator<Item = &'a StoredBackup>,
+    name: &str,
+    project: &str,
+) -> Result<&'a StoredBackup> {
+    let mut matching: Vec<&StoredBackup> = matching.collect();
+    if matching.iter().any(|backup| backup.project == project) {
+        matching.retain(|backup| backup.project == project);
     }
-    let Some(newest) = named.last().copied() else { bail!("there is no backup {name}: see `basalt backup list`") };
-    if named.iter().any(|backup| backup.project != newest.project) {
+    let Some(newest) = matching.last().copied() else { bail!("there is no backup {name}: see `basalt backup list`") };
+    if matching.iter().any(|backup| backup.project != newest.project) {
         bail!("several projects have backups of {name}: choose one with --project");
     }
-    let volumes: BTreeSet<String> = named.iter().map(|backup| qualified_name(backup)).collect();
+    let volumes: BTreeSet<String> = matching.iter().map(|backup| qualified_name(backup)).collect();
     if volumes.len() > 1 {
         let volumes = Vec::from_iter(volumes).join(", ");
         bail!("{name} matches several volumes: specify one of {volumes}, or a backup as shown by `basalt backup list`");
@@ -145,13 +157,15 @@ mod tests {
             backup("db", "lab", 3),
             disk,
         ];
-        let of = |name: &str, project: &str| Names::of(&all).newest(name, project).ok().map(|found| found.id.as_str());
+        let of = |name: &str, project: &str| {
+            BackupNames::new(&all).find_newest(name, project).ok().map(|found| found.id.as_str())
+        };
         assert_eq!([of("web", "default"), of("web", "lab"), of("web", "new")], [Some("web2"), Some("web3"), None]);
         assert_eq!([of("db", "new"), of("db", "default"), of("mail", "lab")], [Some("db3"), Some("db3"), None]);
         assert_eq!([of("web/20261101-010203", "default"), of("default/web", "default")], [Some("web1"), Some("web4")]);
         let same = [backup("web", "lab", 1), backup("web", "shop", 1)];
         let of = |project: &str| {
-            Names::of(&same).newest("web/20261101-010203", project).ok().map(|found| found.project.as_str())
+            BackupNames::new(&same).find_newest("web/20261101-010203", project).ok().map(|found| found.project.as_str())
         };
         assert_eq!([of("lab"), of("shop"), of("default")], [Some("lab"), Some("shop"), None]);
     }
@@ -162,22 +176,22 @@ mod tests {
             id: format!("{series}.{day}"),
             series: series.into(),
             location: location.into(),
-            kind: VOLUME.into(),
+            kind: VOLUME_TYPE.into(),
             pool: "p".into(),
             ..backup("v", "default", day)
         };
         // Older backups do not record the member.
         let all = [volume("0-aaaaaaaa", "", 1), volume("b", "m1", 1), volume("c", "m2", 1), volume("d", "m1", 2)];
-        let names = Names::of(&all);
+        let names = BackupNames::new(&all);
         for backup in &all {
-            assert_eq!(names.exact(&names.label(backup), "default").unwrap(), backup);
-            assert_eq!(names.exact(&backup.id, "default").unwrap(), backup);
+            assert_eq!(names.find_exact(&names.label(backup), "default").unwrap(), backup);
+            assert_eq!(names.find_exact(&backup.id, "default").unwrap(), backup);
         }
-        let of = |name: &str| names.newest(name, "default").ok().map(|found| found.id.as_str());
+        let of = |name: &str| names.find_newest(name, "default").ok().map(|found| found.id.as_str());
         assert_eq!([of("p/v"), of("p/v/20261101-010203"), of("p/v/20261102-010203")], [None, None, Some("d.2")]);
         assert_eq!([of("p/v@m1"), of("p/v@m2"), of("p/v@aaaaaaaa")], [Some("d.2"), Some("c.1"), Some("0-aaaaaaaa.1")]);
-        let why = names.exact("p/v@m2", "default").unwrap_err().to_string();
+        let why = names.find_exact("p/v@m2", "default").unwrap_err().to_string();
         assert!(why.contains("such as p/v@m2/20261101-010203"), "a deletion needs the time: {why}");
-        assert_eq!(Names::of(&all[..1]).label(&all[0]), "p/v/20261101-010203");
+        assert_eq!(BackupNames::new(&all[..1]).label(&all[0]), "p/v/20261101-010203");
     }
 }

@@ -58,9 +58,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List { output } => list(&client, output).await,
         Command::Create { name, driver, pairs, target, description } => {
-            let wanted = Post { name: name.clone(), description, driver, config: pairs::map(&pairs)? };
-            client.at(target.as_deref()).create::<BackupTarget>(&wanted).await?;
-            context.say(format!("Created backup target {name}"))
+            let request = Post { name: name.clone(), description, driver, config: pairs::parse(&pairs)? };
+            client.with_target(target.as_deref()).create::<BackupTarget>(&request).await?;
+            context.report(format!("Created backup target {name}"))
         }
         Command::Object(command) => {
             let label = |id: &object::Name| format!("backup target {}", id.name);
@@ -71,7 +71,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 
 async fn list(client: &Client, output: Output) -> Result<()> {
     let targets = client.list::<BackupTarget>().await?;
-    output.list(&targets, || {
+    output.print_list(&targets, || {
         // Scripts read CSV by position, so it keeps its six columns.
         let is_csv = matches!(output.format, output::Format::Csv | output::Format::HeadedCsv);
         let headings = ["NAME", "DRIVER", "LOCATION", "DESCRIPTION", "FAILING", "VERIFIED AT", "STATUS"];
@@ -79,12 +79,12 @@ async fn list(client: &Client, output: Output) -> Result<()> {
         for target in &targets {
             let failing = target.runs.iter().filter(|run| !run.error.is_empty()).count().to_string();
             let verified = match &target.verified {
-                Some(verified) if verified.error.is_empty() => output::time(&verified.at),
+                Some(verified) if verified.error.is_empty() => output::format_date_time(&verified.at),
                 Some(_) => "FAILED".to_owned(),
                 None => String::new(),
             };
             let BackupTarget { name, driver, location, description, .. } = target;
-            table.row([
+            table.add_row([
                 name,
                 driver,
                 location,

@@ -9,27 +9,30 @@ use crate::output::Output;
 use crate::table::Table;
 
 /// Waits for the operation, and lists its results even if it has failed for some instances.
-pub(super) async fn follow(
+pub(super) async fn wait_and_report(
     context: &Context,
     operation: &Operation,
     activity: &str,
-    done: &str,
+    success_message: &str,
     output: Output,
 ) -> Result<()> {
     let client = context.client()?;
-    let (last, outcome) = match context.follow(&client, operation, activity).await {
-        Ok(ended) => (Some(ended), context.say(done)),
+    let (final_operation, outcome) = match context.wait_for(&client, operation, activity).await {
+        Ok(ended) => (Some(ended), context.report(success_message)),
         Err(error) => (client.operation(&operation.id).await.ok(), Err(error)),
     };
-    let results = last.and_then(|last| last.metadata?.remove("instances")).map(serde_json::from_value).transpose();
+    let results = final_operation
+        .and_then(|final_operation| final_operation.metadata?.remove("instances"))
+        .map(serde_json::from_value)
+        .transpose();
     let mut results: Vec<Plan> = results.context("cannot read what has happened to the instances")?.unwrap_or_default();
     if !results.is_empty() && !context.is_quiet() {
         results.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
-        output.list(&results, || {
+        output.print_list(&results, || {
             let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "RESULT", "WHY"]);
             for result in &results {
                 let why = result.obstacles.join("\n");
-                table.row([&result.instance, &result.project, &result.from, &result.to, result_text(result), &why]);
+                table.add_row([&result.instance, &result.project, &result.from, &result.to, result_text(result), &why]);
             }
             table
         })?;

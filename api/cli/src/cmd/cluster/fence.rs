@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
 use clap::Args;
 
-use super::plan::Saved;
+use super::plan::SavedPlanArgs;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -16,7 +16,7 @@ pub(crate) struct Fence {
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
-    saved: Saved,
+    saved: SavedPlanArgs,
     #[command(flatten)]
     output: Output,
 }
@@ -24,29 +24,29 @@ pub(crate) struct Fence {
 pub(super) async fn run(context: &Context, Fence { name, confirm, saved, output }: Fence) -> Result<()> {
     let client = context.client()?;
     if !confirm {
-        list(client.plan_fence(&name).await?, output)?;
-        output::note(format!(
+        print_plans(client.plan_fence(&name).await?, output)?;
+        output::eprint_line(format!(
             "Nothing was changed: turn {name} off, because its instances may still run there, then use --confirm."
         ));
         return Ok(());
     }
-    let operation = client.member_action(&name, "fence", "", saved.read().await?).await?;
-    let ended = context.follow(&client, &operation, &format!("Fencing {name}")).await?;
+    let operation = client.start_member_action(&name, "fence", "", saved.read().await?).await?;
+    let ended = context.wait_for(&client, &operation, &format!("Fencing {name}")).await?;
     if !context.is_quiet() {
-        output::note(format!("Fenced {name}"));
+        output::eprint_line(format!("Fenced {name}"));
     }
     let instances = ended.metadata.and_then(|mut metadata| metadata.remove("instances"));
     let instances = instances.map(serde_json::from_value).transpose();
-    list(instances.context("cannot read the resulting state of its instances")?.unwrap_or_default(), output)
+    print_plans(instances.context("cannot read the resulting state of its instances")?.unwrap_or_default(), output)
 }
 
-fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
+fn print_plans(mut plans: Vec<Plan>, output: Output) -> Result<()> {
     plans.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
-    output.list(&plans, || {
+    output.print_list(&plans, || {
         let mut table = Table::new(["INSTANCE", "PROJECT", "TO", "GUEST", "WHY"]);
         for plan in &plans {
             let why = plan.obstacles.join("\n");
-            table.row([&plan.instance, &plan.project, &plan.to, planned_action(plan), &why]);
+            table.add_row([&plan.instance, &plan.project, &plan.to, planned_action(plan), &why]);
         }
         table
     })

@@ -5,7 +5,7 @@ use basalt_client::Path;
 use basalt_types::cluster::{Group, GroupPut};
 use clap::Subcommand;
 
-use super::change;
+use super::modify_member;
 use crate::cmd::object;
 use crate::context::Context;
 use crate::table::Table;
@@ -52,14 +52,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List(list) => list.run(&client, Path::of("cluster/groups"), table).await,
         Command::Create { name, description } => {
             client.create_group(&Group { name: name.clone(), description, ..Group::default() }).await?;
-            context.say(format!("Created group {name}"))
+            context.report(format!("Created group {name}"))
         }
         Command::Show { name } => object::show::<Group>(&client, path(&name)).await,
-        Command::Edit { name } => object::edit(context, path(&name), editable).await,
+        Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,
         Command::Rename(rename) => rename.run(&client, path).await,
         Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
         Command::Add { member, group } => {
-            change(context, &member, |member| {
+            modify_member(context, &member, |member| {
                 if !member.groups.contains(&group) {
                     member.groups.push(group);
                 }
@@ -67,23 +67,23 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Remove { member, group } => {
-            change(context, &member, |member| member.groups.retain(|g| *g != group)).await
+            modify_member(context, &member, |member| member.groups.retain(|g| *g != group)).await
         }
         Command::Assign { member, groups } => {
             let groups = groups.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-            change(context, &member, |member| member.groups = groups).await
+            modify_member(context, &member, |member| member.groups = groups).await
         }
     }
 }
 
-fn editable(group: Group) -> GroupPut {
+fn editable_fields(group: Group) -> GroupPut {
     GroupPut { description: Some(group.description), members: Some(group.members), config: group.config }
 }
 
 fn table(groups: &[Group]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "MEMBERS"]);
     for group in groups {
-        table.row([&group.name, &group.description, &group.members.join("\n")]);
+        table.add_row([&group.name, &group.description, &group.members.join("\n")]);
     }
     table
 }

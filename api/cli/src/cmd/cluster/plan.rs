@@ -13,13 +13,13 @@ use crate::table::Table;
 
 /// A plan that the user has reviewed.
 #[derive(Debug, Args)]
-pub(crate) struct Saved {
+pub(crate) struct SavedPlanArgs {
     /// Carry out the plan in this file, as printed with `--format json`. Nothing is done if it is out of date
     #[arg(long, value_name = "FILE")]
     from_plan: Option<PathBuf>,
 }
 
-impl Saved {
+impl SavedPlanArgs {
     pub(super) async fn read(&self) -> Result<Option<Vec<Plan>>> {
         let Some(path) = &self.from_plan else { return Ok(None) };
         let bytes = tokio::fs::read(path).await.with_context(|| format!("cannot read {}", path.display()))?;
@@ -32,15 +32,15 @@ impl Saved {
 /// Lists what would happen to each instance.
 pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
     plans.sort_by(|a, b| (&a.project, &a.instance).cmp(&(&b.project, &b.instance)));
-    output.list(&plans, || {
+    output.print_list(&plans, || {
         let mut table = Table::new(["INSTANCE", "PROJECT", "FROM", "TO", "PLAN", "DOWNTIME", "SIZE", "WHY"]);
         for plan in &plans {
             let downtime = plan.downtime_ms.map(Duration::from_millis);
             let downtime = downtime.map(|time| format!("{:.1}s", time.as_secs_f64())).unwrap_or_default();
             let partial = if plan.size_is_fallback { " (root disk only)" } else { "" };
-            let size = plan.size.map(|size| output::bytes(size) + partial).unwrap_or_default();
+            let size = plan.size.map(|size| output::format_bytes(size) + partial).unwrap_or_default();
             let why = plan.obstacles.join("\n");
-            table.row([
+            table.add_row([
                 &plan.instance,
                 &plan.project,
                 &plan.from,
@@ -59,15 +59,15 @@ pub(crate) fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {
 pub(crate) fn show(plan: Plan, format: Option<Format>) -> Result<()> {
     let format = format.unwrap_or(if io::stdout().is_terminal() { Format::Table } else { Format::Yaml });
     if format == Format::Yaml {
-        return output::print(&output::yaml(&plan)?);
+        return output::print(&output::to_yaml(&plan)?);
     }
     if format == Format::Json {
-        return output::line(serde_json::to_string(&plan)?);
+        return output::print_line(serde_json::to_string(&plan)?);
     }
     let reason =
         (format == Format::Table && !plan.reason.is_empty()).then(|| format!("Why {}: {}", plan.to, plan.reason));
     list(vec![plan], Output { format })?;
-    reason.map_or(Ok(()), output::line)
+    reason.map_or(Ok(()), output::print_line)
 }
 
 fn planned_action(plan: &Plan) -> &'static str {

@@ -26,7 +26,7 @@ const PROCESS_LIMIT: i64 = 10_000;
 
 /// A change that affects an object.
 #[derive(Debug, Serialize)]
-struct Change {
+struct UpgradeEffect {
     object: String,
     change: &'static str,
     remedy: String,
@@ -44,7 +44,7 @@ struct Inventory {
     groups: Vec<Group>,
     api_tokens: Vec<Identity>,
     /// The names in trust tokens that do not expire.
-    unlimited_tokens: Vec<String>,
+    tokens_without_expiry: Vec<String>,
 }
 
 pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
@@ -52,64 +52,64 @@ pub(super) async fn run(context: &Context, output: Output) -> Result<()> {
     let inventory = Inventory::read(&client).await.context("cannot read the cluster: run this as an administrator")?;
     let environment = inventory.server.environment.as_ref();
     if environment.is_some_and(|environment| environment.basalt_version.starts_with(env!("CARGO_PKG_VERSION"))) {
-        output::note("The member that answers is already upgraded, so some of these changes may be in effect.");
+        output::eprint_line("The member that answers is already upgraded, so some of these changes may be in effect.");
     }
-    let changes = inventory.changes();
-    output.list(&changes, || {
+    let changes = inventory.find_changes();
+    output.print_list(&changes, || {
         let mut table = Table::new(["OBJECT", "CHANGE", "WHAT TO DO"]);
         for change in &changes {
-            table.row([change.object.as_str(), change.change, change.remedy.as_str()]);
+            table.add_row([change.object.as_str(), change.change, change.remedy.as_str()]);
         }
         table
     })?;
-    output::note("Changes that affect only scripts are in the changelog, under \"Before you upgrade\".");
+    output::eprint_line("Changes that affect only scripts are in the changelog, under \"Before you upgrade\".");
     Ok(())
 }
 
-async fn list<T: DeserializeOwned>(client: &Client, collection: &'static str) -> Result<Vec<T>> {
-    Ok(client.get(Path::of(collection).with("recursion", "1")).await?)
+async fn read_collection<T: DeserializeOwned>(client: &Client, collection: &'static str) -> Result<Vec<T>> {
+    Ok(client.get(Path::of(collection).with_query("recursion", "1")).await?)
 }
 
-fn value<'a>(config: &'a Map, key: &str) -> &'a str {
+fn config_value<'a>(config: &'a Map, key: &str) -> &'a str {
     config.get(key).map_or("", String::as_str)
 }
 
 fn is_enabled(config: &Map, key: &str) -> bool {
-    ["true", "1", "yes", "on"].contains(&value(config, key).to_ascii_lowercase().as_str())
+    ["true", "1", "yes", "on"].contains(&config_value(config, key).to_ascii_lowercase().as_str())
 }
 
 impl Inventory {
     async fn read(client: &Client) -> Result<Self> {
         let inventory = Inventory {
             server: client.server().await?.value,
-            projects: list(client, "projects").await?,
+            projects: read_collection(client, "projects").await?,
             instances: client.instances(None, true).await?,
-            networks: list(client, "networks").await?,
-            pools: list(client, "storage-pools").await?,
-            certificates: list(client, "certificates").await?,
-            groups: list(client, "auth/groups").await?,
-            api_tokens: list(client, "auth/identities/bearer").await?,
-            unlimited_tokens: token::without_expiry(client).await?,
+            networks: read_collection(client, "networks").await?,
+            pools: read_collection(client, "storage-pools").await?,
+            certificates: read_collection(client, "certificates").await?,
+            groups: read_collection(client, "auth/groups").await?,
+            api_tokens: read_collection(client, "auth/identities/bearer").await?,
+            tokens_without_expiry: token::names_without_expiry(client).await?,
         };
         // A tenant would get an incomplete list without an error.
         ensure!(inventory.projects.iter().any(|project| project.name == "default"), "the project default is hidden");
         Ok(inventory)
     }
 
-    fn changes(&self) -> Vec<Change> {
+    fn find_changes(&self) -> Vec<UpgradeEffect> {
         let mut changes = Vec::new();
         self.check_certificates(&mut changes);
         for token in &self.api_tokens {
             if token.maker.as_ref().is_some_and(|maker| maker.starts_with("oidc/")) {
-                changes.push(Change {
+                changes.push(UpgradeEffect {
                     object: format!("API token {}", token.name),
                     change: "it and the tokens made with it work only while its OpenID Connect user is logged in",
                     remedy: "if a program needs it unattended, replace it with the token of a local user".to_owned(),
                 });
             }
         }
-        for name in &self.unlimited_tokens {
-            changes.push(Change {
+        for name in &self.tokens_without_expiry {
+            changes.push(UpgradeEffect {
                 object: format!("trust token {name}"),
                 change: "it expires a day after the upgrade",
                 remedy: "use it by then, or make a new one afterwards: basalt trust token NAME".to_owned(),
@@ -123,8 +123,8 @@ impl Inventory {
             }
         }
         for network in &self.networks {
-            if network.kind == "bridge" && !value(&network.config, "security.acls").is_empty() {
-                changes.push(Change {
+            if network.kind == "bridge" && !config_value(&network.config, "security.acls").is_empty() {
+                changes.push(UpgradeEffect {
                     object: format!("network {}", network.name),
                     change: "its ACLs also filter traffic between its instances",
                     remedy: "add rules that allow that traffic".to_owned(),
@@ -137,16 +137,16 @@ impl Inventory {
         changes
     }
 
-    fn check_certificates(&self, changes: &mut Vec<Change>) {
+    fn check_certificates(&self, changes: &mut Vec<UpgradeEffect>) {
         let api = self.server.environment.as_ref().map_or("", |environment| environment.certificate.as_str());
         let certificates = [
             ("API certificate", api),
-            ("network.ovn.client_cert", value(&self.server.config, "network.ovn.client_cert")),
-            ("network.ovn.ca_cert", value(&self.server.config, "network.ovn.ca_cert")),
+            ("network.ovn.client_cert", config_value(&self.server.config, "network.ovn.client_cert")),
+            ("network.ovn.ca_cert", config_value(&self.server.config, "network.ovn.ca_cert")),
         ];
         for (name, pem) in certificates {
             if pem.contains("PRIVATE KEY-----") {
-                changes.push(Change {
+                changes.push(UpgradeEffect {
                     object: name.to_owned(),
                     change: "it contains a private key, which clients could read; the key is removed from it",
                     remedy: "replace the key and the certificate now".to_owned(),
@@ -155,10 +155,11 @@ impl Inventory {
         }
     }
 
-    fn check_restricted_project(&self, project: &Project, changes: &mut Vec<Change>) {
+    fn check_restricted_project(&self, project: &Project, changes: &mut Vec<UpgradeEffect>) {
         let name = &project.name;
         let config = &project.config;
-        let mut add = |change, remedy| changes.push(Change { object: format!("project {name}"), change, remedy });
+        let mut add =
+            |change, remedy| changes.push(UpgradeEffect { object: format!("project {name}"), change, remedy });
         add(
             "its guests reach only the internet and each other: no hosts, private subnets or other projects",
             format!("after the upgrade: basalt project set {name} restricted.networks.reachable=SUBNET,PROJECT"),
@@ -167,7 +168,7 @@ impl Inventory {
             "its guests can use only the MAC and IP addresses that were assigned to them",
             "set ipv4.address and ipv6.address on interfaces that are configured by hand".to_owned(),
         );
-        if !is_enabled(config, "features.networks") && value(config, "restricted.networks.access").is_empty() {
+        if !is_enabled(config, "features.networks") && config_value(config, "restricted.networks.access").is_empty() {
             add(
                 "it can use only the default network and those that it uses now",
                 format!("basalt project set {name} restricted.networks.access=NETWORK,NETWORK"),
@@ -176,7 +177,7 @@ impl Inventory {
         let has_quota = |pool: &Pool| {
             config.contains_key("limits.disk") || config.contains_key(&format!("limits.disk.pool.{}", pool.name))
         };
-        let is_unbounded = |(allowed, limit)| value(config, allowed) == "allow" && !config.contains_key(limit);
+        let is_unbounded = |(allowed, limit)| config_value(config, allowed) == "allow" && !config.contains_key(limit);
         let counts = [("restricted.snapshots", "limits.snapshots"), ("restricted.backups", "limits.backups")];
         if self.pools.iter().any(has_quota) && counts.into_iter().any(is_unbounded) {
             add(
@@ -192,7 +193,7 @@ impl Inventory {
         }
     }
 
-    fn check_unrestricted_project(&self, project: &Project, changes: &mut Vec<Change>) {
+    fn check_unrestricted_project(&self, project: &Project, changes: &mut Vec<UpgradeEffect>) {
         let url = format!("/1.0/projects/{}", project.name);
         let certificates = self.certificates.iter().filter(|certificate| certificate.restricted);
         let certificates = certificates.filter(|certificate| certificate.projects.contains(&project.name));
@@ -201,7 +202,7 @@ impl Inventory {
         });
         let certificates = certificates.map(|certificate| format!("client {}", certificate.name));
         for holder in certificates.chain(groups.map(|group| format!("group {}", group.name))) {
-            changes.push(Change {
+            changes.push(UpgradeEffect {
                 object: format!("{holder} in project {}", project.name),
                 change: "it loses access to the hosts: privileged containers, raw keys, host paths and host devices",
                 remedy: "if it needs them, restrict the project and allow them with its restricted.* keys".to_owned(),
@@ -211,12 +212,13 @@ impl Inventory {
 
     /// Whether an interface is on a managed bridge whose addresses may belong to machines outside the cluster.
     fn needs_assigned_subnet(&self, device: &Map) -> bool {
-        let is_parent =
-            |network: &&Network| [value(device, "network"), value(device, "parent")].contains(&network.name.as_str());
+        let is_parent = |network: &&Network| {
+            [config_value(device, "network"), config_value(device, "parent")].contains(&network.name.as_str())
+        };
         let Some(network) = self.networks.iter().find(is_parent) else { return false };
         let config = &network.config;
-        let has_subnet = !["", "none"].contains(&value(config, "ipv4.address"));
-        let has_dhcp = has_subnet && (value(config, "ipv4.dhcp").is_empty() || is_enabled(config, "ipv4.dhcp"));
+        let has_subnet = !["", "none"].contains(&config_value(config, "ipv4.address"));
+        let has_dhcp = has_subnet && (config_value(config, "ipv4.dhcp").is_empty() || is_enabled(config, "ipv4.dhcp"));
         let leads_outside = config.keys().any(|key| key == "bridge.external_interfaces" || key.starts_with("tunnel."));
         let has_fixed_address = device.contains_key("ipv4.address") || device.contains_key("ipv6.address");
         network.managed && network.kind == "bridge" && (!has_dhcp || leads_outside && has_fixed_address)
@@ -224,7 +226,7 @@ impl Inventory {
 
     /// Whether a device has a limit that its pool cannot enforce for a container.
     fn has_unenforced_limit(&self, device: &Map) -> bool {
-        let pool = self.pools.iter().find(|pool| pool.name == value(device, "pool"));
+        let pool = self.pools.iter().find(|pool| pool.name == config_value(device, "pool"));
         match pool.map(|pool| pool.driver.as_str()) {
             Some("dir") => device.contains_key("size"),
             Some("zfs") => device.keys().any(|key| key.starts_with("limits.")),
@@ -232,30 +234,32 @@ impl Inventory {
         }
     }
 
-    fn check_instance(&self, full: &Full, changes: &mut Vec<Change>) {
+    fn check_instance(&self, full: &Full, changes: &mut Vec<UpgradeEffect>) {
         let instance = &full.instance;
         let object = format!("instance {} in project {}", instance.name, instance.project);
         let mut add = |change, remedy: &str| {
-            changes.push(Change { object: object.clone(), change, remedy: remedy.to_owned() });
+            changes.push(UpgradeEffect { object: object.clone(), change, remedy: remedy.to_owned() });
         };
         let project = self.projects.iter().find(|project| project.name == instance.project);
         let gets_process_limit = project.is_some_and(|project| {
             is_enabled(&project.config, "restricted") && !project.config.contains_key("limits.processes")
         });
-        let configured_limit = value(&instance.expanded_config, "limits.processes").parse().unwrap_or(0);
+        let configured_limit = config_value(&instance.expanded_config, "limits.processes").parse().unwrap_or(0);
         let processes = full.state.processes.max(configured_limit);
         if gets_process_limit && instance.kind == "container" && processes > PROCESS_LIMIT {
             add("it is limited to 10,000 processes", "set limits.processes on the project and on its containers");
         }
         let devices = &instance.expanded_devices;
-        if devices.values().any(|device| !value(device, "security.acls").is_empty()) {
+        if devices.values().any(|device| !config_value(device, "security.acls").is_empty()) {
             add(
                 "the ACLs of its interfaces apply to other instances on the bridge, to broadcasts and to VLAN tags",
                 "add rules that allow the traffic that it needs",
             );
         }
         let is_writable_disk = |device: &Map| {
-            value(device, "type") == "disk" && !value(device, "source").is_empty() && !is_enabled(device, "readonly")
+            config_value(device, "type") == "disk"
+                && !config_value(device, "source").is_empty()
+                && !is_enabled(device, "readonly")
         };
         if devices.values().any(is_writable_disk) {
             add(
@@ -264,8 +268,9 @@ impl Inventory {
             );
         }
         let is_container = instance.kind == "container";
-        let is_in_directory_pool =
-            |device: &Map| self.pools.iter().any(|pool| pool.driver == "dir" && pool.name == value(device, "pool"));
+        let is_in_directory_pool = |device: &Map| {
+            self.pools.iter().any(|pool| pool.driver == "dir" && pool.name == config_value(device, "pool"))
+        };
         if is_container && devices.values().any(is_in_directory_pool) {
             add(
                 "it is frozen briefly for each snapshot, backup, copy and standby transfer in its dir pool",
@@ -278,7 +283,8 @@ impl Inventory {
                 "unset the key, also in its profiles, or move it: ZFS and Btrfs limit sizes, Btrfs and dir limit I/O",
             );
         }
-        let paths: Vec<&str> = devices.values().map(|device| value(device, "path").trim_end_matches('/')).collect();
+        let paths: Vec<&str> =
+            devices.values().map(|device| config_value(device, "path").trim_end_matches('/')).collect();
         let is_repeated = |path: &&str| !path.is_empty() && paths.iter().filter(|other| *other == path).count() > 1;
         if is_container && paths.iter().any(is_repeated) {
             add(
@@ -286,8 +292,9 @@ impl Inventory {
                 "remove one, or give both the same name",
             );
         }
-        let is_device_disk =
-            |device: &Map| value(device, "type") == "disk" && value(device, "source").starts_with("/dev/");
+        let is_device_disk = |device: &Map| {
+            config_value(device, "type") == "disk" && config_value(device, "source").starts_with("/dev/")
+        };
         if is_container && devices.values().any(is_device_disk) {
             add(
                 "it does not start if the source of a disk is a block device",
@@ -302,15 +309,16 @@ impl Inventory {
             );
         }
         let config = &instance.expanded_config;
-        let is_set = |key: &str| !value(config, key).is_empty();
+        let is_set = |key: &str| !config_value(config, key).is_empty();
         let blocks_lowlevel = is_restricted
-            && project.is_some_and(|project| value(&project.config, "restricted.containers.lowlevel") != "allow");
+            && project
+                .is_some_and(|project| config_value(&project.config, "restricted.containers.lowlevel") != "allow");
         let has_memory_quota = project.is_some_and(|project| project.config.contains_key("limits.memory"));
-        let escapes = is_set("security.syscalls.allow")
+        let weakens_confinement = is_set("security.syscalls.allow")
             || is_set("security.syscalls.deny_default") && !is_enabled(config, "security.syscalls.deny_default")
-            || !["", "0"].contains(&value(config, "limits.kernel.rtprio"))
-            || has_memory_quota && value(config, "limits.memory.enforce") == "soft";
-        if is_container && blocks_lowlevel && escapes {
+            || !["", "0"].contains(&config_value(config, "limits.kernel.rtprio"))
+            || has_memory_quota && config_value(config, "limits.memory.enforce") == "soft";
+        if is_container && blocks_lowlevel && weakens_confinement {
             add(
                 "it does not start with its own system call list, real-time priority or a soft memory limit",
                 "unset those keys, or set restricted.containers.lowlevel=allow on the project",
@@ -323,8 +331,8 @@ impl Inventory {
             );
         }
         let is_read_only_directory = |device: &Map| {
-            value(device, "source").starts_with('/')
-                && !value(device, "path").is_empty()
+            config_value(device, "source").starts_with('/')
+                && !config_value(device, "path").is_empty()
                 && is_enabled(device, "readonly")
         };
         if is_container && devices.values().any(is_read_only_directory) {
@@ -363,7 +371,7 @@ mod tests {
             pools: from_value(json!([{"name": "tank", "driver": "zfs"}])).unwrap(),
             ..Inventory::default()
         };
-        let changes = inventory.changes();
+        let changes = inventory.find_changes();
         let names: Vec<&str> = changes.iter().filter_map(|change| change.object.split(' ').nth(1)).collect();
         assert_eq!(names, ["slow", "hidden"]);
     }
@@ -389,7 +397,7 @@ mod tests {
                 .unwrap(),
             ..Inventory::default()
         };
-        let objects: Vec<String> = inventory.changes().into_iter().map(|change| change.object).collect();
+        let objects: Vec<String> = inventory.find_changes().into_iter().map(|change| change.object).collect();
         let expected = [
             "API token ci",
             "client bob in project shop",

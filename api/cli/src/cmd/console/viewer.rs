@@ -18,26 +18,26 @@ struct Viewers {
     /// Programs in order of preference, each with the prefix of its address argument.
     programs: &'static [(&'static str, &'static str)],
     /// Address prefixes for a Unix socket and for a TCP port.
-    unix: &'static str,
-    tcp: &'static str,
+    unix_prefix: &'static str,
+    tcp_prefix: &'static str,
     /// Message to print if no viewer is installed.
-    advice: &'static str,
+    install_advice: &'static str,
 }
 
 fn viewers(protocol: ScreenProtocol) -> Viewers {
     match protocol {
         ScreenProtocol::Spice => Viewers {
             programs: &[("remote-viewer", ""), ("spicy", "--uri=")],
-            unix: "spice+unix://",
-            tcp: "spice://",
-            advice: "No viewer is installed (apt-get install virt-viewer). Open this address with another SPICE viewer:",
+            unix_prefix: "spice+unix://",
+            tcp_prefix: "spice://",
+            install_advice: "No viewer is installed (apt-get install virt-viewer). Open this address with another SPICE viewer:",
         },
         ScreenProtocol::Vnc => Viewers {
             // Other programs called `vncviewer` cannot connect to a Unix socket.
             programs: &[("xtigervncviewer", "")],
-            unix: "",
-            tcp: "vnc://",
-            advice: "No viewer is installed (apt-get install tigervnc-viewer). Use --port, or open this socket with \
+            unix_prefix: "",
+            tcp_prefix: "vnc://",
+            install_advice: "No viewer is installed (apt-get install tigervnc-viewer). Use --port, or open this socket with \
                      another VNC viewer:",
         },
     }
@@ -47,8 +47,8 @@ fn viewers(protocol: ScreenProtocol) -> Viewers {
 pub(super) async fn serve_on_port(screen: Screen, protocol: ScreenProtocol, port: u16) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
-    output::note("Open this address with a viewer:");
-    output::line(format!("{}{}", viewers(protocol).tcp, listener.local_addr()?))?;
+    output::eprint_line("Open this address with a viewer:");
+    output::print_line(format!("{}{}", viewers(protocol).tcp_prefix, listener.local_addr()?))?;
     tokio::select! {
         served = Box::pin(screen.serve_port(&listener)) => Ok(served?),
         ended = terminal::termination_signal() => ended,
@@ -57,15 +57,15 @@ pub(super) async fn serve_on_port(screen: Screen, protocol: ScreenProtocol, port
 
 /// Shows the screen until the user closes the viewer, the guest stops, or another user takes over.
 pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()> {
-    let Viewers { programs, unix, advice, .. } = viewers(protocol);
+    let Viewers { programs, unix_prefix: unix, install_advice: advice, .. } = viewers(protocol);
     let directory = PrivateDirectory::new()?;
     let socket = directory.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let address = format!("{unix}{}", socket.display());
-    let viewer = start(programs, &address)?;
+    let viewer = start_viewer(programs, &address)?;
     if viewer.is_none() {
-        output::note(advice);
-        output::line(&address)?;
+        output::eprint_line(advice);
+        output::print_line(&address)?;
     }
     let closed = async {
         let Some((program, mut viewer)) = viewer else { return std::future::pending().await };
@@ -84,7 +84,7 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
 
 /// Starts the first viewer that is installed. Dropping the `Child` kills it.
 #[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is not a host command")]
-fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
+fn start_viewer(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
     for &(program, option) in programs {
         let mut command = Command::new(program);
         match command.arg(format!("{option}{address}")).stdin(Stdio::null()).kill_on_drop(true).spawn() {

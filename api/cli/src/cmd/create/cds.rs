@@ -18,16 +18,16 @@ const NO_LOCATION: &str = "none";
 
 /// An ISO volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Cd {
+pub(super) struct IsoVolume {
     pub(super) pool: String,
     pub(super) name: String,
     /// `None` if the cluster has only one member.
     pub(super) member: Option<String>,
 }
 
-impl Cd {
+impl IsoVolume {
     /// Returns the keys of a disk device that attaches this volume.
-    pub(super) fn device(&self) -> Map {
+    pub(super) fn disk_device(&self) -> Map {
         let keys = [("type", "disk"), ("pool", self.pool.as_str()), ("source", self.name.as_str())];
         keys.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
@@ -37,9 +37,9 @@ impl Cd {
 #[derive(Debug)]
 pub(super) struct IsoVolumes {
     /// Volumes in the VM's pool come first.
-    all: Vec<Cd>,
+    volumes: Vec<IsoVolume>,
     /// `None` allows any member.
-    members: Option<Vec<String>>,
+    allowed_members: Option<Vec<String>>,
 }
 
 impl IsoVolumes {
@@ -50,7 +50,7 @@ impl IsoVolumes {
             let isos = client.volumes(&pool, false).await?.into_iter().filter(|volume| volume.content_type == "iso");
             all.extend(isos.map(|volume| {
                 let member = Some(volume.location).filter(|member| !member.is_empty() && member != NO_LOCATION);
-                Cd { pool: pool.clone(), name: volume.name, member }
+                IsoVolume { pool: pool.clone(), name: volume.name, member }
             }));
         }
         all.sort_by_key(|cd| cd.pool != pool);
@@ -60,28 +60,32 @@ impl IsoVolumes {
             }
             None => target.map(|member| vec![member.to_owned()]),
         };
-        Ok(IsoVolumes { all, members })
+        Ok(IsoVolumes { volumes: all, allowed_members: members })
     }
 
-    fn is_usable(&self, cd: &Cd) -> bool {
-        self.members.as_ref().zip(cd.member.as_ref()).is_none_or(|(members, member)| members.contains(member))
+    fn is_usable(&self, cd: &IsoVolume) -> bool {
+        self.allowed_members.as_ref().zip(cd.member.as_ref()).is_none_or(|(members, member)| members.contains(member))
     }
 
-    fn usable<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Cd> {
-        self.all.iter().filter(move |cd| cd.name == name && self.is_usable(cd))
+    fn usable_with_name<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a IsoVolume> {
+        self.volumes.iter().filter(move |cd| cd.name == name && self.is_usable(cd))
     }
 
-    /// Returns the Windows driver volume. If there is a `setup` CD, it must be on the same member.
-    pub(super) fn drivers(&self, setup: Option<&Cd>) -> Option<&Cd> {
-        let is_on_same_member = |cd: &&Cd| {
-            setup.and_then(|setup| setup.member.as_ref()).is_none_or(|member| cd.member.as_ref() == Some(member))
+    /// Returns the Windows driver volume. If there is a `installer` CD, it must be on the same member.
+    pub(super) fn find_drivers(&self, installer: Option<&IsoVolume>) -> Option<&IsoVolume> {
+        let is_on_same_member = |cd: &&IsoVolume| {
+            installer
+                .and_then(|installer| installer.member.as_ref())
+                .is_none_or(|member| cd.member.as_ref() == Some(member))
         };
-        self.usable(DRIVERS_VOLUME).find(is_on_same_member)
+        self.usable_with_name(DRIVERS_VOLUME).find(is_on_same_member)
     }
 
-    /// Explains how to add the drivers to a VM in this pool, for when [`Self::drivers`] finds none.
-    pub(super) fn advice(&self, pool: &str, setup: Option<&Cd>) -> String {
-        let member = setup.and_then(|setup| setup.member.as_ref()).or_else(|| self.members.as_ref()?.first());
+    /// Explains how to add the drivers to a VM in this pool, for when [`Self::find_drivers`] finds none.
+    pub(super) fn missing_drivers_advice(&self, pool: &str, installer: Option<&IsoVolume>) -> String {
+        let member = installer
+            .and_then(|installer| installer.member.as_ref())
+            .or_else(|| self.allowed_members.as_ref()?.first());
         let target = member.map(|member| format!(" --target {member}")).unwrap_or_default();
         format!(
             "Windows is faster with the virtio drivers, but the VM's member has no ISO volume {DRIVERS_VOLUME}. Import \
@@ -91,12 +95,12 @@ impl IsoVolumes {
     }
 
     /// Finds a volume by name. With `wants_drivers`, prefers a member that also has the driver volume.
-    pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<Cd> {
-        let lacks_drivers = |cd: &&Cd| wants_drivers && self.drivers(Some(cd)).is_none();
-        if let Some(found) = self.usable(name).min_by_key(lacks_drivers) {
+    pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<IsoVolume> {
+        let lacks_drivers = |cd: &&IsoVolume| wants_drivers && self.find_drivers(Some(cd)).is_none();
+        if let Some(found) = self.usable_with_name(name).min_by_key(lacks_drivers) {
             return Ok(found.clone());
         }
-        match self.all.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
+        match self.volumes.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
             Some(member) => bail!("the ISO volume {name} is on member {member}: select that member with --target"),
             None => {
                 let file = std::path::absolute(name).unwrap_or_else(|_| name.into());
@@ -111,17 +115,17 @@ impl IsoVolumes {
 
     /// Chooses the name and member of the volume for a file. With `wants_drivers`, prefers the member that has the
     /// driver volume. If no member is chosen, the member that handles the request gets the volume.
-    fn plan_volume(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<Cd> {
+    fn plan_volume(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<IsoVolume> {
         let name = file.file_stem().and_then(|name| name.to_str());
         let name = name.context("cannot derive a volume name from the file name")?;
         // An existing volume of this name may have other content, so it is not reused.
-        if self.usable(name).next().is_some() {
+        if self.usable_with_name(name).next().is_some() {
             bail!("ISO volume {name} already exists: use it with --iso {name}, or delete it first");
         }
-        let drivers = if wants_drivers { self.drivers(None) } else { None };
+        let drivers = if wants_drivers { self.find_drivers(None) } else { None };
         let drivers_member = drivers.and_then(|drivers| drivers.member.as_ref());
-        let member = drivers_member.or_else(|| self.members.as_ref()?.first()).cloned();
-        Ok(Cd { pool: pool.to_owned(), name: name.to_owned(), member })
+        let member = drivers_member.or_else(|| self.allowed_members.as_ref()?.first()).cloned();
+        Ok(IsoVolume { pool: pool.to_owned(), name: name.to_owned(), member })
     }
 
     /// Uploads a file as a new ISO volume.
@@ -131,14 +135,14 @@ impl IsoVolumes {
         file: &FilePath,
         pool: &str,
         wants_drivers: bool,
-    ) -> Result<Cd> {
+    ) -> Result<IsoVolume> {
         let cd = self.plan_volume(file, pool, wants_drivers)?;
-        let client = context.client()?.at(cd.member.as_deref());
-        let (bar, on_progress) = progress::transfer("Sending");
+        let client = context.client()?.with_target(cd.member.as_deref());
+        let (bar, on_progress) = progress::transfer_bar("Sending");
         let started = Box::pin(client.upload_iso(pool, &cd.name, file, on_progress)).await;
         bar.finish_and_clear();
-        context.follow(&client, &started?, &format!("Creating {}", cd.name)).await?;
-        context.say(format!("Created storage volume {}", cd.name))?;
+        context.wait_for(&client, &started?, &format!("Creating {}", cd.name)).await?;
+        context.report(format!("Created storage volume {}", cd.name))?;
         Ok(cd)
     }
 }
@@ -147,14 +151,14 @@ impl IsoVolumes {
 mod tests {
     use super::*;
 
-    fn cd(name: &str, member: &str) -> Cd {
-        Cd { pool: "default".to_owned(), name: name.to_owned(), member: Some(member.to_owned()) }
+    fn cd(name: &str, member: &str) -> IsoVolume {
+        IsoVolume { pool: "default".to_owned(), name: name.to_owned(), member: Some(member.to_owned()) }
     }
 
     fn isos(members: &[&str]) -> IsoVolumes {
         let all = vec![cd("win", "n1"), cd("win", "n2"), cd(DRIVERS_VOLUME, "n2"), cd("old", "n3")];
         let members = (!members.is_empty()).then(|| members.iter().map(|member| (*member).to_owned()).collect());
-        IsoVolumes { all, members }
+        IsoVolumes { volumes: all, allowed_members: members }
     }
 
     #[test]
@@ -162,9 +166,13 @@ mod tests {
         assert_eq!(isos(&[]).find("win", false).unwrap(), cd("win", "n1"));
         assert_eq!(isos(&[]).find("win", true).unwrap(), cd("win", "n2"));
         assert_eq!(isos(&["n1"]).find("win", true).unwrap(), cd("win", "n1"));
-        assert_eq!(isos(&["n1"]).drivers(None), None);
-        assert_eq!(isos(&[]).drivers(Some(&cd("old", "n3"))), None);
-        assert!(isos(&[]).advice("fast", Some(&cd("old", "n3"))).contains("import fast virtio-win.iso --target n3`"));
+        assert_eq!(isos(&["n1"]).find_drivers(None), None);
+        assert_eq!(isos(&[]).find_drivers(Some(&cd("old", "n3"))), None);
+        assert!(
+            isos(&[])
+                .missing_drivers_advice("fast", Some(&cd("old", "n3")))
+                .contains("import fast virtio-win.iso --target n3`")
+        );
         assert!(isos(&["n1", "n2"]).find("old", false).unwrap_err().to_string().contains("on member n3"));
         let file = std::env::current_dir().unwrap().join("new.iso");
         let missing = isos(&[]).find("new.iso", false).unwrap_err().to_string();

@@ -7,7 +7,7 @@ use basalt_types::instance::Post;
 use basalt_types::profile::Profile;
 use basalt_types::{Devices, Map};
 
-use super::cds::{Cd, IsoVolumes};
+use super::cds::{IsoVolume, IsoVolumes};
 use crate::context::Context;
 
 /// The key that names the guest's operating system.
@@ -18,56 +18,60 @@ const WINDOWS_DISK_SIZE: &str = "64GiB";
 
 /// The options that need additional keys and devices.
 #[derive(Debug)]
-pub(super) struct Extras {
+pub(super) struct VmOptions {
     /// An ISO volume, or a file.
     pub(super) iso: Option<String>,
     /// The value for `image.os`, if the guest is Windows.
-    pub(super) windows: Option<String>,
+    pub(super) windows_os: Option<String>,
     /// A member, or @GROUP.
     pub(super) target: Option<String>,
 }
 
 /// Warnings for the user. Which one is printed depends on whether the VM is created.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct PendingWarnings {
     /// The volume that was uploaded from a file.
-    uploaded: Option<String>,
+    uploaded_volume: Option<String>,
     /// Instructions for adding the missing drivers, with `NAME` as a placeholder for the VM.
-    advice: Option<String>,
+    drivers_advice: Option<String>,
 }
 
-impl Notes {
+impl PendingWarnings {
     /// Returns the warning to print. `created` is the name of the VM, or `None` if its creation failed.
     pub(super) fn warning(self, created: Option<&str>) -> Option<String> {
         match created {
-            Some(name) => self.advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
+            Some(name) => self.drivers_advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
             // The volume is kept, because the upload may have taken a long time.
-            None => {
-                self.uploaded.map(|volume| format!("the ISO volume {volume} is kept: try again with --iso {volume}"))
-            }
+            None => self
+                .uploaded_volume
+                .map(|volume| format!("the ISO volume {volume} is kept: try again with --iso {volume}")),
         }
     }
 }
 
 /// Adds the keys and devices for `extras` to a request, and uploads the ISO file if there is one.
-pub(super) async fn add_extras(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<Notes> {
-    let Extras { iso, windows, target } = extras;
+pub(super) async fn apply_options(
+    context: &Context,
+    request: &mut Post,
+    extras: &VmOptions,
+) -> Result<PendingWarnings> {
+    let VmOptions { iso, windows_os: windows, target } = extras;
     let is_windows = windows.is_some();
     let client = context.client()?;
     let mut inherited = Profile::default();
-    for name in wanted.profiles.as_deref().unwrap_or(&["default".to_owned()]) {
+    for name in request.profiles.as_deref().unwrap_or(&["default".to_owned()]) {
         let profile = client.object::<Profile>(name).await?.value;
         inherited.config.extend(profile.config);
         inherited.devices.extend(profile.devices);
     }
-    let pool = root(&devices(wanted, &inherited)).and_then(|(_, root)| root.get("pool").cloned());
+    let pool = root_disk(&expanded_devices(request, &inherited)).and_then(|(_, root)| root.get("pool").cloned());
     let pool = pool.context("the VM has no root disk: choose a storage pool with --storage")?;
     let isos = IsoVolumes::read(&client, &pool, target.as_deref()).await?;
-    let mut notes = Notes::default();
+    let mut notes = PendingWarnings::default();
     let setup = match iso {
         Some(file) if Path::new(file).is_file() => {
             let cd = isos.upload(context, Path::new(file), &pool, is_windows).await?;
-            notes.uploaded = Some(cd.name.clone());
+            notes.uploaded_volume = Some(cd.name.clone());
             Some(cd)
         }
         Some(name) => Some(isos.find(name, is_windows)?),
@@ -75,26 +79,26 @@ pub(super) async fn add_extras(context: &Context, wanted: &mut Post, extras: &Ex
     };
     if let Some(setup) = &setup {
         // At equal priority the root disk comes first: while it is empty, the firmware falls back to the CD.
-        add_cd_drive(wanted, "setup", setup, is_windows)
+        add_cd_drive(request, "setup", setup, is_windows)
             .entry("boot.priority".to_owned())
             .or_insert_with(|| "0".to_owned());
     }
     if let Some(system) = windows {
-        configure_for_windows(wanted, &inherited, system);
-        match isos.drivers(setup.as_ref()) {
-            Some(drivers) => _ = add_cd_drive(wanted, "drivers", drivers, true),
-            None => notes.advice = Some(isos.advice(&pool, setup.as_ref())),
+        configure_for_windows(request, &inherited, system);
+        match isos.find_drivers(setup.as_ref()) {
+            Some(drivers) => _ = add_cd_drive(request, "drivers", drivers, true),
+            None => notes.drivers_advice = Some(isos.missing_drivers_advice(&pool, setup.as_ref())),
         }
     }
     Ok(notes)
 }
 
 /// All devices that the VM would have.
-fn devices(wanted: &Post, inherited: &Profile) -> Devices {
-    inherited.devices.clone().into_iter().chain(wanted.devices.clone()).collect()
+fn expanded_devices(request: &Post, inherited: &Profile) -> Devices {
+    inherited.devices.clone().into_iter().chain(request.devices.clone()).collect()
 }
 
-fn root(devices: &Devices) -> Option<(&String, &Map)> {
+fn root_disk(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, keys)| keys.get("path").is_some_and(|path| path == "/"))
 }
 
@@ -105,9 +109,9 @@ fn set_defaults(map: &mut Map, pairs: &[(&str, &str)]) {
 }
 
 /// Adds a drive with a CD, and returns its keys.
-fn add_cd_drive<'a>(wanted: &'a mut Post, name: &str, cd: &Cd, is_windows: bool) -> &'a mut Map {
-    let keys = wanted.devices.entry(name.to_owned()).or_default();
-    *keys = cd.device().into_iter().chain(std::mem::take(keys)).collect();
+fn add_cd_drive<'a>(request: &'a mut Post, name: &str, cd: &IsoVolume, is_windows: bool) -> &'a mut Map {
+    let keys = request.devices.entry(name.to_owned()).or_default();
+    *keys = cd.disk_device().into_iter().chain(std::mem::take(keys)).collect();
     if is_windows {
         // Windows Setup has no virtio drivers.
         set_defaults(keys, &[("io.bus", "usb")]);
@@ -115,28 +119,29 @@ fn add_cd_drive<'a>(wanted: &'a mut Post, name: &str, cd: &Cd, is_windows: bool)
     keys
 }
 
-fn configure_for_windows(wanted: &mut Post, inherited: &Profile, system: &str) {
-    set_defaults(&mut wanted.config, &[(OS_KEY, system)]);
+fn configure_for_windows(request: &mut Post, inherited: &Profile, os_name: &str) {
+    set_defaults(&mut request.config, &[(OS_KEY, os_name)]);
     // The server applies the limits of an instance type only to unset keys, so these defaults would override it.
-    for limit in
-        WINDOWS_LIMITS.iter().filter(|(key, _)| wanted.instance_type.is_empty() && !inherited.config.contains_key(*key))
+    for limit in WINDOWS_LIMITS
+        .iter()
+        .filter(|(key, _)| request.instance_type.is_empty() && !inherited.config.contains_key(*key))
     {
-        set_defaults(&mut wanted.config, &[*limit]);
+        set_defaults(&mut request.config, &[*limit]);
     }
-    let all = devices(wanted, inherited);
+    let all = expanded_devices(request, inherited);
     // Only for new installations: an image has the virtio drivers, and boots only from the bus that it was installed
     // on.
-    if wanted.source.kind == "none" {
+    if request.source.kind == "none" {
         let nics = all.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
         let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
-        for ((name, keys), more) in
-            nics.chain(root(&all).map(|root| (root, &[("io.bus", "sata"), ("size", WINDOWS_DISK_SIZE)][..])))
+        for ((name, keys), defaults) in
+            nics.chain(root_disk(&all).map(|root| (root, &[("io.bus", "sata"), ("size", WINDOWS_DISK_SIZE)][..])))
         {
-            set_defaults(wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone()), more);
+            set_defaults(request.devices.entry(name.clone()).or_insert_with(|| keys.clone()), defaults);
         }
     }
     if !all.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
-        set_defaults(wanted.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
+        set_defaults(request.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
     }
 }
 
@@ -174,7 +179,8 @@ mod tests {
 
     #[test]
     fn notes_depend_on_whether_there_is_a_vm() {
-        let notes = || Notes { uploaded: Some("u".into()), advice: Some("add NAME drivers".into()) };
+        let notes =
+            || PendingWarnings { uploaded_volume: Some("u".into()), drivers_advice: Some("add NAME drivers".into()) };
         assert_eq!(notes().warning(Some("win")).unwrap(), "add win drivers");
         assert!(notes().warning(None).unwrap().ends_with("try again with --iso u"));
     }

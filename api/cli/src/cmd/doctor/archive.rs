@@ -12,13 +12,13 @@ use time::OffsetDateTime;
 use time::macros::format_description;
 
 /// The directory in the archive, and the beginning of its default name.
-const NAME: &str = "basalt-support";
+const ARCHIVE_NAME: &str = "basalt-support";
 
 /// Returns the path of the archive for the file or directory that the user has named.
 pub(super) fn output_path(given: &Path) -> Result<PathBuf> {
     ensure!(given != Path::new("-"), "the archive cannot be written to standard output: name a file");
     let now = OffsetDateTime::now_utc().format(format_description!("[year][month][day]-[hour][minute][second]"))?;
-    let file = if given.is_dir() { given.join(format!("{NAME}-{now}.tar.gz")) } else { given.to_owned() };
+    let file = if given.is_dir() { given.join(format!("{ARCHIVE_NAME}-{now}.tar.gz")) } else { given.to_owned() };
     ensure!(file.symlink_metadata().is_err(), "{} exists already: remove it, or choose another name", file.display());
     Ok(file)
 }
@@ -36,20 +36,20 @@ pub(super) fn write(file: &Path, bundle: &Bundle) -> Result<()> {
 }
 
 fn build_archive(bundle: &Bundle) -> io::Result<Vec<u8>> {
-    let own = [
+    let client_files = [
         ("report.txt", bundle.checkup.text()),
         ("findings.json", serde_json::to_string_pretty(&bundle.checkup)? + "\n"),
         ("client.txt", format!("basalt {}\n", env!("CARGO_PKG_VERSION"))),
     ];
-    let received = bundle.files.iter().map(|(name, text)| (name.as_str(), text));
+    let server_files = bundle.files.iter().map(|(name, text)| (name.as_str(), text));
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    for (name, text) in own.iter().map(|(name, text)| (*name, text)).chain(received) {
+    for (name, text) in client_files.iter().map(|(name, text)| (*name, text)).chain(server_files) {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(OffsetDateTime::now_utc().unix_timestamp().unsigned_abs());
         // `append_data` refuses names that contain `..`.
-        archive.append_data(&mut header, format!("{NAME}/{name}"), text.as_bytes())?;
+        archive.append_data(&mut header, format!("{ARCHIVE_NAME}/{name}"), text.as_bytes())?;
     }
     archive.into_inner()?.finish()
 }

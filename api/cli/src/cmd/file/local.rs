@@ -20,7 +20,7 @@ pub(super) struct LocalFile {
 }
 
 impl LocalFile {
-    pub(super) fn beside(target: &Path) -> io::Result<Self> {
+    pub(super) fn create_beside(target: &Path) -> io::Result<Self> {
         let file = NamedTempFile::with_prefix_in(".basalt-", target.parent().unwrap_or(target))
             // An existing file may be writable although its directory is not.
             .or_else(|error| if target.is_file() { NamedTempFile::new() } else { Err(error) })?;
@@ -47,7 +47,7 @@ impl LocalFile {
     }
 
     /// Renames the file to `target`. `old` describes the file that it replaces.
-    pub(super) fn finish(self, target: &Path, mode: u32, old: Option<&Metadata>) -> io::Result<()> {
+    pub(super) fn persist(self, target: &Path, mode: u32, old: Option<&Metadata>) -> io::Result<()> {
         let file = self.file.as_file();
         file.set_len(self.length)?;
         // Without the set-user-ID and set-group-ID bits: the guest is not trusted.
@@ -91,11 +91,11 @@ mod tests {
         content[HOLE_SIZE - 1..3 * HOLE_SIZE + 1].fill(1);
         content[1 << 20] = 2;
         for size in [1000, HOLE_SIZE, 70_001, content.len()] {
-            let mut file = LocalFile::beside(&path).unwrap();
+            let mut file = LocalFile::create_beside(&path).unwrap();
             for piece in content.chunks(size) {
                 file.append(piece).unwrap();
             }
-            file.finish(&path, 0o4440, path.metadata().ok().as_ref()).unwrap();
+            file.persist(&path, 0o4440, path.metadata().ok().as_ref()).unwrap();
             assert!(fs::read(&path).unwrap() == content, "{size}");
             let found = path.metadata().unwrap();
             assert!(found.blocks() < 1024 && found.mode() & 0o7777 == 0o440, "{size}: {found:?}");

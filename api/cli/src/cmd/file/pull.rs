@@ -12,7 +12,7 @@ use basalt_client::{Client, Content, Download, Error, Links, RemoteFile, Tree};
 use basalt_types::file_name;
 
 use super::local::LocalFile;
-use super::{Directories, Place};
+use super::{DirectoryArgs, RemotePath};
 use crate::context::Context;
 use crate::{output, progress};
 
@@ -20,15 +20,15 @@ use crate::{output, progress};
 pub(crate) async fn pull(
     context: &Context,
     client: &Client,
-    sources: Vec<Place>,
+    sources: Vec<RemotePath>,
     target: &str,
-    directories: Directories,
+    directories: DirectoryArgs,
     links: Links,
 ) -> Result<()> {
     let target_path = Path::new(target);
-    let into = sources.len() > 1 || target.ends_with('/') || target_path.is_dir();
+    let is_into_directory = sources.len() > 1 || target.ends_with('/') || target_path.is_dir();
     if directories.create_dirs {
-        let directory = if into { Some(target_path) } else { target_path.parent() };
+        let directory = if is_into_directory { Some(target_path) } else { target_path.parent() };
         directory
             .map(fs::create_dir_all)
             .transpose()
@@ -38,14 +38,18 @@ pub(crate) async fn pull(
         let mut skipped = 0;
         for source in sources {
             if target == "-" {
-                let (source, found) = source.open(client, links).await?;
-                let Content::File(content) = found.content else { bail!("{source} is not a regular file") };
+                let (source, remote_file) = source.open(client, links).await?;
+                let Content::File(content) = remote_file.content else { bail!("{source} is not a regular file") };
                 explain_backup_error(&source, content.write_to(tokio::io::stdout(), Box::new(|_, _| {})).await)?;
                 continue;
             }
-            let to = if into { target_path.join(last_component(&source.path)?) } else { target_path.to_owned() };
-            let (source, found) = source.open(client, links).await?;
-            skipped += pull_tree(context, client, source, found, &to, directories.recursive).await?;
+            let to = if is_into_directory {
+                target_path.join(last_component(&source.path)?)
+            } else {
+                target_path.to_owned()
+            };
+            let (source, remote_file) = source.open(client, links).await?;
+            skipped += pull_tree(context, client, source, remote_file, &to, directories.recursive).await?;
         }
         if skipped > 0 {
             bail!("skipped {skipped} of the files; all others were copied");
@@ -61,7 +65,7 @@ pub(crate) async fn pull(
 
 /// Explains a transport error during a pull from a backup: a member that finds damage in the middle of a file can only
 /// close the connection.
-fn explain_backup_error(from: &Place, copied: Result<(), Error>) -> Result<()> {
+fn explain_backup_error(from: &RemotePath, copied: Result<(), Error>) -> Result<()> {
     if matches!((&from.tree, &copied), (Tree::Backup { .. }, Err(Error::Transport { .. }))) {
         bail!(
             "{from} is incomplete: the connection failed or the backup is damaged. Check it with `basalt backup verify`"
@@ -85,46 +89,46 @@ fn is_file_name(name: &str) -> bool {
 async fn pull_tree(
     context: &Context,
     client: &Client,
-    from: Place,
-    found: RemoteFile,
+    from: RemotePath,
+    remote_file: RemoteFile,
     to: &Path,
     recursive: bool,
 ) -> Result<usize> {
     let mut skipped = 0;
-    let mut open = vec![(from, to.to_owned())];
-    let mut first = Some(found);
+    let mut pending = vec![(from, to.to_owned())];
+    let mut first = Some(remote_file);
     // Set the permissions of directories at the end: read-only directories could not be filled.
     let mut directories: Vec<(PathBuf, u32)> = Vec::new();
-    while let Some((from, to)) = open.pop() {
-        let found = match first.take() {
-            Some(found) => found,
+    while let Some((from, to)) = pending.pop() {
+        let remote_file = match first.take() {
+            Some(remote_file) => remote_file,
             None => match client.read_file(&from.tree, &from.path, Links::Keep).await {
                 Err(Error::Api { code: 400 | 403 | 404, text }) => {
-                    output::note(format!("Skipped: {text}"));
+                    output::eprint_line(format!("Skipped: {text}"));
                     skipped += 1;
                     continue;
                 }
-                found => found?,
+                remote_file => remote_file?,
             },
         };
-        let writing = || format!("cannot write {}", to.display());
-        match found.content {
+        let write_context = || format!("cannot write {}", to.display());
+        match remote_file.content {
             Content::Directory(_) if !recursive => bail!("{from} is a directory: add --recursive"),
             Content::Directory(names) => {
-                make_directory(&to).with_context(writing)?;
-                directories.push((to.clone(), found.mode));
+                make_directory(&to).with_context(write_context)?;
+                directories.push((to.clone(), remote_file.mode));
                 let names: BTreeSet<String> = names.into_iter().collect();
                 for name in names.into_iter().rev() {
                     let local = if is_file_name(&name) { file_name::decode(&name) } else { None };
                     let Some(local) = local else {
                         bail!("{from} contains the invalid file name {name:?}");
                     };
-                    open.push((from.join(&name), to.join(OsStr::from_bytes(&local))));
+                    pending.push((from.join(&name), to.join(OsStr::from_bytes(&local))));
                 }
             }
-            Content::Symlink(target) => make_link(&target, &to).with_context(writing)?,
+            Content::Symlink(target) => make_link(&target, &to).with_context(write_context)?,
             Content::File(content) => {
-                pull_file(context, &from, content, &to, found.mode).await.with_context(writing)?
+                pull_file(context, &from, content, &to, remote_file.mode).await.with_context(write_context)?
             }
         }
     }
@@ -154,8 +158,8 @@ fn make_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-async fn pull_file(context: &Context, from: &Place, content: Download, to: &Path, mode: u32) -> Result<()> {
-    let (bar, on_progress) = progress::transfer(&from.to_string());
+async fn pull_file(context: &Context, from: &RemotePath, content: Download, to: &Path, mode: u32) -> Result<()> {
+    let (bar, on_progress) = progress::transfer_bar(&from.to_string());
     let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
     let copy = async {
         let old = to.symlink_metadata().ok();
@@ -164,9 +168,9 @@ async fn pull_file(context: &Context, from: &Place, content: Download, to: &Path
             let out = tokio::fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_NOFOLLOW).open(to).await?;
             return explain_backup_error(from, content.write_to(out, on_progress).await);
         }
-        let mut out = LocalFile::beside(to)?;
+        let mut out = LocalFile::create_beside(to)?;
         explain_backup_error(from, content.write_to(&mut out, on_progress).await)?;
-        Ok(out.finish(to, mode, old.as_ref())?)
+        Ok(out.persist(to, mode, old.as_ref())?)
     };
     let copied = copy.await;
     bar.finish_and_clear();

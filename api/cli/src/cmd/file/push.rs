@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use basalt_client::{Attributes, Client, Content, Links, NewFile, Source, Tree};
 use basalt_types::file_name;
 
-use super::{Directories, Place, Set, write};
+use super::{AttributeArgs, DirectoryArgs, RemotePath, write};
 use crate::context::Context;
 use crate::progress;
 
@@ -17,41 +17,41 @@ pub(crate) async fn push(
     context: &Context,
     client: &Client,
     sources: &[String],
-    target: Place,
-    directories: Directories,
-    set: Set,
+    target: RemotePath,
+    directories: DirectoryArgs,
+    overrides: AttributeArgs,
 ) -> Result<()> {
-    let into = sources.len() > 1 || target.path.ends_with('/') || is_directory(client, &target).await;
+    let is_into_directory = sources.len() > 1 || target.path.ends_with('/') || is_directory(client, &target).await;
     if directories.create_dirs {
-        let directory = if into { target.path.as_str() } else { parent(&target.path) };
+        let directory = if is_into_directory { target.path.as_str() } else { parent(&target.path) };
         make_directories(client, &target.tree, directory).await?;
     }
     for source in sources {
         if source == "-" {
             let input = Source::Reader(Box::new(tokio::io::stdin()));
-            write(client, &target, set.into(), input).await?;
+            write(client, &target, overrides.into(), input).await?;
             continue;
         }
         let source = Path::new(source);
         let name = local_file_name(source)?;
-        let to = if into { target.join(&name) } else { target.clone() };
+        let to = if is_into_directory { target.join(&name) } else { target.clone() };
         if source.is_dir() && !directories.recursive {
             bail!("{} is a directory: add --recursive", source.display());
         }
-        push_tree(context, client, source, &to, set.into()).await?;
+        push_tree(context, client, source, &to, overrides.into()).await?;
     }
     Ok(())
 }
 
 /// The file name of a path; for paths such as `.`, the name of the directory.
 fn local_file_name(path: &Path) -> Result<String> {
-    let whole = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
-    let name = path.file_name().or_else(|| whole.file_name()).and_then(|name| name.to_str());
+    let canonical = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
+    let name = path.file_name().or_else(|| canonical.file_name()).and_then(|name| name.to_str());
     Ok(name.with_context(|| format!("the name of {} is not valid UTF-8", path.display()))?.to_owned())
 }
 
-async fn is_directory(client: &Client, place: &Place) -> bool {
-    let found = client.read_file(&place.tree, &place.path, Links::Follow).await;
+async fn is_directory(client: &Client, remote_path: &RemotePath) -> bool {
+    let found = client.read_file(&remote_path.tree, &remote_path.path, Links::Follow).await;
     found.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
 }
 
@@ -61,11 +61,11 @@ pub(super) fn parent(path: &str) -> &str {
 
 /// Creates the missing directories of a path.
 pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -> Result<()> {
-    let mut so_far = String::new();
+    let mut partial_path = String::new();
     for name in path.split('/').filter(|name| !name.is_empty()) {
-        so_far = format!("{so_far}/{name}");
-        let directory = Place { tree: tree.clone(), path: so_far.clone() };
-        if client.read_file(tree, &so_far, Links::Keep).await.is_err() {
+        partial_path = format!("{partial_path}/{name}");
+        let directory = RemotePath { tree: tree.clone(), path: partial_path.clone() };
+        if client.read_file(tree, &partial_path, Links::Keep).await.is_err() {
             let new = Attributes { mode: Some(0o755), ..Attributes::default() };
             write(client, &directory, new, Source::Directory).await?;
         }
@@ -73,26 +73,35 @@ pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -
     Ok(())
 }
 
-/// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `set` has others.
-async fn push_tree(context: &Context, client: &Client, from: &Path, to: &Place, set: Attributes) -> Result<()> {
+/// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `overrides` has others.
+async fn push_tree(
+    context: &Context,
+    client: &Client,
+    from: &Path,
+    to: &RemotePath,
+    overrides: Attributes,
+) -> Result<()> {
     // Follow a symlink on the command line, but copy symlinks inside of directories as such.
-    let whole = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
-    let mut open = vec![(whole, to.clone())];
-    while let Some((from, to)) = open.pop() {
-        let reading = || format!("cannot read {}", from.display());
-        let metadata = fs::symlink_metadata(&from).with_context(reading)?;
-        let attributes = Attributes { mode: set.mode.or(Some(metadata.permissions().mode() & 0o7777)), ..set };
+    let canonical = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
+    let mut pending = vec![(canonical, to.clone())];
+    while let Some((from, to)) = pending.pop() {
+        let read_context = || format!("cannot read {}", from.display());
+        let metadata = fs::symlink_metadata(&from).with_context(read_context)?;
+        let attributes =
+            Attributes { mode: overrides.mode.or(Some(metadata.permissions().mode() & 0o7777)), ..overrides };
         if metadata.is_dir() {
             write(client, &to, attributes, Source::Directory).await?;
-            let mut entries: Vec<PathBuf> =
-                fs::read_dir(&from).with_context(reading)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
+            let mut entries: Vec<PathBuf> = fs::read_dir(&from)
+                .with_context(read_context)?
+                .map(|e| e.map(|e| e.path()))
+                .collect::<Result<_, _>>()?;
             entries.sort();
             for entry in entries.into_iter().rev() {
                 let inner = to.join(&file_name::encode(entry.file_name().unwrap_or_default().as_encoded_bytes()));
-                open.push((entry, inner));
+                pending.push((entry, inner));
             }
         } else if metadata.is_symlink() {
-            let target = fs::read_link(&from).with_context(reading)?;
+            let target = fs::read_link(&from).with_context(read_context)?;
             let target = target.into_os_string().into_encoded_bytes();
             write(client, &to, Attributes::default(), Source::Symlink(target)).await?;
         } else {
@@ -102,8 +111,14 @@ async fn push_tree(context: &Context, client: &Client, from: &Path, to: &Place, 
     Ok(())
 }
 
-async fn push_file(context: &Context, client: &Client, from: &Path, to: &Place, attributes: Attributes) -> Result<()> {
-    let (bar, on_progress) = progress::transfer(&to.to_string());
+async fn push_file(
+    context: &Context,
+    client: &Client,
+    from: &Path,
+    to: &RemotePath,
+    attributes: Attributes,
+) -> Result<()> {
+    let (bar, on_progress) = progress::transfer_bar(&to.to_string());
     let on_progress: basalt_client::Progress = if context.is_quiet() { Box::new(|_, _| {}) } else { on_progress };
     let new = NewFile { attributes, source: Source::File(from.to_owned()) };
     let sent = client.write_file(&to.tree, &to.path, new, on_progress).await;

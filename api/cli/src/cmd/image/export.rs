@@ -12,14 +12,14 @@ use crate::{progress, terminal};
 pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) -> Result<Vec<PathBuf>> {
     let name = target.file_name().and_then(|name| name.to_str());
     let name = if target.is_dir() { None } else { Some(name.context("the name of the file is not valid UTF-8")?) };
-    let place = |proposed: &str, part: Option<usize>| match name {
-        Some(name) => file_path(target, name, proposed, part),
-        None => target.join(proposed),
+    let choose_file = |proposed_name: &str, part: Option<usize>| match name {
+        Some(name) => file_path(target, name, proposed_name, part),
+        None => target.join(proposed_name),
     };
-    let (bar, on_progress) = progress::transfer("Exporting");
+    let (bar, on_progress) = progress::transfer_bar("Exporting");
     // A download that is dropped leaves no files.
     let files = tokio::select! {
-        files = Box::pin(client.download_image(fingerprint, place, on_progress)) => files.map_err(anyhow::Error::from),
+        files = Box::pin(client.download_image(fingerprint, choose_file, on_progress)) => files.map_err(anyhow::Error::from),
         ended = terminal::termination_signal() => ended.and_then(|()| bail!("interrupted: nothing was exported")),
     };
     bar.finish_and_clear();
@@ -27,11 +27,11 @@ pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) ->
 }
 
 /// Returns the path for a downloaded file. `part` is its index if the image has several files.
-fn file_path(target: &Path, name: &str, proposed: &str, part: Option<usize>) -> PathBuf {
-    let ending = proposed.split_once('.').map_or("", |(_, ending)| ending);
+fn file_path(target: &Path, name: &str, proposed_name: &str, part: Option<usize>) -> PathBuf {
+    let extension = proposed_name.split_once('.').map_or("", |(_, extension)| extension);
     match part {
-        None if !ending.is_empty() && !name.ends_with(&format!(".{ending}")) => {
-            target.with_file_name(format!("{name}.{ending}"))
+        None if !extension.is_empty() && !name.ends_with(&format!(".{extension}")) => {
+            target.with_file_name(format!("{name}.{extension}"))
         }
         None | Some(0) => target.to_owned(),
         Some(_) => target.with_file_name(format!("{name}.root")),

@@ -8,7 +8,7 @@ use super::remote::server_url;
 use crate::conf::LOCAL;
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::table::{Column, Table, chosen};
+use crate::table::{Column, Table, select_columns};
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
@@ -35,8 +35,8 @@ const COLUMNS: &[Column<Image>] = &[
     ('d', "DESCRIPTION", |i| i.properties.get("description").cloned().unwrap_or_default()),
     ('a', "ARCHITECTURE", |i| i.architecture.clone()),
     ('t', "TYPE", |i| i.kind.to_uppercase()),
-    ('s', "SIZE", |i| output::bytes(u64::try_from(i.size).unwrap_or(0))),
-    ('u', "UPLOADED", |i| output::time(&i.uploaded_at)),
+    ('s', "SIZE", |i| output::format_bytes(u64::try_from(i.size).unwrap_or(0))),
+    ('u', "UPLOADED", |i| output::format_date_time(&i.uploaded_at)),
 ];
 
 fn aliases(image: &Image) -> impl Iterator<Item = &str> {
@@ -45,7 +45,7 @@ fn aliases(image: &Image) -> impl Iterator<Item = &str> {
 
 pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
     let default_columns = if args.all_projects { "eLfpdatsu" } else { "Lfpdatsu" };
-    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(default_columns), "image list")?;
+    let columns = select_columns(COLUMNS, args.columns.as_deref().unwrap_or(default_columns), "image list")?;
     let remotes = context.conf.remotes()?;
     let mut images = match server_url(&remotes, &context.remote_name(&remotes)) {
         Some(server) => {
@@ -55,11 +55,11 @@ pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
         None if args.all_projects => context.client()?.images_of_all_projects().await?,
         None => context.client()?.images(None).await?,
     };
-    images.retain(|image| args.filters.iter().all(|filter| matches(image, filter)));
-    args.output.list(&images, || Table::of(&columns, &images))
+    images.retain(|image| args.filters.iter().all(|filter| matches_filter(image, filter)));
+    args.output.print_list(&images, || Table::from_objects(&columns, &images))
 }
 
-fn matches(image: &Image, filter: &str) -> bool {
+fn matches_filter(image: &Image, filter: &str) -> bool {
     match filter.split_once('=') {
         Some(("type", value)) => image.kind == value,
         Some(("architecture", value)) => image.architecture == value,
@@ -76,7 +76,7 @@ mod tests {
     fn columns_are_letters() {
         let text = r#"{"fingerprint":"0123456789abcdef","aliases":[{"name":"debian/12"},{"name":"deb"}],"size":1024}"#;
         let image: Image = serde_json::from_str(text).unwrap();
-        let columns = |letters| chosen(COLUMNS, letters, "image list");
+        let columns = |letters| select_columns(COLUMNS, letters, "image list");
         let cells: Vec<String> = columns("l,Lfs").unwrap().iter().map(|(.., cell)| cell(&image)).collect();
         assert_eq!(cells, ["deb", "debian/12\ndeb", "0123456789ab", "1.00KiB"]);
         assert!(columns("lx").is_err());

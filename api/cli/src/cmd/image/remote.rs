@@ -6,7 +6,7 @@ use basalt_client::{Client, Path};
 use basalt_types::image::{Image, ImageAlias, Post, PostSource};
 use clap::Args;
 
-use crate::conf::{LOCAL, Remotes, SIMPLESTREAMS, builtin};
+use crate::conf::{LOCAL, Remotes, SIMPLESTREAMS, builtin_url};
 use crate::context::Context;
 
 #[derive(Debug, Args)]
@@ -46,30 +46,32 @@ pub(crate) struct RemoteImage {
 }
 
 /// Splits `remote:rest`.
-fn split(text: &str) -> Option<(&str, &str)> {
+fn split_remote(text: &str) -> Option<(&str, &str)> {
     text.split_once(':').filter(|(remote, _)| !remote.is_empty() && !remote.contains('/'))
 }
 
 /// Removes the `REMOTE:` prefix from an image name if it names the current cluster.
 pub(crate) fn strip_current_remote<'a>(context: &Context, text: &'a str) -> Result<&'a str> {
-    let Some((remote, name)) = split(text) else { return Ok(text) };
+    let Some((remote, name)) = split_remote(text) else { return Ok(text) };
     Ok(if remote == context.remote_name(&context.conf.remotes()?) { name } else { text })
 }
 
 /// Finds the image `remote:name`; `None` when `text` has no remote and so names an image of the current cluster.
-pub(crate) async fn find(context: &Context, text: &str, vm: bool) -> Result<Option<RemoteImage>> {
+pub(crate) async fn find(context: &Context, text: &str, is_vm: bool) -> Result<Option<RemoteImage>> {
     let remotes = context.conf.remotes()?;
-    let Some((remote, name)) = split(text).filter(|(remote, _)| remotes.contains(remote)) else { return Ok(None) };
-    if let Some(remote_image) = find_on_server(&remotes, remote, name, vm) {
+    let Some((remote, name)) = split_remote(text).filter(|(remote, _)| remotes.contains(remote)) else {
+        return Ok(None);
+    };
+    if let Some(remote_image) = find_on_server(&remotes, remote, name, is_vm) {
         return Ok(Some(remote_image));
     }
     let client = context.conf.connect(Some(remote))?;
-    find_in_cluster(&client, remote, name, vm).await.map(Some)
+    find_in_cluster(&client, remote, name, is_vm).await.map(Some)
 }
 
 /// The fields that all downloads have in common.
-fn pull_source(vm: bool) -> PostSource {
-    let kind = if vm { "virtual-machine" } else { "" };
+fn pull_source(is_vm: bool) -> PostSource {
+    let kind = if is_vm { "virtual-machine" } else { "" };
     PostSource {
         kind: "image".to_owned(),
         mode: "pull".to_owned(),
@@ -81,22 +83,23 @@ fn pull_source(vm: bool) -> PostSource {
 /// The URL of an image server; `None` when the remote is a cluster.
 pub(super) fn server_url<'a>(remotes: &'a Remotes, remote: &str) -> Option<&'a str> {
     match remotes.remotes.get(remote) {
-        Some(known) if known.protocol.as_deref() == Some(SIMPLESTREAMS) => Some(&known.address),
+        Some(configured) if configured.protocol.as_deref() == Some(SIMPLESTREAMS) => Some(&configured.address),
         Some(_) => None,
-        None => builtin(remote),
+        None => builtin_url(remote),
     }
 }
 
 /// The image `name` of an image server; `None` when the remote is a cluster.
-fn find_on_server(remotes: &Remotes, remote: &str, name: &str, vm: bool) -> Option<RemoteImage> {
+fn find_on_server(remotes: &Remotes, remote: &str, name: &str, is_vm: bool) -> Option<RemoteImage> {
     let server = server_url(remotes, remote)?.to_owned();
-    let source = PostSource { server, protocol: SIMPLESTREAMS.to_owned(), alias: name.to_owned(), ..pull_source(vm) };
+    let source =
+        PostSource { server, protocol: SIMPLESTREAMS.to_owned(), alias: name.to_owned(), ..pull_source(is_vm) };
     Some(RemoteImage { source, image: None })
 }
 
 /// The image `name` of a cluster, in the client's project.
-async fn find_in_cluster(client: &Client, remote: &str, name: &str, vm: bool) -> Result<RemoteImage> {
-    let mut source = pull_source(vm);
+async fn find_in_cluster(client: &Client, remote: &str, name: &str, is_vm: bool) -> Result<RemoteImage> {
+    let mut source = pull_source(is_vm);
     let image = super::find(client, name).await.with_context(|| format!("remote {remote}"))?.value;
     let server = client.server().await?.value;
     let environment = server.environment.unwrap_or_default();
@@ -116,30 +119,30 @@ async fn find_in_cluster(client: &Client, remote: &str, name: &str, vm: bool) ->
     // The project that owns the image can differ from the requested one, which may share images of the default project.
     source.project = Some(image.project.clone()).filter(|project| project != "default").unwrap_or_default();
     if !image.public {
-        source.secret = secret(client, &image.fingerprint).await?;
+        source.secret = request_download_secret(client, &image.fingerprint).await?;
     }
     Ok(RemoteImage { source, image: Some(image) })
 }
 
-async fn secret(client: &Client, fingerprint: &str) -> Result<String> {
+async fn request_download_secret(client: &Client, fingerprint: &str) -> Result<String> {
     let path = Path::of("images").segment(fingerprint).segment("secret");
-    let operation = client.start(basalt_client::Method::POST, path, Some(&serde_json::json!({}))).await?;
+    let operation = client.start_operation(basalt_client::Method::POST, path, Some(&serde_json::json!({}))).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());
     Ok(secret.context("the other cluster returned no secret for the image")?.to_owned())
 }
 
 pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    let Some((to, "")) = split(&args.to) else { bail!("{:?} is not a remote: specify it as NAME:", args.to) };
+    let Some((to, "")) = split_remote(&args.to) else { bail!("{:?} is not a remote: specify it as NAME:", args.to) };
     let remotes = context.conf.remotes()?;
-    let here = context.remote_name(&remotes);
-    let named = split(&args.image).filter(|(remote, _)| remotes.contains(remote));
-    let (remote, name) = named.unwrap_or((&here, args.image.as_str()));
-    let there = context.at_remote(to).in_project(args.target_project.as_deref());
+    let current_remote = context.remote_name(&remotes);
+    let remote_and_name = split_remote(&args.image).filter(|(remote, _)| remotes.contains(remote));
+    let (remote, name) = remote_and_name.unwrap_or((&current_remote, args.image.as_str()));
+    let target_context = context.at_remote(to).in_project(args.target_project.as_deref());
     let remote_image = match find_on_server(&remotes, remote, name, args.vm) {
         Some(remote_image) => remote_image,
         None => {
-            let from = if remote == here { context.client()? } else { context.conf.connect(Some(remote))? };
-            if remote == to && from.project() == there.client()?.project() {
+            let from = if remote == current_remote { context.client()? } else { context.conf.connect(Some(remote))? };
+            if remote == to && from.project() == target_context.client()?.project() {
                 bail!("source and target are the same: use `basalt image alias create` to add an alias");
             }
             find_in_cluster(&from, remote, name, args.vm).await?
@@ -159,7 +162,7 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
         filename: image.filename,
         ..Post::default()
     };
-    pull(&there, &post, "Copying").await
+    pull(&target_context, &post, "Copying").await
 }
 
 fn alias_named(name: &str) -> ImageAlias {
@@ -169,9 +172,9 @@ fn alias_named(name: &str) -> ImageAlias {
 /// Lets the cluster download an image, and prints its fingerprint.
 pub(crate) async fn pull(context: &Context, post: &Post, activity: &str) -> Result<()> {
     let client = context.client()?;
-    let operation = client.start(basalt_client::Method::POST, Path::of("images"), Some(post)).await?;
-    let ended = context.follow(&client, &operation, activity).await?;
-    context.say(format!("Imported {}", super::fingerprint_of(&ended)?))
+    let operation = client.start_operation(basalt_client::Method::POST, Path::of("images"), Some(post)).await?;
+    let ended = context.wait_for(&client, &operation, activity).await?;
+    context.report(format!("Imported {}", super::fingerprint_of(&ended)?))
 }
 
 /// The request for an image from a URL.
@@ -192,10 +195,10 @@ mod tests {
 
     #[test]
     fn remotes_are_separated_by_a_colon() {
-        assert_eq!(split("images:alpine/edge"), Some(("images", "alpine/edge")));
-        assert_eq!(split("other:"), Some(("other", "")));
-        assert_eq!(split("debian/12"), None);
-        assert_eq!(split("https://x"), Some(("https", "//x")));
-        assert_eq!(split("a/b:c"), None);
+        assert_eq!(split_remote("images:alpine/edge"), Some(("images", "alpine/edge")));
+        assert_eq!(split_remote("other:"), Some(("other", "")));
+        assert_eq!(split_remote("debian/12"), None);
+        assert_eq!(split_remote("https://x"), Some(("https", "//x")));
+        assert_eq!(split_remote("a/b:c"), None);
     }
 }

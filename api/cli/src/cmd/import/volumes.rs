@@ -11,36 +11,38 @@ use basalt_types::backup_file::{AttachedVolume, Index};
 use crate::cmd::export::volume_prefix;
 
 /// The largest backup index that the server accepts, in bytes.
-const MAX_INDEX: u64 = 8 << 20;
+const MAX_INDEX_BYTES: u64 = 8 << 20;
 /// The server's decoder may read further ahead than ours.
-const READ_AHEAD: u64 = 256 << 10;
+const READ_AHEAD_BYTES: u64 = 256 << 10;
 
 /// Returns the file of an instance and those of its volumes. `None` if none were exported as separate files.
 pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile>)>> {
     let Some((instance, index)) =
-        open(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed.is_empty())
+        read_index(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed.is_empty())
     else {
         return Ok(None);
     };
     let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let beside = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-    let beside: Vec<PathBuf> = beside.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
-    let volumes: Result<Vec<_>> = index.volumes.iter().map(|volume| find_volume_file(volume, file, &beside)).collect();
+    let sibling_files = std::fs::read_dir(directory).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    let sibling_files: Vec<PathBuf> =
+        sibling_files.with_context(|| format!("cannot look for volumes in {}", directory.display()))?;
+    let volumes: Result<Vec<_>> =
+        index.volumes.iter().map(|volume| find_volume_file(volume, file, &sibling_files)).collect();
     Ok(Some((instance, volumes?)))
 }
 
 /// Finds the file of a volume by the backup ID in its index. The file name is not enough: its extension depends on the
 /// compression, and another export may have used the same name.
-fn find_volume_file(volume: &AttachedVolume, instance: &Path, beside: &[PathBuf]) -> Result<ExportedFile> {
+fn find_volume_file(volume: &AttachedVolume, instance: &Path, sibling_files: &[PathBuf]) -> Result<ExportedFile> {
     let prefix = volume_prefix(instance, volume);
-    let is_named = |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
-    let mut named = beside.iter().filter(is_named);
-    let mut readable = named.clone().filter_map(|path| open(path));
+    let has_prefix = |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
+    let mut candidates = sibling_files.iter().filter(has_prefix);
+    let mut readable = candidates.clone().filter_map(|path| read_index(path));
     if let Some((file, _)) = readable.find(|(_, index)| index.backup_id == volume.id) {
         return Ok(file);
     }
     let AttachedVolume { pool, name, .. } = volume;
-    let problem = match named.next() {
+    let problem = match candidates.next() {
         Some(other) => format!("{} is damaged, or from another export", other.display()),
         None => format!("{} is missing", instance.with_file_name(format!("{prefix}{name}.tar*")).display()),
     };
@@ -52,20 +54,20 @@ fn find_volume_file(volume: &AttachedVolume, instance: &Path, beside: &[PathBuf]
 }
 
 /// Reads the index of a file that Basalt has written. `None` for anything else, which is left to the server.
-fn open(path: &Path) -> Option<(ExportedFile, Index)> {
+fn read_index(path: &Path) -> Option<(ExportedFile, Index)> {
     // A pipe can be read only once.
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
     let mut file = File::open(path).ok()?;
     let index = {
-        let mut archive = tar::Archive::new(decoder(BufReader::new(&file))?);
+        let mut archive = tar::Archive::new(decompressor(BufReader::new(&file))?);
         let first = archive.entries().ok()?.next()?.ok()?;
-        serde_json::from_reader(BufReader::new(first.take(MAX_INDEX))).ok()?
+        serde_json::from_reader(BufReader::new(first.take(MAX_INDEX_BYTES))).ok()?
     };
-    let head = size.min(file.stream_position().ok()? + READ_AHEAD);
-    Some((ExportedFile { path: path.to_owned(), head, rest: size - head }, index))
+    let head = size.min(file.stream_position().ok()? + READ_AHEAD_BYTES);
+    Some((ExportedFile { path: path.to_owned(), head_length: head, rest_length: size - head }, index))
 }
 
-fn decoder<'a>(mut file: impl BufRead + 'a) -> Option<Box<dyn Read + 'a>> {
+fn decompressor<'a>(mut file: impl BufRead + 'a) -> Option<Box<dyn Read + 'a>> {
     Some(match file.fill_buf().ok()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
         [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),

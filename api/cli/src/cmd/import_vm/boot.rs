@@ -3,7 +3,7 @@
 use super::vm::Firmware;
 
 /// Number of bytes at the start of a disk that suffice for detection.
-pub(super) const HEAD: usize = 64 << 10;
+pub(super) const DETECTION_BYTES: usize = 64 << 10;
 
 /// GPT partition type GUIDs, in on-disk byte order.
 const EFI_SYSTEM: [u8; 16] = *b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b";
@@ -13,10 +13,10 @@ const MICROSOFT_RESERVED: [u8; 16] = *b"\x16\xe3\xc9\xe3\x5c\x0b\xb8\x4d\x81\x7d
 /// MBR partition types, and the flag of the bootable partition.
 const EFI_IN_MBR: u8 = 0xef;
 const NTFS_IN_MBR: u8 = 0x07;
-const ACTIVE: u8 = 0x80;
+const ACTIVE_FLAG: u8 = 0x80;
 
 /// Returns the firmware that can boot a disk, given its first bytes. UEFI is preferred if both can.
-pub(super) fn firmware(head: &[u8]) -> Option<Firmware> {
+pub(super) fn detect_firmware(head: &[u8]) -> Option<Firmware> {
     let types = partition_types(head);
     if types.contains(&&EFI_SYSTEM[..]) {
         return Some(Firmware::Uefi);
@@ -32,13 +32,13 @@ pub(super) fn firmware(head: &[u8]) -> Option<Firmware> {
 /// Whether a disk boots Windows, given its first bytes.
 pub(super) fn is_windows(head: &[u8]) -> bool {
     let types = partition_types(head);
-    let is_bootable_ntfs = |partition: &[u8]| partition[0] == ACTIVE && partition[4] == NTFS_IN_MBR;
+    let is_bootable_ntfs = |partition: &[u8]| partition[0] == ACTIVE_FLAG && partition[4] == NTFS_IN_MBR;
     types.contains(&&MICROSOFT_RESERVED[..])
         || boot_record(head).is_some_and(|mbr| mbr[446..510].chunks(16).any(is_bootable_ntfs))
 }
 
 /// Whether a file is an ISO 9660 image, given its first bytes.
-pub(super) fn is_cd(head: &[u8]) -> bool {
+pub(super) fn is_iso_image(head: &[u8]) -> bool {
     head.get(0x8001..).is_some_and(|rest| rest.starts_with(b"CD001"))
 }
 
@@ -48,17 +48,17 @@ fn boot_record(head: &[u8]) -> Option<&[u8; 512]> {
 
 /// The types of the partitions in a GPT, if there is one.
 fn partition_types(head: &[u8]) -> Vec<&[u8]> {
-    [512, 4096].into_iter().find_map(|sector| partitions(head, sector)).unwrap_or_default()
+    [512, 4096].into_iter().find_map(|sector| gpt_partition_types(head, sector)).unwrap_or_default()
 }
 
 /// The types of the partitions in a GPT; `None` if there is none for sectors of this size.
-fn partitions(head: &[u8], sector: usize) -> Option<Vec<&[u8]>> {
-    let table = head.get(sector..)?.strip_prefix(b"EFI PART")?;
-    let number = |at: usize| table.get(at - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
-    let start = number(72)?;
-    let count = number(80)?;
-    let size = number(84)?;
-    let entries = head.get(start.checked_mul(sector)?..)?;
+fn gpt_partition_types(head: &[u8], sector_size: usize) -> Option<Vec<&[u8]>> {
+    let table = head.get(sector_size..)?.strip_prefix(b"EFI PART")?;
+    let read_u32 = |at: usize| table.get(at - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize);
+    let start = read_u32(72)?;
+    let count = read_u32(80)?;
+    let size = read_u32(84)?;
+    let entries = head.get(start.checked_mul(sector_size)?..)?;
     Some(entries.chunks_exact(size.max(128)).take(count).map(|entry| &entry[..16]).collect())
 }
 
@@ -68,7 +68,7 @@ mod tests {
 
     /// A disk with a GPT that has these partitions, and perhaps code in its MBR.
     fn gpt(sector: usize, types: &[[u8; 16]], code: &[u8]) -> Vec<u8> {
-        let mut disk = vec![0; HEAD];
+        let mut disk = vec![0; DETECTION_BYTES];
         disk[..code.len()].copy_from_slice(code);
         disk[446 + 4] = 0xee;
         disk[510..512].copy_from_slice(b"\x55\xaa");
@@ -84,7 +84,7 @@ mod tests {
     }
 
     fn mbr(kind: u8, code: &[u8]) -> Vec<u8> {
-        let mut disk = vec![0; HEAD];
+        let mut disk = vec![0; DETECTION_BYTES];
         disk[..code.len()].copy_from_slice(code);
         disk[446 + 16 + 4] = kind;
         disk[510..512].copy_from_slice(b"\x55\xaa");
@@ -105,10 +105,10 @@ mod tests {
             (mbr(0x83, b"code"), bios),
             (mbr(EFI_IN_MBR, b""), uefi),
             (mbr(0x83, b""), None),
-            (vec![0; HEAD], None),
+            (vec![0; DETECTION_BYTES], None),
             (vec![0x55; 100], None),
         ] {
-            assert_eq!(firmware(&disk), wanted);
+            assert_eq!(detect_firmware(&disk), wanted);
         }
     }
 
@@ -119,7 +119,7 @@ mod tests {
         assert!(!is_windows(&gpt(512, &[EFI_SYSTEM, linux], b"")) && !is_windows(&[]));
         let mut disk = mbr(NTFS_IN_MBR, b"code");
         assert!(!is_windows(&disk), "something else starts from it");
-        disk[446 + 16] = ACTIVE;
+        disk[446 + 16] = ACTIVE_FLAG;
         assert!(is_windows(&disk));
     }
 
@@ -128,7 +128,7 @@ mod tests {
         for (at, bytes) in [(72, [0xff; 4]), (80, [0xff; 4]), (84, [0; 4]), (84, [0xff; 4])] {
             let mut disk = gpt(512, &[[0xaf; 16]], b"");
             disk[512 + at..512 + at + 4].copy_from_slice(&bytes);
-            assert_eq!(firmware(&disk), None);
+            assert_eq!(detect_firmware(&disk), None);
         }
     }
 }

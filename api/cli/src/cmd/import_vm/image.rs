@@ -15,7 +15,7 @@ use super::stored::SourceFile;
 
 /// Number of leading bytes that are checked. The descriptor of a multi-file VMDK can be long.
 const HEADER_SIZE: u64 = 1 << 20;
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 /// Offset, magic bytes and QEMU driver name of each format.
 const FORMAT_MAGICS: &[(usize, &[u8], &str)] = &[
     (0, b"QFI\xfb", "qcow2"),
@@ -35,27 +35,27 @@ const COMPRESSION_MAGICS: [&[u8]; 6] =
 /// Offset and maximum size of the descriptor in a single-file VMDK. It names the parent disk, if there is one.
 const DESCRIPTOR_OFFSET: usize = 512;
 const DESCRIPTOR_SIZE: usize = 20 * 512;
-const DIFFERENCING_DISK: &str = "is a differencing disk: delete the VM's snapshots, or export the VM";
+const DIFFERENCING_DISK_ERROR: &str = "is a differencing disk: delete the VM's snapshots, or export the VM";
 
 /// A disk that QEMU may read.
 #[derive(Debug, Clone)]
-pub(super) struct Image {
+pub(super) struct DiskImage {
     format: &'static str,
     file: SourceFile,
 }
 
-impl Image {
+impl DiskImage {
     /// Checks the header of a disk.
     ///
     /// # Errors
     /// When the disk needs other files, or has to be unpacked first.
     pub(super) fn new(file: SourceFile) -> Result<Self> {
-        let head = file.head(HEADER_SIZE)?;
+        let head = file.read_head(HEADER_SIZE)?;
         let check = || -> Result<&'static str> {
-            let format = format(&head, &tail(&file)?)?;
+            let format = detect_format(&head, &read_last_sector(&file)?)?;
             match format {
                 VMDK if head.starts_with(b"#") => check_extents(&file, &String::from_utf8_lossy(&head))?,
-                VMDK => ensure!(is_self_contained(&head), DIFFERENCING_DISK),
+                VMDK => ensure!(is_self_contained(&head), DIFFERENCING_DISK_ERROR),
                 _ => {}
             }
             Ok(format)
@@ -70,32 +70,33 @@ impl Image {
     }
 
     /// Returns the `json:` pseudo file name that specifies the disk and its format to QEMU.
-    pub(super) fn for_qemu(&self) -> Result<String> {
+    pub(super) fn qemu_file_name(&self) -> Result<String> {
         let path = self.path();
         let name = path.to_str().with_context(|| format!("{} has a name that is not valid UTF-8", path.display()))?;
         let is_device = path.metadata().is_ok_and(|metadata| metadata.file_type().is_block_device());
         let mut file = json!({"driver": if is_device { "host_device" } else { "file" }, "filename": name});
-        if let Some((offset, length)) = self.file.part {
+        if let Some((offset, length)) = self.file.archive_range {
             // Archives pad their members to whole sectors.
-            file = json!({"driver": "raw", "offset": offset, "size": length.next_multiple_of(SECTOR), "file": file});
+            file =
+                json!({"driver": "raw", "offset": offset, "size": length.next_multiple_of(SECTOR_BYTES), "file": file});
         }
         Ok(format!("json:{}", json!({"driver": self.format, "backing": null, "file": file})))
     }
 }
 
 /// The last sector. Some disks have their header there.
-fn tail(file: &SourceFile) -> Result<Vec<u8>> {
+fn read_last_sector(file: &SourceFile) -> Result<Vec<u8>> {
     let mut last = Vec::new();
-    let start = file.length()?.saturating_sub(SECTOR);
-    let mut whole = file.open()?;
-    whole.get_mut().seek(SeekFrom::Current(i64::try_from(start)?))?;
-    whole.take(SECTOR).read_to_end(&mut last)?;
+    let start = file.length()?.saturating_sub(SECTOR_BYTES);
+    let mut reader = file.open()?;
+    reader.get_mut().seek(SeekFrom::Current(i64::try_from(start)?))?;
+    reader.take(SECTOR_BYTES).read_to_end(&mut last)?;
     Ok(last)
 }
 
 /// The format of a disk by its first and last bytes. Raw disks have no header.
-fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
-    let number =
+fn detect_format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
+    let read_u64 =
         |at: usize| head.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes));
     ensure!(
         !COMPRESSION_MAGICS.iter().any(|magic| head.starts_with(magic)),
@@ -113,15 +114,15 @@ fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
     };
     match format {
         "qcow2" => {
-            ensure!(number(8) == 0, DIFFERENCING_DISK);
-            ensure!(number(32) >> 32 == 0, "is encrypted");
+            ensure!(read_u64(8) == 0, DIFFERENCING_DISK_ERROR);
+            ensure!(read_u64(32) >> 32 == 0, "is encrypted");
             // Version 2 has no features.
             ensure!(
-                number(4) >> 32 < 3 || number(72) & 4 == 0,
+                read_u64(4) >> 32 < 3 || read_u64(72) & 4 == 0,
                 "has its data in another file: convert it with qemu-img"
             );
         }
-        VHD => ensure!(tail.get(60..64).is_none_or(|kind| kind != [0, 0, 0, 4]), DIFFERENCING_DISK),
+        VHD => ensure!(tail.get(60..64).is_none_or(|kind| kind != [0, 0, 0, 4]), DIFFERENCING_DISK_ERROR),
         _ => {}
     }
     Ok(format)
@@ -138,24 +139,24 @@ fn is_self_contained(head: &[u8]) -> bool {
 
 /// Checks the extent files that a VMDK descriptor names.
 fn check_extents(file: &SourceFile, text: &str) -> Result<()> {
-    ensure!(file.part.is_none(), "spans several files: unpack the archive and import the .ovf");
+    ensure!(file.archive_range.is_none(), "spans several files: unpack the archive and import the .ovf");
     let directory = file.path.parent().context("is in no directory")?;
     for line in text.lines().map(str::trim) {
         if let Some(parent) = line.strip_prefix("parentCID=") {
-            ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), DIFFERENCING_DISK);
+            ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), DIFFERENCING_DISK_ERROR);
         }
-        ensure!(!line.contains("parentFileNameHint"), DIFFERENCING_DISK);
+        ensure!(!line.contains("parentFileNameHint"), DIFFERENCING_DISK_ERROR);
         if line.split_whitespace().next() != Some("RW") || !line.contains('"') {
             continue;
         }
         let parts: Vec<&str> = line.split('"').collect();
         let [_, name, _] = parts[..] else { bail!("contains the unrecognized line {line:?}") };
         // QEMU interprets the text before a colon as a protocol.
-        let extent = if name.contains(':') { None } else { SourceFile::beside(directory, name) };
+        let extent = if name.contains(':') { None } else { SourceFile::find_in_directory(directory, name) };
         let extent = extent.with_context(|| format!("needs the file {name:?}, which is not in the same directory"))?;
-        let head = extent.head(HEADER_SIZE)?;
+        let head = extent.read_head(HEADER_SIZE)?;
         let is_sparse = head.starts_with(b"KDMV") || head.starts_with(b"COWD");
-        ensure!(!is_sparse || is_self_contained(&head), DIFFERENCING_DISK);
+        ensure!(!is_sparse || is_self_contained(&head), DIFFERENCING_DISK_ERROR);
     }
     Ok(())
 }

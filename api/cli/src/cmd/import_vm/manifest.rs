@@ -25,7 +25,7 @@ pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<SourceFile>) -> Res
     let mut sums = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (algorithm, name, expected) =
-            parse(line).with_context(|| format!("{line:?} is not a recognized checksum"))?;
+            parse_line(line).with_context(|| format!("{line:?} is not a recognized checksum"))?;
         if let Some(file) = find(name) {
             sums.push(Checksum { name: name.to_owned(), file, algorithm, expected: expected.to_owned() });
         }
@@ -33,7 +33,7 @@ pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<SourceFile>) -> Res
     Ok(sums)
 }
 
-fn parse(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
+fn parse_line(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
     let (algorithm, rest) = line.split_once('(')?;
     let (name, expected) = rest.rsplit_once(')')?;
     // OpenSSL 3 writes `SHA2-256`.
@@ -47,26 +47,26 @@ fn parse(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
 }
 
 /// Reads all the files and compares them with their checksums.
-pub(super) fn verify(sums: &[Checksum], mut notify: Progress) -> Result<()> {
-    let all = sums.iter().map(|sum| sum.file.length().unwrap_or(0)).sum();
-    let mut done = 0;
+pub(super) fn verify(sums: &[Checksum], mut on_progress: Progress) -> Result<()> {
+    let total_bytes = sums.iter().map(|sum| sum.file.length().unwrap_or(0)).sum();
+    let mut read_bytes = 0;
     let mut chunk = vec![0; CHUNK_SIZE];
     for sum in sums {
-        let failed = || format!("cannot read {}", sum.name);
-        let mut file = sum.file.open().with_context(failed)?;
+        let read_context = || format!("cannot read {}", sum.name);
+        let mut file = sum.file.open().with_context(read_context)?;
         let mut context = digest::Context::new(sum.algorithm);
         loop {
-            let length = file.read(&mut chunk).with_context(failed)?;
+            let length = file.read(&mut chunk).with_context(read_context)?;
             if length == 0 {
                 break;
             }
             context.update(&chunk[..length]);
-            done += length as u64;
-            notify(done, all);
+            read_bytes += length as u64;
+            on_progress(read_bytes, total_bytes);
         }
-        let found: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let actual: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         ensure!(
-            found.concat().eq_ignore_ascii_case(&sum.expected),
+            actual.concat().eq_ignore_ascii_case(&sum.expected),
             "{} is damaged or was modified: its checksum does not match the manifest (.mf)",
             sum.name
         );
@@ -82,7 +82,7 @@ mod tests {
     fn files_have_their_checksums() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a (1).ovf"), "abc").unwrap();
-        let find = |name: &str| SourceFile::beside(directory.path(), name);
+        let find = |name: &str| SourceFile::find_in_directory(directory.path(), name);
         let check = |text: &str| verify(&read(text, find)?, Box::new(|_, _| {}));
         let sha1 = "a9993e364706816aba3e25717850c26c9cd0d89d";
         let sha256 = "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD";

@@ -8,7 +8,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::vm::{Bus, Disk, Firmware, Nic, Vm, mac};
+use super::vm::{Bus, Disk, Firmware, Nic, Vm, parse_mac};
 use super::xml::Element;
 
 /// `ResourceType` values of the OVF standard.
@@ -20,7 +20,7 @@ const CD: &str = "15";
 const DVD: &str = "16";
 const DISK: &str = "17";
 /// Types that need no mention, because every VM gets its own: disk controllers, empty CD drives and the display.
-const BUILT_IN: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
+const BUILT_IN_TYPES: &[&str] = &[IDE, "6", "20", CD, DVD, "24"];
 /// Resource types that are not imported, with their descriptions for the warning.
 const OMITTED_DEVICES: &[(&str, &str)] = &[
     ("14", "a floppy drive"),
@@ -45,40 +45,40 @@ pub(super) fn read(text: &str) -> Result<Vm> {
         bail!("describes {} VMs: export them separately", systems.len());
     };
     let hardware = system.find("VirtualHardwareSection").context("describes no hardware")?;
-    let extension = system.find("Machine");
+    let virtualbox = system.find("Machine");
     let names = [system.text_of("Name"), system.attribute("id")];
     let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
     let mut vm = Vm { name, ..Vm::default() };
     (vm.is_windows, vm.is_old_windows) = detect_windows(system);
-    (vm.firmware, vm.secure_boot) = firmware(hardware, extension);
-    let items = items(&envelope, hardware);
+    (vm.firmware, vm.secure_boot) = read_firmware(hardware, virtualbox);
+    let items = hardware_items(&envelope, hardware);
     for item in &items {
         let quantity = || item.text_of("VirtualQuantity").parse::<u64>().ok();
         let model = item.text_of("ResourceSubType").to_lowercase();
         match item.text_of("ResourceType") {
             CPU => vm.cpus = quantity(),
             MEMORY => {
-                let unit = unit(item.text_of("AllocationUnits"), 1 << 20);
+                let unit = unit_bytes(item.text_of("AllocationUnits"), 1 << 20);
                 vm.memory = quantity().and_then(|count| count.checked_mul(unit));
             }
-            NIC => add_nic(&mut vm, item, extension),
+            NIC => add_nic(&mut vm, item, virtualbox),
             DISK => add_disk(&mut vm, &envelope, &items, item)?,
-            CD | DVD if !item.text_of("HostResource").is_empty() => vm.leave_out("the CD in its drive"),
+            CD | DVD if !item.text_of("HostResource").is_empty() => vm.record_omitted("the CD in its drive"),
             _ if model.contains("vtpm") => add_tpm(&mut vm),
-            _ if model.contains("pcipassthrough") => vm.leave_out("a PCI device"),
-            other if BUILT_IN.contains(&other) && !model.contains("vgpu") || model == "vmware.vmci" => {}
+            _ if model.contains("pcipassthrough") => vm.record_omitted("a PCI device"),
+            other if BUILT_IN_TYPES.contains(&other) && !model.contains("vgpu") || model == "vmware.vmci" => {}
             other => match OMITTED_DEVICES.iter().find(|(kind, _)| *kind == other) {
-                Some((_, name)) => vm.leave_out(*name),
-                None => vm.leave_out(format!("the device {:?} of type {other}", item.text_of("ElementName"))),
+                Some((_, name)) => vm.record_omitted(*name),
+                None => vm.record_omitted(format!("the device {:?} of type {other}", item.text_of("ElementName"))),
             },
         }
     }
     vm.is_isolated = vm.nics.is_empty();
     if hardware.all("ExtraConfig").any(|setting| setting.attribute("key").starts_with("pciPassthru")) {
-        vm.leave_out("a PCI device");
+        vm.record_omitted("a PCI device");
     }
-    if let Some(extension) = extension {
-        add_virtualbox_settings(&mut vm, extension);
+    if let Some(virtualbox) = virtualbox {
+        add_virtualbox_settings(&mut vm, virtualbox);
     }
     // The boot disk comes first, and cannot be an empty disk.
     if let Some(first) = vm.disks.iter().position(|disk| !disk.source.is_empty()) {
@@ -88,29 +88,32 @@ pub(super) fn read(text: &str) -> Result<Vm> {
 }
 
 /// Returns the hardware items of the default deployment configuration. An appliance may offer several sizes.
-fn items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
-    let sizes =
+fn hardware_items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
+    let configurations =
         envelope.find("DeploymentOptionSection").map(|section| section.all("Configuration").collect::<Vec<_>>());
-    let sizes = sizes.unwrap_or_default();
-    let default = sizes.iter().find(|size| parse_bool(size.attribute("default")) == Some(true)).or(sizes.first());
+    let configurations = configurations.unwrap_or_default();
+    let default = configurations
+        .iter()
+        .find(|size| parse_bool(size.attribute("default")) == Some(true))
+        .or(configurations.first());
     let default = default.map_or("", |size| size.attribute("id"));
     let kinds = ["Item", "StorageItem", "EthernetPortItem"];
     let all = hardware.children.iter().filter(|item| kinds.contains(&item.name.as_str()));
     all.filter(|item| {
-        let sizes = item.attribute("configuration");
-        sizes.is_empty() || sizes.split_whitespace().any(|size| size == default)
+        let configurations = item.attribute("configuration");
+        configurations.is_empty() || configurations.split_whitespace().any(|size| size == default)
     })
     .collect()
 }
 
 /// The VM's firmware, and whether Secure Boot is enabled.
-fn firmware(hardware: &Element, extension: Option<&Element>) -> (Option<Firmware>, bool) {
+fn read_firmware(hardware: &Element, virtualbox: Option<&Element>) -> (Option<Firmware>, bool) {
     let setting = |name: &str| {
         let mut all = hardware.all("Config").chain(hardware.all("ExtraConfig"));
         all.find(|setting| setting.attribute("key") == name).map(|setting| setting.attribute("value"))
     };
-    if let Some(extension) = extension {
-        let chosen = ["Hardware/Firmware", "Hardware/BIOS/Firmware"].into_iter().find_map(|path| extension.find(path));
+    if let Some(virtualbox) = virtualbox {
+        let chosen = ["Hardware/Firmware", "Hardware/BIOS/Firmware"].into_iter().find_map(|path| virtualbox.find(path));
         return match chosen.filter(|firmware| firmware.attribute("type").starts_with("EFI")) {
             Some(efi) => (Some(Firmware::Uefi), efi.attribute("secureBootEnabled") == "true"),
             None => (Some(Firmware::Bios), false),
@@ -134,7 +137,7 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     let disk = disks.and_then(|disks| disks.all("Disk").find(|disk| disk.attribute("diskId") == id));
     let size = disk.and_then(|disk| {
         let capacity = disk.attribute("capacity").parse::<u64>().ok()?;
-        Some(capacity.saturating_mul(unit(disk.attribute("capacityAllocationUnits"), 1)))
+        Some(capacity.saturating_mul(unit_bytes(disk.attribute("capacityAllocationUnits"), 1)))
     });
     let file = match disk {
         Some(disk) if !disk.attribute("parentRef").is_empty() => {
@@ -142,9 +145,11 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
         }
         Some(disk) if disk.attribute("fileRef").is_empty() => {
             match size.filter(|size| *size > 0) {
-                Some(_) => vm.disks.push(Disk { id: id.to_owned(), size, bus: bus(items, item), ..Disk::default() }),
+                Some(_) => {
+                    vm.disks.push(Disk { id: id.to_owned(), size, bus: controller_bus(items, item), ..Disk::default() })
+                }
                 // The capacity may be a property that is chosen at deployment.
-                None => vm.leave_out(format!("the empty disk {id}, which has no fixed size")),
+                None => vm.record_omitted(format!("the empty disk {id}, which has no fixed size")),
             }
             return Ok(());
         }
@@ -152,21 +157,25 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
         None => id,
     };
     let files = envelope.find("References");
-    let known = files.and_then(|files| files.all("File").find(|known| known.attribute("id") == file));
-    let known = known.with_context(|| format!("does not say which file contains disk {id:?}"))?;
-    let href = known.attribute("href");
+    let file_reference =
+        files.and_then(|files| files.all("File").find(|file_reference| file_reference.attribute("id") == file));
+    let file_reference = file_reference.with_context(|| format!("does not say which file contains disk {id:?}"))?;
+    let href = file_reference.attribute("href");
     ensure!(!href.is_empty(), "does not say which file contains disk {id:?}");
-    let is_plain = ["", "identity"].contains(&known.attribute("compression"));
+    let is_plain = ["", "identity"].contains(&file_reference.attribute("compression"));
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
-    ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} split into chunks: export it as a single file");
+    ensure!(
+        file_reference.attribute("chunkSize").is_empty(),
+        "has disk {href} split into chunks: export it as a single file"
+    );
     let id = id.to_owned();
     let source = href.to_owned();
-    vm.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
+    vm.disks.push(Disk { id, source, size, bus: controller_bus(items, item), ..Disk::default() });
     Ok(())
 }
 
 /// The bus of a disk, from the controller that it is on.
-fn bus(items: &[&Element], disk: &Element) -> Option<Bus> {
+fn controller_bus(items: &[&Element], disk: &Element) -> Option<Bus> {
     let controller = items.iter().find(|item| item.text_of("InstanceID") == disk.text_of("Parent"))?;
     let model = controller.text_of("ResourceSubType").to_lowercase();
     if model.contains("nvme") {
@@ -180,28 +189,28 @@ fn bus(items: &[&Element], disk: &Element) -> Option<Bus> {
 }
 
 /// Adds the next network interface, and keeps its model if Basalt supports it.
-fn add_nic(vm: &mut Vm, item: &Element, extension: Option<&Element>) {
-    let network = extension.and_then(|extension| extension.find("Hardware/Network"));
+fn add_nic(vm: &mut Vm, item: &Element, virtualbox: Option<&Element>) {
+    let network = virtualbox.and_then(|virtualbox| virtualbox.find("Hardware/Network"));
     let adapters = network.into_iter().flat_map(|network| network.all("Adapter"));
     let adapter = adapters.filter(|adapter| adapter.attribute("enabled") == "true").nth(vm.nics.len());
-    let mac = mac(item.text_of("Address")).or_else(|| mac(adapter?.attribute("MACAddress")));
+    let mac = parse_mac(item.text_of("Address")).or_else(|| parse_mac(adapter?.attribute("MACAddress")));
     let number = (vm.nics.len() + 1).to_string();
     let network = item.text_of("Connection").to_owned();
     if parse_bool(item.text_of("AutomaticAllocation")) == Some(false) {
-        return vm.add_disconnected(&number, mac, network);
+        return vm.add_disconnected_nic(&number, mac, network);
     }
     let model = item.text_of("ResourceSubType");
     let bus = ["e1000e", "e1000", "virtio"].into_iter().find(|bus| model.to_lowercase().starts_with(bus));
     if bus.is_none() && !model.is_empty() {
-        vm.leave_out(format!("model {model} of interface {number}"));
+        vm.record_omitted(format!("model {model} of interface {number}"));
     }
     let keys = bus.map(|bus| ("io.bus".to_owned(), bus.to_owned())).into_iter().collect();
-    vm.nics.push(Nic { mac, network, is_down: false, keys });
+    vm.nics.push(Nic { mac, network, is_disconnected: false, keys });
 }
 
 fn add_tpm(vm: &mut Vm) {
     vm.has_tpm = true;
-    vm.leave_out("the keys in its TPM");
+    vm.record_omitted("the keys in its TPM");
 }
 
 /// Parses an XML boolean, ignoring case.
@@ -223,25 +232,25 @@ fn detect_windows(system: &Element) -> (bool, bool) {
 }
 
 /// Adds the settings that are only in the VirtualBox extension.
-fn add_virtualbox_settings(vm: &mut Vm, extension: &Element) {
-    let tpm = extension.find("Hardware/TrustedPlatformModule");
+fn add_virtualbox_settings(vm: &mut Vm, virtualbox: &Element) {
+    let tpm = virtualbox.find("Hardware/TrustedPlatformModule");
     if tpm.is_some_and(|tpm| !["", "None"].contains(&tpm.attribute("type"))) {
         add_tpm(vm);
     }
-    let directories = extension.find("Hardware/SharedFolders");
+    let directories = virtualbox.find("Hardware/SharedFolders");
     for directory in directories.into_iter().flat_map(|directories| directories.all("SharedFolder")) {
-        vm.leave_out(format!("the shared directory {}", directory.attribute("name")));
+        vm.record_omitted(format!("the shared directory {}", directory.attribute("name")));
     }
-    if extension.find("Hardware/HostPci/Devices/Device").is_some() {
-        vm.leave_out("a PCI device");
+    if virtualbox.find("Hardware/HostPci/Devices/Device").is_some() {
+        vm.record_omitted("a PCI device");
     }
-    if extension.find("Snapshot").is_some() {
-        vm.leave_out("its snapshots");
+    if virtualbox.find("Snapshot").is_some() {
+        vm.record_omitted("its snapshots");
     }
 }
 
 /// Returns the bytes in a unit such as `byte * 2^20` or `MegaBytes`, or `default` if the unit is not recognized.
-fn unit(text: &str, default: u64) -> u64 {
+fn unit_bytes(text: &str, default: u64) -> u64 {
     let text: String = text.to_lowercase().split_whitespace().collect();
     let power = text.strip_prefix("byte*").and_then(|power| {
         let (base, exponent) = power.split_once('^')?;

@@ -8,56 +8,56 @@ use anyhow::Result;
 use basalt_types::backup_file::Index;
 use tar::Header;
 
-use super::runs::Runs;
+use super::runs::Extents;
 
-const BLOCK: usize = 512;
+const TAR_BLOCK_BYTES: usize = 512;
 /// Largest size that fits in a ustar header. Larger sizes are only in the preceding PAX records.
-const MAX_SIZE: u64 = 0o77_777_777_777;
+const MAX_USTAR_SIZE: u64 = 0o77_777_777_777;
 
 /// Returns the bytes of the archive that precede the disk data.
-pub(super) fn archive_prefix(index: &Index, runs: &Runs) -> Result<Vec<u8>> {
+pub(super) fn archive_prefix(index: &Index, extents: &Extents) -> Result<Vec<u8>> {
     let disk = match index.kind.as_str() {
         "custom" => "backup/volume.img",
         _ => "backup/virtual-machine.img",
     };
     // A final empty part marks the end of the file.
-    let end = runs.size..runs.size;
-    let parts = runs.all.iter().chain([&end]);
+    let end = extents.disk_size..extents.disk_size;
+    let parts = extents.ranges.iter().chain([&end]);
     let parts: String = parts.map(|part| format!("{}\n{}\n", part.start, part.end - part.start)).collect();
-    let map = padded(format!("{}\n{parts}", runs.all.len() + 1).into_bytes());
-    let stored = map.len() as u64 + runs.bytes();
+    let map = pad_to_block(format!("{}\n{parts}", extents.ranges.len() + 1).into_bytes());
+    let stored_size = map.len() as u64 + extents.data_bytes();
     let records = [
-        record("GNU.sparse.major", "1"),
-        record("GNU.sparse.minor", "0"),
-        record("GNU.sparse.name", disk),
-        record("GNU.sparse.realsize", &runs.size.to_string()),
-        record("size", &stored.to_string()),
+        pax_record("GNU.sparse.major", "1"),
+        pax_record("GNU.sparse.minor", "0"),
+        pax_record("GNU.sparse.name", disk),
+        pax_record("GNU.sparse.realsize", &extents.disk_size.to_string()),
+        pax_record("size", &stored_size.to_string()),
     ];
     let index = serde_json::to_vec_pretty(index)?;
     let records = records.concat().into_bytes();
     Ok([
-        header("backup/index.yaml", b'0', index.len() as u64),
-        padded(index),
-        header("PaxHeaders.0/disk", b'x', records.len() as u64),
-        padded(records),
-        header("GNUSparseFile.0/disk", b'0', stored),
+        tar_header("backup/index.yaml", b'0', index.len() as u64),
+        pad_to_block(index),
+        tar_header("PaxHeaders.0/disk", b'x', records.len() as u64),
+        pad_to_block(records),
+        tar_header("GNUSparseFile.0/disk", b'0', stored_size),
         map,
     ]
     .concat())
 }
 
 /// Returns the padding and the end-of-archive blocks that follow the disk data.
-pub(super) fn archive_suffix(runs: &Runs) -> Vec<u8> {
-    let last = usize::try_from(runs.bytes() % BLOCK as u64).unwrap_or(0);
-    vec![0; last.next_multiple_of(BLOCK) - last + 2 * BLOCK]
+pub(super) fn archive_suffix(extents: &Extents) -> Vec<u8> {
+    let last_block_bytes = usize::try_from(extents.data_bytes() % TAR_BLOCK_BYTES as u64).unwrap_or(0);
+    vec![0; last_block_bytes.next_multiple_of(TAR_BLOCK_BYTES) - last_block_bytes + 2 * TAR_BLOCK_BYTES]
 }
 
-fn header(path: &str, kind: u8, size: u64) -> Vec<u8> {
+fn tar_header(path: &str, kind: u8, size: u64) -> Vec<u8> {
     let mut header = Header::new_ustar();
     let old = header.as_old_mut();
     old.name[..path.len()].copy_from_slice(path.as_bytes());
     old.linkflag = [kind];
-    header.set_size(size.min(MAX_SIZE));
+    header.set_size(size.min(MAX_USTAR_SIZE));
     header.set_mode(0o600);
     header.set_uid(0);
     header.set_gid(0);
@@ -66,14 +66,14 @@ fn header(path: &str, kind: u8, size: u64) -> Vec<u8> {
 }
 
 /// Formats a PAX record, `LENGTH KEY=VALUE`. The length includes its own digits.
-fn record(key: &str, value: &str) -> String {
+fn pax_record(key: &str, value: &str) -> String {
     let rest = key.len() + value.len() + 3;
     let length = (rest..).find(|length| *length == rest + length.to_string().len());
     format!("{} {key}={value}\n", length.expect("one fits"))
 }
 
-fn padded(mut bytes: Vec<u8>) -> Vec<u8> {
-    bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
+fn pad_to_block(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.resize(bytes.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
     bytes
 }
 
@@ -86,10 +86,10 @@ mod tests {
     fn gnu_tar_unpacks_the_same_disk() {
         const PART: u64 = 64 << 10;
         for (size, data) in [(5 * PART + 700, vec![1, 4, 5]), (3 * PART, vec![0, 1, 2]), (2 * PART, vec![])] {
-            let mut runs = Runs::new(size);
+            let mut runs = Extents::new(size);
             data.iter().for_each(|number| runs.add(number * PART..size.min((number + 1) * PART)));
             let index = Index { name: "v1".into(), kind: "virtual-machine".into(), ..Index::default() };
-            let stored = vec![7; usize::try_from(runs.bytes()).unwrap()];
+            let stored = vec![7; usize::try_from(runs.data_bytes()).unwrap()];
             let file = [archive_prefix(&index, &runs).unwrap(), stored, archive_suffix(&runs)].concat();
             let directory = tempfile::tempdir().unwrap();
             std::fs::write(directory.path().join("a.tar"), file).unwrap();

@@ -6,22 +6,22 @@ use basalt_types::metadata::Configuration;
 use basalt_types::{Devices, Map, instance, volume};
 use serde::Serialize;
 
-use super::vm::{Bus, Disk, Firmware, Nic, PROTECTED, Vm};
-use crate::reference::{self, INSTANCE, Objects};
+use super::vm::{Bus, DELETE_PROTECTION_KEY, Disk, Firmware, Nic, Vm};
+use crate::reference::{self, INSTANCE_KEYS, ObjectKinds};
 
-const DISK: Objects = &["device-disk"];
-const NIC: Objects = &["device-nic"];
-const TPM: Objects = &["device-tpm"];
-const READONLY: &str = "readonly";
-const UNSUPPORTED: &str = "omitted: not supported by this server";
-const BUS: &str = "io.bus";
+const DISK_KEYS: ObjectKinds = &["device-disk"];
+const NIC_KEYS: ObjectKinds = &["device-nic"];
+const TPM_KEYS: ObjectKinds = &["device-tpm"];
+const READONLY_KEY: &str = "readonly";
+const UNSUPPORTED_WARNING: &str = "omitted: not supported by this server";
+const BUS_KEY: &str = "io.bus";
 const CSM_KEY: &str = "security.csm";
 const SECURE_BOOT_KEY: &str = "security.secureboot";
 /// The key that names the guest's operating system. Members choose clock and CPU settings by it.
 const OS_KEY: &str = "image.os";
 /// NIC models for which Windows has a built-in driver: from Windows 8 on, and in older releases.
-const INTEL: &str = "e1000e";
-const OLD_INTEL: &str = "e1000";
+const WINDOWS_NIC_MODEL: &str = "e1000e";
+const OLD_WINDOWS_NIC_MODEL: &str = "e1000";
 /// Maximum number of SATA disks per VM.
 const SATA_PORTS: usize = 6;
 /// Longest name of an instance.
@@ -42,11 +42,11 @@ pub(super) struct ImportOptions {
 
 /// The information about the cluster that a plan needs.
 #[derive(Debug, Default)]
-pub(super) struct Cluster {
+pub(super) struct ClusterInfo {
     /// The configuration keys that the server supports.
-    pub(super) keys: Configuration,
+    pub(super) supported_keys: Configuration,
     /// Devices of the profiles.
-    pub(super) devices: Devices,
+    pub(super) profile_devices: Devices,
 }
 
 /// The new instance, as `--plan` shows it.
@@ -82,53 +82,57 @@ impl Plan {
         vm: &Vm,
         firmware: Firmware,
         sizes: &[u64],
-        wanted: ImportOptions,
-        cluster: &Cluster,
+        options: ImportOptions,
+        cluster: &ClusterInfo,
         warnings: &mut Vec<String>,
     ) -> Result<Self> {
-        let ImportOptions { name, profiles, pool, networks, bus } = wanted;
+        let ImportOptions { name, profiles, pool, networks, bus } = options;
         let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the VM has no name: specify one with --name")?;
-        let mut config = config(vm, firmware, &cluster.keys)?;
-        config.extend(supported_keys(vm.config.clone(), &cluster.keys, INSTANCE, warnings));
-        let buses = buses(vm, bus, &cluster.keys, warnings);
+        let mut config = instance_config(vm, firmware, &cluster.supported_keys)?;
+        config.extend(supported_keys(vm.config.clone(), &cluster.supported_keys, INSTANCE_KEYS, warnings));
+        let buses = choose_buses(vm, bus, &cluster.supported_keys, warnings);
         let mut disks = Vec::new();
         for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(sizes)) {
-            let keys =
-                supported_keys(disk_keys(disk, number == 1, bus.as_deref(), warnings), &cluster.keys, DISK, warnings);
+            let keys = supported_keys(
+                disk_keys(disk, number == 1, bus.as_deref(), warnings),
+                &cluster.supported_keys,
+                DISK_KEYS,
+                warnings,
+            );
             let device = format!("disk{number}");
-            disks.push(DiskVolume { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
+            disks.push(DiskVolume { volume: format!("{name}-{device}"), device, size: format_size(*bytes), bus, keys });
         }
         let mut disks = disks.into_iter();
         let DiskVolume { bus, size, keys, .. } = disks.next().context("the VM has no disk")?;
         let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
-        let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
+        let root = root.into_iter().chain([("pool", pool), (BUS_KEY, bus)]);
         let root = root.filter_map(|(key, value)| Some((key.to_owned(), value?))).chain(keys);
-        let mut devices = nics(vm, &networks, &cluster.devices)?;
-        let intel = if vm.is_old_windows { OLD_INTEL } else { INTEL };
+        let mut devices = nic_devices(vm, &networks, &cluster.profile_devices)?;
+        let intel = if vm.is_old_windows { OLD_WINDOWS_NIC_MODEL } else { WINDOWS_NIC_MODEL };
         for nic in devices.values_mut().filter(|nic| **nic != none_device()) {
-            set_nic_model(nic, (vm.is_windows && !has_virtio).then_some(intel), &cluster.keys, warnings);
+            set_nic_model(nic, (vm.is_windows && !has_virtio).then_some(intel), &cluster.supported_keys, warnings);
         }
         devices.insert("root".to_owned(), root.collect());
-        match (vm.has_tpm, reference::find(&cluster.keys, TPM, "type")) {
+        match (vm.has_tpm, reference::find(&cluster.supported_keys, TPM_KEYS, "type")) {
             (true, Some(_)) => _ = devices.insert("tpm".to_owned(), [("type".to_owned(), "tpm".to_owned())].into()),
-            (true, None) => warnings.push(format!("{UNSUPPORTED}: the TPM")),
+            (true, None) => warnings.push(format!("{UNSUPPORTED_WARNING}: the TPM")),
             (false, _) => {}
         }
-        if !vm.left_out.is_empty() {
-            warnings.push(format!("left out: {}", vm.left_out.join(", ")));
+        if !vm.omitted.is_empty() {
+            warnings.push(format!("left out: {}", vm.omitted.join(", ")));
         }
         Ok(Self { name, description: vm.description.clone(), profiles, config, devices, volumes: disks.collect() })
     }
 
     /// Whether the instance is protected from deletion.
     pub(super) fn is_protected(&self) -> bool {
-        self.config.contains_key(PROTECTED)
+        self.config.contains_key(DELETE_PROTECTION_KEY)
     }
 
     /// The index of a backup file with the instance.
-    pub(super) fn index(&self) -> Index {
+    pub(super) fn backup_index(&self) -> Index {
         let kind = "virtual-machine".to_owned();
         let instance = instance::Instance {
             name: self.name.clone(),
@@ -147,7 +151,7 @@ impl Plan {
 
 impl DiskVolume {
     /// The index of a backup file with the volume.
-    pub(super) fn index(&self) -> Index {
+    pub(super) fn backup_index(&self) -> Index {
         let kind = "custom".to_owned();
         let volume = volume::Volume {
             name: self.volume.clone(),
@@ -161,7 +165,7 @@ impl DiskVolume {
     }
 
     /// The request for an empty volume.
-    pub(super) fn empty(&self) -> volume::Post {
+    pub(super) fn empty_volume_request(&self) -> volume::Post {
         volume::Post {
             name: self.volume.clone(),
             content_type: "block".to_owned(),
@@ -171,18 +175,18 @@ impl DiskVolume {
     }
 
     /// Returns the disk device that attaches this volume in `pool`.
-    pub(super) fn disk(&self, pool: &str) -> Map {
+    pub(super) fn disk_device(&self, pool: &str) -> Map {
         let keys = [("type", "disk"), ("pool", pool), ("source", self.volume.as_str())];
-        let keys = keys.into_iter().chain(self.bus.as_deref().map(|bus| (BUS, bus)));
+        let keys = keys.into_iter().chain(self.bus.as_deref().map(|bus| (BUS_KEY, bus)));
         keys.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.keys.clone()).collect()
     }
 }
 
 /// Keeps the keys that the server supports for `objects`, and warns about the others.
-fn supported_keys(mut keys: Map, all: &Configuration, objects: Objects, warnings: &mut Vec<String>) -> Map {
+fn supported_keys(mut keys: Map, key_tables: &Configuration, objects: ObjectKinds, warnings: &mut Vec<String>) -> Map {
     keys.retain(|key, _| {
-        let is_known = reference::find(all, objects, key).is_some();
-        warnings.extend((!is_known).then(|| format!("{UNSUPPORTED}: {key}")));
+        let is_known = reference::find(key_tables, objects, key).is_some();
+        warnings.extend((!is_known).then(|| format!("{UNSUPPORTED_WARNING}: {key}")));
         is_known
     });
     keys
@@ -191,7 +195,7 @@ fn supported_keys(mut keys: Map, all: &Configuration, objects: Objects, warnings
 /// Returns the device keys of a disk, without `readonly` where that is not supported.
 fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<String>) -> Map {
     let mut keys = disk.keys.clone();
-    if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY).is_some() {
+    if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY_KEY).is_some() {
         let what = if is_root { "a root disk" } else { "a disk on sata" };
         warnings.push(format!("disk {} is no longer read-only: {what} cannot be read-only", disk.id));
     }
@@ -201,10 +205,10 @@ fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<S
 /// Keeps the original model of an interface if the server supports it. An interface without a model gets `fallback`, or
 /// else virtio.
 fn set_nic_model(nic: &mut Map, fallback: Option<&str>, keys: &Configuration, warnings: &mut Vec<String>) {
-    let bus = nic.remove(BUS).or_else(|| fallback.map(str::to_owned));
+    let bus = nic.remove(BUS_KEY).or_else(|| fallback.map(str::to_owned));
     match bus.filter(|bus| bus != "virtio") {
-        Some(bus) if has_bus(keys, NIC, &bus) => _ = nic.insert(BUS.to_owned(), bus),
-        Some(bus) => warnings.push(format!("{UNSUPPORTED}: {BUS}={bus}")),
+        Some(bus) if has_bus(keys, NIC_KEYS, &bus) => _ = nic.insert(BUS_KEY.to_owned(), bus),
+        Some(bus) => warnings.push(format!("{UNSUPPORTED_WARNING}: {BUS_KEY}={bus}")),
         None => {}
     }
 }
@@ -214,13 +218,13 @@ fn none_device() -> Map {
     [("type".to_owned(), "none".to_owned())].into()
 }
 
-fn config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
+fn instance_config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
     let mut config = Map::new();
     config.extend(vm.cpus.map(|count| ("limits.cpu".to_owned(), count.to_string())));
-    config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), size(bytes))));
+    config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), format_size(bytes))));
     if firmware == Firmware::Bios {
         ensure!(
-            reference::find(keys, INSTANCE, CSM_KEY).is_some(),
+            reference::find(keys, INSTANCE_KEYS, CSM_KEY).is_some(),
             "this VM starts with a BIOS, which this server does not support: if its disk can also boot with \
              UEFI, add --firmware uefi"
         );
@@ -236,55 +240,60 @@ fn config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
 }
 
 /// Returns the bus of each disk, or `None` for the default bus.
-fn buses(vm: &Vm, wanted: Option<Bus>, keys: &Configuration, warnings: &mut Vec<String>) -> Vec<Option<String>> {
+fn choose_buses(
+    vm: &Vm,
+    chosen_bus: Option<Bus>,
+    keys: &Configuration,
+    warnings: &mut Vec<String>,
+) -> Vec<Option<String>> {
     let mut buses: Vec<Option<String>> = Vec::new();
     for disk in &vm.disks {
         // Windows has no built-in virtio driver. All releases support SATA, and newer ones also NVMe.
-        let best = wanted.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
+        let best = chosen_bus.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
         let on_sata = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
         let best = match best {
             Some(Bus::Sata)
-                if on_sata == SATA_PORTS || wanted.is_none() && !has_bus(keys, DISK, Bus::Sata.as_str()) =>
+                if on_sata == SATA_PORTS || chosen_bus.is_none() && !has_bus(keys, DISK_KEYS, Bus::Sata.as_str()) =>
             {
                 vm.is_windows.then_some(Bus::Nvme)
             }
             best => best,
         };
-        let other = best.filter(|bus| *bus != Bus::VirtioScsi).map(Bus::as_str);
-        if let Some(other) = other.filter(|bus| !has_bus(keys, DISK, bus)) {
-            warnings.push(format!("disk {} is not on {other}, which this server does not support", disk.id));
+        let explicit_bus = best.filter(|bus| *bus != Bus::VirtioScsi).map(Bus::as_str);
+        if let Some(explicit_bus) = explicit_bus.filter(|bus| !has_bus(keys, DISK_KEYS, bus)) {
+            warnings.push(format!("disk {} is not on {explicit_bus}, which this server does not support", disk.id));
         }
-        buses.push(other.filter(|bus| has_bus(keys, DISK, bus)).map(str::to_owned));
+        buses.push(explicit_bus.filter(|bus| has_bus(keys, DISK_KEYS, bus)).map(str::to_owned));
     }
     buses
 }
 
 /// Whether the server supports a bus for this device type.
-fn has_bus(keys: &Configuration, devices: Objects, bus: &str) -> bool {
-    reference::find(keys, devices, BUS).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
+fn has_bus(keys: &Configuration, devices: ObjectKinds, bus: &str) -> bool {
+    reference::find(keys, devices, BUS_KEY).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
 }
 
 /// Returns the NIC devices with their original MAC addresses, each on the network that the user chose, or else on the
 /// network of the profiles. A disconnected interface may have been isolated on purpose, so it only reserves its name.
-fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
+fn nic_devices(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
         let known: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
         bail!("the VM has no network {unknown:?}: it has {known:?}");
     }
     let profile_nic = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
-    let first = profile_nic.map_or("eth0", |(name, _)| name.as_str());
+    let first_name = profile_nic.map_or("eth0", |(name, _)| name.as_str());
     // A bare disk describes no interfaces, so `--network` adds one.
     let default_nic = [Nic::default()];
     let needs_default_nic = vm.nics.is_empty() && !networks.is_empty();
     let nics = if needs_default_nic { default_nic.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
     if vm.is_isolated && nics.is_empty() && profile_nic.is_some() {
-        devices.insert(first.to_owned(), none_device());
+        devices.insert(first_name.to_owned(), none_device());
     }
     for nic in nics {
         let mut device = match (networks.get(&nic.network).or_else(|| networks.get("")), profile_nic) {
-            _ if nic.is_down => none_device(),
+            _ if nic.is_disconnected => none_device(),
             (Some(network), _) => {
                 Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), network.clone())])
             }
@@ -292,10 +301,10 @@ fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
             (None, None) => bail!("the profiles have no network interface: choose a network with --network NAME"),
         };
         device.retain(|key, _| !PER_INTERFACE_KEYS.contains(&key.as_str()));
-        if !nic.is_down {
+        if !nic.is_disconnected {
             device.extend(nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)).into_iter().chain(nic.keys.clone()));
         }
-        let mut name = first.to_owned();
+        let mut name = first_name.to_owned();
         let mut number = 1;
         while devices.contains_key(&name) {
             name = format!("eth{number}");
@@ -318,7 +327,7 @@ fn instance_name(text: &str) -> Option<String> {
 }
 
 /// A number of bytes in the largest unit that needs no fraction.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = [("GiB", 1u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     let fits = units.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
     fits.map_or_else(|| format!("{bytes}B"), |(name, unit)| format!("{}{name}", bytes / unit))

@@ -18,71 +18,72 @@ mod settings;
 
 use anyhow::{Result, ensure};
 
-use self::file::File;
+use self::file::ConfigFile;
 use self::options::Options;
 use super::vm::{Bus, Firmware, Vm};
 
 /// Default memory size, in MiB.
 const DEFAULT_MEMORY_MIB: u64 = 512;
 /// Kinds of drives, in the order in which Proxmox searches for a boot disk.
-const DRIVES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
+const DRIVE_KINDS: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 
 /// Reads a configuration file.
 ///
 /// # Errors
 /// The error text continues a sentence that begins with the file name.
 pub(super) fn read(text: &str) -> Result<Vm> {
-    let File { description, mut keys, left_out } = File::parse(text);
+    let ConfigFile { description, mut keys, left_out } = ConfigFile::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
     let architecture = keys.remove("arch").unwrap_or("x86_64");
     ensure!(architecture == "x86_64", "describes a VM for {architecture}, but only x86_64 is supported");
     let has_memory = keys.contains_key("memory");
     let mut vm = Vm { description, ..Vm::default() };
     let scsi = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
-    for (kind, bus) in DRIVES.into_iter().zip([Some(Bus::Sata), scsi, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
+    for (kind, bus) in DRIVE_KINDS.into_iter().zip([Some(Bus::Sata), scsi, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
         for (key, value) in file::take_numbered(&mut keys, kind) {
-            devices::drive(&mut vm, key, value, bus);
+            devices::add_drive(&mut vm, key, value, bus);
         }
     }
     ensure!(has_memory || !vm.disks.is_empty(), "contains no virtual machine configuration for Proxmox");
     for (key, value) in file::take_numbered(&mut keys, "net") {
-        devices::nic(&mut vm, key, value);
+        devices::add_nic(&mut vm, key, value);
     }
     vm.is_isolated = vm.nics.is_empty();
-    boot_order(&mut vm, keys.remove("boot"), keys.remove("bootdisk"));
+    apply_boot_order(&mut vm, keys.remove("boot"), keys.remove("bootdisk"));
     read_cpus_and_memory(&mut vm, &mut keys);
     vm.name = keys.remove("name").unwrap_or_default().to_owned();
-    let system = keys.remove("ostype").unwrap_or_default();
-    vm.is_windows = system.starts_with('w');
-    vm.is_old_windows = matches!(system, "wxp" | "w2k" | "w2k3" | "w2k8" | "wvista" | "win7");
+    let os_type = keys.remove("ostype").unwrap_or_default();
+    vm.is_windows = os_type.starts_with('w');
+    vm.is_old_windows = matches!(os_type, "wxp" | "w2k" | "w2k3" | "w2k8" | "wvista" | "win7");
     vm.firmware = Some(if keys.remove("bios") == Some("ovmf") { Firmware::Uefi } else { Firmware::Bios });
     for (key, value) in keys {
         settings::read(&mut vm, key, value);
     }
-    vm.left_out.extend(left_out);
+    vm.omitted.extend(left_out);
     Ok(vm)
 }
 
 /// Removes the CPU and memory settings from `keys`, and applies them. CPU counts that are not numbers stay in `keys`.
 fn read_cpus_and_memory(vm: &mut Vm, keys: &mut file::Keys<'_>) {
-    let mut number = |key: &str| {
-        let number = keys.get(key)?.parse::<u64>().ok()?;
+    let mut take_number = |key: &str| {
+        let take_number = keys.get(key)?.parse::<u64>().ok()?;
         keys.remove(key);
-        Some(number)
+        Some(take_number)
     };
-    let all = number("cores").unwrap_or(1).saturating_mul(number("sockets").or(number("smp")).unwrap_or(1));
-    vm.cpus = Some(number("vcpus").unwrap_or(all));
+    let total_cpus =
+        take_number("cores").unwrap_or(1).saturating_mul(take_number("sockets").or(take_number("smp")).unwrap_or(1));
+    vm.cpus = Some(take_number("vcpus").unwrap_or(total_cpus));
     let Some(memory) = keys.remove("memory") else {
         vm.memory = Some(DEFAULT_MEMORY_MIB << 20);
         return;
     };
     let mut options = Options::parse(memory, "current");
     vm.memory = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
-    options.leave_out(vm, "memory");
+    options.report_as_omitted(vm, "memory");
 }
 
 /// Puts the VM's boot disk first: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
-fn boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
+fn apply_boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let order = options.take("order");
     let letters = options.take("legacy");
@@ -95,9 +96,9 @@ fn boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
         vm.disks[..=first].rotate_right(1);
     }
     if tries_network {
-        vm.leave_out("booting from the network");
+        vm.record_omitted("booting from the network");
     }
-    options.leave_out(vm, "boot");
+    options.report_as_omitted(vm, "boot");
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 
-use super::image::Image;
-use super::runs::{GRAIN, Runs};
+use super::image::DiskImage;
+use super::runs::{Extents, GRANULARITY};
 use crate::progress;
 
 /// Bytes that are read at once.
@@ -32,14 +32,14 @@ const NBD_MAGIC: u64 = u64::from_be_bytes(*b"NBDMAGIC");
 const OPTION_MAGIC: u64 = u64::from_be_bytes(*b"IHAVEOPT");
 /// Handshake flags: fixed newstyle negotiation, and no zero padding.
 const HANDSHAKE_FLAGS: u32 = 3;
-const EXPORT_NAME: u32 = 1;
+const OPTION_EXPORT_NAME: u32 = 1;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REPLY_MAGIC: u32 = 0x6744_6698;
 
 /// An open disk.
 #[derive(Debug)]
-pub(super) struct Reader {
-    image: Image,
+pub(super) struct DiskReader {
+    image: DiskImage,
     /// In bytes.
     pub(super) size: u64,
     socket: UnixStream,
@@ -50,18 +50,18 @@ pub(super) struct Reader {
 
 /// A part of a disk in the output of `qemu-img map`.
 #[derive(Deserialize)]
-struct Part {
+struct MapEntry {
     start: u64,
     length: u64,
     zero: bool,
     data: bool,
 }
 
-impl Reader {
-    pub(super) async fn open(image: Image) -> Result<Self> {
+impl DiskReader {
+    pub(super) async fn open(image: DiskImage) -> Result<Self> {
         let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
         let path = directory.path().join("nbd");
-        let mut program = start("qemu-nbd", &image, |command| {
+        let mut program = spawn_qemu_tool("qemu-nbd", &image, |command| {
             command.arg("--read-only").arg("--socket").arg(&path).stdout(Stdio::null());
         })?;
         let mut socket = loop {
@@ -69,20 +69,20 @@ impl Reader {
                 break socket;
             }
             tokio::select! {
-                _ = program.wait() => bail!(failure(&mut program, &image).await),
+                _ = program.wait() => bail!(failure_message(&mut program, &image).await),
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         };
         let Ok(size) = handshake(&mut socket).await else {
             // `qemu-nbd` listens before it opens the disk, so an unreadable disk fails the handshake.
             drop(socket);
-            bail!(failure(&mut program, &image).await);
+            bail!(failure_message(&mut program, &image).await);
         };
         Ok(Self { image, size, socket, _program: program, _directory: directory })
     }
 
     /// Reads the beginning of the disk.
-    pub(super) async fn head(&mut self, length: usize) -> Result<Vec<u8>> {
+    pub(super) async fn read_head(&mut self, length: usize) -> Result<Vec<u8>> {
         let mut head = vec![0; length.min(usize::try_from(self.size).unwrap_or(usize::MAX))];
         self.read(0, &mut head).await?;
         Ok(head)
@@ -97,51 +97,51 @@ impl Reader {
     }
 
     /// Finds the parts of the disk that hold data.
-    pub(super) async fn runs(&mut self) -> Result<Runs> {
-        check(&self.image).await?;
-        let mut program = start("qemu-img", &self.image, |command| {
+    pub(super) async fn find_data_extents(&mut self) -> Result<Extents> {
+        check_image(&self.image).await?;
+        let mut program = spawn_qemu_tool("qemu-img", &self.image, |command| {
             command.args(["map", "--output=json"]).stdout(Stdio::piped());
         })?;
-        let mut runs = Runs::new(self.size);
+        let mut extents = Extents::new(self.size);
         // The output has one part per line. It is streamed, because a fragmented disk has millions of parts.
         let output = program.stdout.take().context("qemu-img has no output")?;
         let mut lines = BufReader::new(output).lines();
         while let Some(line) = lines.next_line().await? {
             let line = line.trim_matches(['[', ']', ',', ' ']);
             if !line.is_empty() {
-                let part: Part = serde_json::from_str(line).context("unexpected output from qemu-img")?;
+                let part: MapEntry = serde_json::from_str(line).context("unexpected output from qemu-img")?;
                 if part.data && !part.zero {
-                    runs.add(part.start..part.start.saturating_add(part.length));
+                    extents.add(part.start..part.start.saturating_add(part.length));
                 }
             }
         }
         if !program.wait().await?.success() {
-            bail!(failure(&mut program, &self.image).await);
+            bail!(failure_message(&mut program, &self.image).await);
         }
         // Some formats do not record allocation, and some disks are fully allocated. Scan those for zeros.
-        if runs.bytes() == self.size { self.scan_for_data().await } else { Ok(runs) }
+        if extents.data_bytes() == self.size { self.scan_for_data().await } else { Ok(extents) }
     }
 
     /// Finds the parts with data by reading the whole disk.
-    async fn scan_for_data(&mut self) -> Result<Runs> {
-        let (bar, mut notify) = progress::transfer("Looking for data");
-        let mut runs = Runs::new(self.size);
-        let mut whole = Runs::new(self.size);
+    async fn scan_for_data(&mut self) -> Result<Extents> {
+        let (bar, mut on_progress) = progress::transfer_bar("Looking for data");
+        let mut extents = Extents::new(self.size);
+        let mut whole = Extents::new(self.size);
         whole.add(0..self.size);
         let mut data = Vec::new();
-        for piece in whole.pieces(READ_SIZE) {
+        for piece in whole.chunks(READ_SIZE) {
             data.resize(usize::try_from(piece.end - piece.start)?, 0);
             self.read(piece.start, &mut data).await?;
-            for (at, grain) in (piece.start..).step_by(GRAIN as usize).zip(data.chunks(GRAIN as usize)) {
+            for (at, grain) in (piece.start..).step_by(GRANULARITY as usize).zip(data.chunks(GRANULARITY as usize)) {
                 // A fold without an early exit is faster than a search for the first nonzero byte.
                 if grain.iter().fold(0u8, |all, byte| all | byte) != 0 {
-                    runs.add(at..at + grain.len() as u64);
+                    extents.add(at..at + grain.len() as u64);
                 }
             }
-            notify(piece.end, self.size);
+            on_progress(piece.end, self.size);
         }
         bar.finish_and_clear();
-        Ok(runs)
+        Ok(extents)
     }
 
     /// Writes the data of all parts to `out`, without gaps.
@@ -150,31 +150,31 @@ impl Reader {
     /// The cause is an [`io::Error`] only if writing to `out` fails.
     pub(super) async fn copy<W: AsyncWrite + Unpin>(
         &mut self,
-        runs: &Runs,
+        extents: &Extents,
         out: &mut W,
-        notify: &mut Progress,
+        on_progress: &mut Progress,
     ) -> Result<()> {
-        let mut ready = Vec::new();
-        let mut done = 0;
-        let all = runs.bytes();
-        for piece in runs.pieces(READ_SIZE) {
+        let mut buffer = Vec::new();
+        let mut copied_bytes = 0;
+        let total_bytes = extents.data_bytes();
+        for piece in extents.chunks(READ_SIZE) {
             let length = usize::try_from(piece.end - piece.start)?;
             let sent = send_read_request(&mut self.socket, piece.start, length).await;
             sent.map_err(|error| read_error(&self.image, &error))?;
             // Write the previous piece while `qemu-nbd` reads this one.
-            out.write_all(&ready).await?;
-            ready.resize(length, 0);
-            receive_reply(&mut self.socket, &mut ready).await.map_err(|error| read_error(&self.image, &error))?;
-            done += length as u64;
-            notify(done, all);
+            out.write_all(&buffer).await?;
+            buffer.resize(length, 0);
+            receive_reply(&mut self.socket, &mut buffer).await.map_err(|error| read_error(&self.image, &error))?;
+            copied_bytes += length as u64;
+            on_progress(copied_bytes, total_bytes);
         }
-        Ok(out.write_all(&ready).await?)
+        Ok(out.write_all(&buffer).await?)
     }
 }
 
 /// Refuses a disk whose tables are corrupt. The missing part of a truncated file would read as zeros.
-async fn check(image: &Image) -> Result<()> {
-    let mut program = start("qemu-img", image, |command| {
+async fn check_image(image: &DiskImage) -> Result<()> {
+    let mut program = spawn_qemu_tool("qemu-img", image, |command| {
         command.args(["check", "-q"]).stdout(Stdio::null());
     })?;
     // Drain standard error: a line for each damaged block would fill the pipe.
@@ -190,11 +190,11 @@ async fn check(image: &Image) -> Result<()> {
 }
 
 /// Starts a program of QEMU with a disk as its last argument.
-fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
+fn spawn_qemu_tool(name: &str, image: &DiskImage, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
     #[allow(clippy::disallowed_methods, reason = "it reads a user's file and is not a host command")]
     let mut command = Command::new(name);
     prepare(&mut command);
-    command.arg(image.for_qemu()?).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    command.arg(image.qemu_file_name()?).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     // A separate process group keeps Ctrl-C from the child. This program handles the signal, and then kills the child.
     command.process_group(0);
     command.spawn().map_err(|error| match error.kind() {
@@ -206,21 +206,21 @@ fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Resul
 }
 
 /// Builds an error message from the standard error of a failed QEMU program.
-async fn failure(program: &mut Child, image: &Image) -> String {
+async fn failure_message(program: &mut Child, image: &DiskImage) -> String {
     let mut error_output = String::new();
     if let Some(stderr) = &mut program.stderr {
         // If the read fails, the message still names the disk.
         let _ = stderr.read_to_string(&mut error_output).await;
     }
     let path = image.path().display().to_string();
-    let qemu_name = image.for_qemu().unwrap_or_else(|_| path.clone());
+    let qemu_name = image.qemu_file_name().unwrap_or_else(|_| path.clone());
     let error_output = error_output.replace(&qemu_name, &path);
     format!("cannot read {path}: {}", error_output.trim())
 }
 
 /// Returns the error for an unreadable disk. It does not wrap `error`, because the caller would mistake a broken pipe
 /// for the end of the upload.
-fn read_error(image: &Image, error: &io::Error) -> anyhow::Error {
+fn read_error(image: &DiskImage, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot read {}: {error}", image.path().display())
 }
 
@@ -234,7 +234,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) -> io::Res
     }
     socket.write_u32(HANDSHAKE_FLAGS).await?;
     socket.write_u64(OPTION_MAGIC).await?;
-    socket.write_u32(EXPORT_NAME).await?;
+    socket.write_u32(OPTION_EXPORT_NAME).await?;
     // The length of the export name, which is empty.
     socket.write_u32(0).await?;
     let size = socket.read_u64().await?;

@@ -2,59 +2,59 @@
 
 use std::ops::Range;
 
-/// Granularity of the parts.
-pub(super) const GRAIN: u64 = 64 << 10;
-/// Maximum number of parts. Members refuse files with more than 65,536.
-const MAX_PARTS: usize = 16 << 10;
+/// Granularity of the extents, in bytes.
+pub(super) const GRANULARITY: u64 = 64 << 10;
+/// Maximum number of extents. Members refuse files with more than 65,536.
+const MAX_EXTENTS: usize = 16 << 10;
 
-/// The parts of a disk that hold data, in order and apart from each other.
+/// The ranges of a disk that hold data, sorted and without overlaps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Runs {
+pub(super) struct Extents {
     /// Size of the disk in bytes.
-    pub(super) size: u64,
-    pub(super) all: Vec<Range<u64>>,
-    grain: u64,
+    pub(super) disk_size: u64,
+    pub(super) ranges: Vec<Range<u64>>,
+    granularity: u64,
 }
 
-impl Runs {
+impl Extents {
     pub(super) fn new(size: u64) -> Self {
-        Self { size, all: Vec::new(), grain: GRAIN }
+        Self { disk_size: size, ranges: Vec::new(), granularity: GRANULARITY }
     }
 
-    /// Adds a part that does not begin before the last one. If there are too many, small gaps between them count as data.
-    pub(super) fn add(&mut self, part: Range<u64>) {
-        self.join(part);
-        while self.all.len() > MAX_PARTS {
-            self.grain *= 2;
-            for part in std::mem::take(&mut self.all) {
-                self.join(part);
+    /// Adds an extent that does not begin before the last one. If there are too many, small gaps between them count as data.
+    pub(super) fn add(&mut self, extent: Range<u64>) {
+        self.join(extent);
+        while self.ranges.len() > MAX_EXTENTS {
+            self.granularity *= 2;
+            for extent in std::mem::take(&mut self.ranges) {
+                self.join(extent);
             }
         }
     }
 
-    fn join(&mut self, part: Range<u64>) {
-        let start = part.start - part.start % self.grain;
-        let end = part.end.next_multiple_of(self.grain).min(self.size);
-        match self.all.last_mut() {
+    fn join(&mut self, extent: Range<u64>) {
+        let start = extent.start - extent.start % self.granularity;
+        let end = extent.end.next_multiple_of(self.granularity).min(self.disk_size);
+        match self.ranges.last_mut() {
             Some(last) if start <= last.end => last.end = last.end.max(end),
-            _ if start < end => self.all.push(start..end),
+            _ if start < end => self.ranges.push(start..end),
             _ => {}
         }
     }
 
-    /// Number of bytes in all parts.
-    pub(super) fn bytes(&self) -> u64 {
-        self.all.iter().map(|part| part.end - part.start).sum()
+    /// Number of bytes in all extents.
+    pub(super) fn data_bytes(&self) -> u64 {
+        self.ranges.iter().map(|extent| extent.end - extent.start).sum()
     }
 
-    /// Cuts the parts into pieces of at most `max_size` bytes.
-    pub(super) fn pieces(&self, max_size: u64) -> impl Iterator<Item = Range<u64>> {
-        let cut = move |part: &Range<u64>| {
-            let end = part.end;
+    /// Cuts the extents into chunks of at most `max_size` bytes.
+    pub(super) fn chunks(&self, max_size: u64) -> impl Iterator<Item = Range<u64>> {
+        let cut = move |extent: &Range<u64>| {
+            let end = extent.end;
             let next = move |start: &u64| Some(start + max_size).filter(|start| *start < end);
-            std::iter::successors(Some(part.start), next).map(move |start| start..end.min(start + max_size))
+            std::iter::successors(Some(extent.start), next).map(move |start| start..end.min(start + max_size))
         };
-        self.all.iter().flat_map(cut)
+        self.ranges.iter().flat_map(cut)
     }
 }
 
@@ -64,26 +64,33 @@ mod tests {
 
     #[test]
     fn near_parts_are_joined() {
-        let mut runs = Runs::new(10 * GRAIN + 5);
-        for part in
-            [10..20, GRAIN - 1..GRAIN, GRAIN + 1..GRAIN + 2, 5 * GRAIN..6 * GRAIN, 10 * GRAIN + 1..10 * GRAIN + 5]
-        {
+        let mut runs = Extents::new(10 * GRANULARITY + 5);
+        for part in [
+            10..20,
+            GRANULARITY - 1..GRANULARITY,
+            GRANULARITY + 1..GRANULARITY + 2,
+            5 * GRANULARITY..6 * GRANULARITY,
+            10 * GRANULARITY + 1..10 * GRANULARITY + 5,
+        ] {
             runs.add(part);
         }
-        assert_eq!(runs.all, [0..2 * GRAIN, 5 * GRAIN..6 * GRAIN, 10 * GRAIN..10 * GRAIN + 5]);
-        assert_eq!(runs.bytes(), 3 * GRAIN + 5);
-        let pieces: Vec<_> = runs.pieces(GRAIN).collect();
-        assert_eq!(pieces[..3], [0..GRAIN, GRAIN..2 * GRAIN, 5 * GRAIN..6 * GRAIN]);
+        assert_eq!(
+            runs.ranges,
+            [0..2 * GRANULARITY, 5 * GRANULARITY..6 * GRANULARITY, 10 * GRANULARITY..10 * GRANULARITY + 5]
+        );
+        assert_eq!(runs.data_bytes(), 3 * GRANULARITY + 5);
+        let pieces: Vec<_> = runs.chunks(GRANULARITY).collect();
+        assert_eq!(pieces[..3], [0..GRANULARITY, GRANULARITY..2 * GRANULARITY, 5 * GRANULARITY..6 * GRANULARITY]);
         assert_eq!(pieces.len(), 4);
     }
 
     #[test]
     fn many_parts_become_coarser_ones() {
-        let count = 5 * MAX_PARTS as u64;
-        let mut runs = Runs::new(3 * count * GRAIN);
-        (0..count).for_each(|number| runs.add(3 * number * GRAIN..(3 * number + 1) * GRAIN));
-        assert!(runs.all.len() <= MAX_PARTS, "{}", runs.all.len());
+        let count = 5 * MAX_EXTENTS as u64;
+        let mut runs = Extents::new(3 * count * GRANULARITY);
+        (0..count).for_each(|number| runs.add(3 * number * GRANULARITY..(3 * number + 1) * GRANULARITY));
+        assert!(runs.ranges.len() <= MAX_EXTENTS, "{}", runs.ranges.len());
         let mut some = (0..count).step_by(1000);
-        assert!(some.all(|number| runs.all.iter().any(|part| part.contains(&(3 * number * GRAIN)))));
+        assert!(some.all(|number| runs.ranges.iter().any(|part| part.contains(&(3 * number * GRANULARITY)))));
     }
 }

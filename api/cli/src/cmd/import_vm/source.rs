@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use basalt_types::Map;
 
 use super::manifest::{self, Checksum};
-use super::stored::{SourceFile, members};
+use super::stored::{SourceFile, list_archive};
 use super::vm::{Disk, Vm};
 use super::{ovf, proxmox};
 use crate::output;
@@ -27,12 +27,12 @@ const SIZE_TOLERANCE: u64 = 8 << 20;
 
 /// A VM that can be imported.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct SourceVm {
     pub(super) vm: Vm,
     /// The files of its disks. An empty disk has none.
     pub(super) disks: Vec<Option<SourceFile>>,
     /// The checksums that came with it.
-    pub(super) sums: Vec<Checksum>,
+    pub(super) checksums: Vec<Checksum>,
 }
 
 /// The archive or directory in which the files that a description names are looked up.
@@ -43,14 +43,14 @@ enum SearchLocation {
 
 impl SearchLocation {
     /// The files of an archive in and below a directory.
-    fn below(members: Vec<(String, SourceFile)>, directory: &str) -> Self {
+    fn archive_subdirectory(members: Vec<(String, SourceFile)>, directory: &str) -> Self {
         let inside = |(name, file): (String, SourceFile)| Some((name.strip_prefix(directory)?.to_owned(), file));
         SearchLocation::Archive(members.into_iter().filter_map(inside).collect())
     }
 
     /// The file of this name, or else the only one whose name differs in case, which Windows and macOS ignore.
-    fn file(&self, name: &str) -> Option<SourceFile> {
-        self.exact(name).or_else(|| {
+    fn find_file(&self, name: &str) -> Option<SourceFile> {
+        self.find_exact(name).or_else(|| {
             let mut names: Vec<String> = match self {
                 SearchLocation::Archive(members) => members.iter().map(|(known, _)| known.clone()).collect(),
                 SearchLocation::Directory(directory) => {
@@ -60,57 +60,57 @@ impl SearchLocation {
             };
             names.retain(|known| known.eq_ignore_ascii_case(name));
             let [only] = &names[..] else { return None };
-            self.exact(only)
+            self.find_exact(only)
         })
     }
 
-    fn exact(&self, name: &str) -> Option<SourceFile> {
+    fn find_exact(&self, name: &str) -> Option<SourceFile> {
         match self {
             SearchLocation::Archive(members) => {
                 members.iter().find(|(known, _)| known == name).map(|(_, member)| member.clone())
             }
-            SearchLocation::Directory(directory) => SourceFile::beside(directory, name),
+            SearchLocation::Directory(directory) => SourceFile::find_in_directory(directory, name),
         }
     }
 }
 
 /// Splits the name of an archive's member after its last slash.
-fn split(name: &str) -> (&str, &str) {
+fn split_directory(name: &str) -> (&str, &str) {
     name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))
 }
 
-impl Source {
-    /// Reads the file that the user has chosen. `given` maps disk IDs to files, from `--disk`.
-    pub(super) fn read(path: &Path, given: &Map) -> Result<Self> {
-        let file = SourceFile::chosen(path)?;
-        let shown = path.display();
-        let has_ending = |ending: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(ending));
+impl SourceVm {
+    /// Reads the file that the user has chosen. `chosen_disks` maps disk IDs to files, from `--disk`.
+    pub(super) fn read(path: &Path, chosen_disks: &Map) -> Result<Self> {
+        let file = SourceFile::from_user_path(path)?;
+        let display_path = path.display();
+        let has_extension = |ending: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(ending));
         let directory = || SearchLocation::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let source = if file.head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
-            let members = members(&file.path).map_err(|why| anyhow!("{shown} {why:#}"))?;
+        let source = if file.read_head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
+            let members = list_archive(&file.path).map_err(|why| anyhow!("{display_path} {why:#}"))?;
             // The tar of macOS keeps the attributes of a file in `._NAME`.
             let is_description = |(name, _): &&(String, SourceFile)| {
-                name.to_ascii_lowercase().ends_with(".ovf") && !split(name).1.starts_with("._")
+                name.to_ascii_lowercase().ends_with(".ovf") && !split_directory(name).1.starts_with("._")
             };
             let (name, text) =
-                members.iter().find(is_description).with_context(|| format!("{shown} has no .ovf"))?.clone();
-            let (inner, stem) = split(&name[..name.len() - ".ovf".len()]);
-            Self::from_ovf(&text, given, &SearchLocation::below(members, inner), stem)
-        } else if has_ending("ovf") {
-            Self::from_ovf(&file, given, &directory(), &stem)
-        } else if has_ending("conf") {
-            Self::from_proxmox(&file, given, &directory())
-        } else if UNSUPPORTED_EXTENSIONS.iter().any(|ending| has_ending(ending)) {
-            bail!("{shown} is not a disk image: import an export of the VM (.ova), or its disk");
+                members.iter().find(is_description).with_context(|| format!("{display_path} has no .ovf"))?.clone();
+            let (inner, stem) = split_directory(&name[..name.len() - ".ovf".len()]);
+            Self::from_ovf(&text, chosen_disks, &SearchLocation::archive_subdirectory(members, inner), stem)
+        } else if has_extension("ovf") {
+            Self::from_ovf(&file, chosen_disks, &directory(), &stem)
+        } else if has_extension("conf") {
+            Self::from_proxmox(&file, chosen_disks, &directory())
+        } else if UNSUPPORTED_EXTENSIONS.iter().any(|ending| has_extension(ending)) {
+            bail!("{display_path} is not a disk image: import an export of the VM (.ova), or its disk");
         } else {
             let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
             let vm = Vm { disks: vec![disk], ..Vm::default() };
-            Ok(Self { vm, disks: vec![Some(file.clone())], sums: Vec::new() })
+            Ok(Self { vm, disks: vec![Some(file.clone())], checksums: Vec::new() })
         };
-        let mut source = source.map_err(|why| anyhow!("{shown} {why:#}"))?;
-        ensure!(source.disks.first().is_some_and(Option::is_some), "{shown} has no disk with content");
-        if let Some(unknown) = given.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
+        let mut source = source.map_err(|why| anyhow!("{display_path} {why:#}"))?;
+        ensure!(source.disks.first().is_some_and(Option::is_some), "{display_path} has no disk with content");
+        if let Some(unknown) = chosen_disks.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
             let known: Vec<&str> = source.vm.disks.iter().map(|disk| disk.id.as_str()).collect();
             bail!("the VM has no disk {unknown:?}: it has {known:?}");
         }
@@ -118,7 +118,7 @@ impl Source {
             let Some(file) = file else { continue };
             // Skip the size check for a file that the user has chosen, or that is in the same archive as its
             // description.
-            if given.contains_key(&disk.id) || file.part.is_some() {
+            if chosen_disks.contains_key(&disk.id) || file.archive_range.is_some() {
                 disk.size = None;
             }
         }
@@ -129,47 +129,55 @@ impl Source {
     }
 
     /// A VM with an OVF description, whose manifest has the same name.
-    fn from_ovf(description: &SourceFile, given: &Map, location: &SearchLocation, stem: &str) -> Result<Self> {
-        let vm = ovf::read(&description.text()?)?;
-        let disks = locate(&vm, given, |disk| {
+    fn from_ovf(description: &SourceFile, chosen_disks: &Map, location: &SearchLocation, stem: &str) -> Result<Self> {
+        let vm = ovf::read(&description.read_text()?)?;
+        let disks = locate_disks(&vm, chosen_disks, |disk| {
             // The standard requires URL encoding, but not all exporters follow it.
-            location.file(&disk.source).or_else(|| location.file(&basalt_client::Path::last_name(&disk.source)))
+            location
+                .find_file(&disk.source)
+                .or_else(|| location.find_file(&basalt_client::Path::last_name(&disk.source)))
         })?;
-        let sums = match location.file(&format!("{stem}.mf")) {
-            Some(file) => manifest::read(&file.text()?, |name| location.file(name)).context("has a wrong manifest")?,
+        let sums = match location.find_file(&format!("{stem}.mf")) {
+            Some(file) => {
+                manifest::read(&file.read_text()?, |name| location.find_file(name)).context("has a wrong manifest")?
+            }
             None => Vec::new(),
         };
-        Ok(Self { vm, disks, sums })
+        Ok(Self { vm, disks, checksums: sums })
     }
 
     /// A Proxmox VM. Its file contains only volume names.
-    fn from_proxmox(description: &SourceFile, given: &Map, location: &SearchLocation) -> Result<Self> {
-        let vm = proxmox::read(&description.text()?)?;
-        let disks = locate(&vm, given, |disk| {
+    fn from_proxmox(description: &SourceFile, chosen_disks: &Map, location: &SearchLocation) -> Result<Self> {
+        let vm = proxmox::read(&description.read_text()?)?;
+        let disks = locate_disks(&vm, chosen_disks, |disk| {
             let volume = disk.source.rsplit([':', '/']).next().unwrap_or_default();
             let names = DISK_EXTENSIONS.iter().map(|ending| format!("{volume}{ending}"));
             // `vma extract` uses this file name.
-            names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| location.file(&name))
+            names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| location.find_file(&name))
         })?;
-        Ok(Self { vm, disks, sums: Vec::new() })
+        Ok(Self { vm, disks, checksums: Vec::new() })
     }
 }
 
 /// Returns the file of each disk: the one that the user has given, or else the result of `find`.
-fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<SourceFile>) -> Result<Vec<Option<SourceFile>>> {
-    let one = |disk: &Disk| match given.get(&disk.id) {
-        Some(file) => SourceFile::chosen(Path::new(file)).context("needs a disk").map(Some),
+fn locate_disks(
+    vm: &Vm,
+    chosen_disks: &Map,
+    find: impl Fn(&Disk) -> Option<SourceFile>,
+) -> Result<Vec<Option<SourceFile>>> {
+    let locate_disk = |disk: &Disk| match chosen_disks.get(&disk.id) {
+        Some(file) => SourceFile::from_user_path(Path::new(file)).context("needs a disk").map(Some),
         None if disk.source.is_empty() => Ok(None),
         None => find(disk).map(Some).with_context(|| {
             let Disk { id, source, .. } = disk;
             format!("needs the disk {source:?}, which is not there: specify its location with --disk {id}=FILE")
         }),
     };
-    let files = vm.disks.iter().map(one).collect::<Result<Vec<_>>>()?;
+    let files = vm.disks.iter().map(locate_disk).collect::<Result<Vec<_>>>()?;
     let all = || vm.disks.iter().zip(&files).filter_map(|(disk, file)| Some((disk, file.as_ref()?)));
     // Volumes on different storages may have the same name.
-    for (disk, file) in all().rev().filter(|(disk, _)| !given.contains_key(&disk.id)) {
-        if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is(file)) {
+    for (disk, file) in all().rev().filter(|(disk, _)| !chosen_disks.contains_key(&disk.id)) {
+        if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is_same_file(file)) {
             let Disk { id, source, .. } = disk;
             bail!(
                 "needs the disk {source:?}, but the file of that name also matches {} ({:?}): specify its \
@@ -189,7 +197,7 @@ pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
     };
     let id = &disk.id;
     let file = file.display();
-    let [size, described] = [size, described].map(output::bytes);
+    let [size, described] = [size, described].map(output::format_bytes);
     bail!(
         "{file} contains a disk of {size}, but {id} is {described}: specify the correct file, or confirm this \
          one, with --disk {id}=FILE"
@@ -208,9 +216,9 @@ mod tests {
         }
     }
 
-    fn read(path: &Path, given: &[(&str, &str)]) -> Result<Source, String> {
+    fn read(path: &Path, given: &[(&str, &str)]) -> Result<SourceVm, String> {
         let given = given.iter().map(|(id, file)| ((*id).to_owned(), (*file).to_owned())).collect();
-        Source::read(path, &given).map_err(|error| format!("{error:#}"))
+        SourceVm::read(path, &given).map_err(|error| format!("{error:#}"))
     }
 
     #[test]
@@ -230,12 +238,15 @@ mod tests {
         let disk = "lab-disk001.vmdk";
         pack(&[("lab.ovf", OVF), ("lab.mf", sum), (disk, "data")]);
         let source = read(&path, &[]).unwrap();
-        assert_eq!((source.vm.name.as_str(), source.sums.len()), ("lab", 1));
-        assert_eq!(source.disks[0].as_ref().unwrap().text().unwrap(), "data");
+        assert_eq!((source.vm.name.as_str(), source.checksums.len()), ("lab", 1));
+        assert_eq!(source.disks[0].as_ref().unwrap().read_text().unwrap(), "data");
         // In a directory, packed on macOS, and with names in another case.
         pack(&[("a/._lab.ovf", "x"), ("a/lab.OVF", OVF), ("a/LAB.MF", sum), ("a/Lab-disk001.vmdk", "data")]);
         let source = read(&path, &[]).unwrap();
-        assert_eq!((source.disks[0].as_ref().unwrap().text().unwrap().as_str(), source.sums.len()), ("data", 1));
+        assert_eq!(
+            (source.disks[0].as_ref().unwrap().read_text().unwrap().as_str(), source.checksums.len()),
+            ("data", 1)
+        );
         // A file beside the archive is none of it.
         pack(&[("lab.ovf", OVF)]);
         write(directory.path(), &[(disk, "other")]);
@@ -299,7 +310,7 @@ mod tests {
         let other = directory.path().join("other");
         std::fs::write(&other, "0").unwrap();
         let source = read(&path, &[("scsi0", other.to_str().unwrap())]).unwrap();
-        let found: Vec<_> = source.disks.iter().flatten().map(|disk| disk.text().unwrap()).collect();
+        let found: Vec<_> = source.disks.iter().flatten().map(|disk| disk.read_text().unwrap()).collect();
         assert_eq!((found.concat().as_str(), source.vm.name.as_str()), ("012", "100"));
         assert!(read(&path, &[]).unwrap_err().contains("--disk scsi0=FILE"));
         let twice = [("scsi0", other.to_str().unwrap()), ("scsi7", "x")];

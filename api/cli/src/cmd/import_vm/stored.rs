@@ -11,11 +11,11 @@ use basalt_client::text;
 use tar::{Header, PaxExtensions};
 
 /// Maximum size of a description in bytes.
-const MAX_TEXT: u64 = 8 << 20;
+const MAX_DESCRIPTION_BYTES: u64 = 8 << 20;
 /// Block size of a tar archive.
-const BLOCK: u64 = 512;
+const TAR_BLOCK_BYTES: u64 = 512;
 /// Maximum size of an extension header, and maximum number of archive members.
-const MAX_EXTENSION: u64 = 64 << 10;
+const MAX_EXTENSION_BYTES: u64 = 64 << 10;
 const MAX_MEMBERS: usize = 10_000;
 
 /// A file, or a member of an archive.
@@ -23,50 +23,50 @@ const MAX_MEMBERS: usize = 10_000;
 pub(super) struct SourceFile {
     pub(super) path: PathBuf,
     /// Offset and length in the archive.
-    pub(super) part: Option<(u64, u64)>,
+    pub(super) archive_range: Option<(u64, u64)>,
 }
 
 impl SourceFile {
     /// A file that the user has chosen.
-    pub(super) fn chosen(path: &Path) -> Result<Self> {
+    pub(super) fn from_user_path(path: &Path) -> Result<Self> {
         let metadata = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
         ensure!(!metadata.is_dir(), "{} is a directory", path.display());
-        Ok(Self { path: absolute(path)?, part: None })
+        Ok(Self { path: absolute(path)?, archive_range: None })
     }
 
     /// Looks up an untrusted file name in a directory. Paths and symlinks are refused, since they could lead outside
     /// it.
-    pub(super) fn beside(directory: &Path, name: &str) -> Option<Self> {
+    pub(super) fn find_in_directory(directory: &Path, name: &str) -> Option<Self> {
         let path = directory.join(name);
         let is_name = Path::new(name).file_name() == Some(OsStr::new(name));
         let is_file = is_name && path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
-        is_file.then_some(Self { path, part: None })
+        is_file.then_some(Self { path, archive_range: None })
     }
 
     /// Whether both refer to the same inode and range, regardless of their paths.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn is_same_file(&self, other: &Self) -> bool {
         let inode = |file: &Self| file.path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()));
-        self.part == other.part && inode(self).is_some_and(|own| inode(other) == Some(own))
+        self.archive_range == other.archive_range && inode(self).is_some_and(|own| inode(other) == Some(own))
     }
 
     /// Opens a reader for the content of the file or archive member.
     pub(super) fn open(&self) -> io::Result<io::Take<File>> {
         let mut file = File::open(&self.path)?;
-        let (offset, length) = self.part.unwrap_or((0, u64::MAX));
+        let (offset, length) = self.archive_range.unwrap_or((0, u64::MAX));
         file.seek(SeekFrom::Start(offset))?;
         Ok(file.take(length))
     }
 
     /// Length in bytes, also of a block device.
     pub(super) fn length(&self) -> io::Result<u64> {
-        match self.part {
+        match self.archive_range {
             Some((_, length)) => Ok(length),
             None => File::open(&self.path)?.seek(SeekFrom::End(0)),
         }
     }
 
     /// The first bytes, as many as there are up to `max_size`.
-    pub(super) fn head(&self, max_size: u64) -> Result<Vec<u8>> {
+    pub(super) fn read_head(&self, max_size: u64) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let read = self.open().and_then(|file| file.take(max_size).read_to_end(&mut bytes));
         read.with_context(|| format!("cannot read {}", self.path.display()))?;
@@ -74,10 +74,10 @@ impl SourceFile {
     }
 
     /// The whole text.
-    pub(super) fn text(&self) -> Result<String> {
-        let bytes = self.head(MAX_TEXT + 1)?;
-        ensure!(bytes.len() as u64 <= MAX_TEXT, "{} is too long for a description", self.path.display());
-        text::document(&bytes).context("cannot be read")
+    pub(super) fn read_text(&self) -> Result<String> {
+        let bytes = self.read_head(MAX_DESCRIPTION_BYTES + 1)?;
+        ensure!(bytes.len() as u64 <= MAX_DESCRIPTION_BYTES, "{} is too long for a description", self.path.display());
+        text::decode_document(&bytes).context("cannot be read")
     }
 }
 
@@ -85,17 +85,17 @@ impl SourceFile {
 ///
 /// # Errors
 /// The error text continues a sentence that begins with the file name.
-pub(super) fn members(archive: &Path) -> Result<Vec<(String, SourceFile)>> {
+pub(super) fn list_archive(archive: &Path) -> Result<Vec<(String, SourceFile)>> {
     let mut file = File::open(archive).context("cannot be read")?;
     let length = file.metadata().context("cannot be read")?.len();
     let mut members = Vec::new();
-    let mut at = 0;
+    let mut offset = 0;
     // The name and size that extension headers specify for the next member.
     let mut name = None;
     let mut extended_size = None;
     while members.len() < MAX_MEMBERS {
         let mut header = Header::new_old();
-        file.seek(SeekFrom::Start(at)).context("cannot be read")?;
+        file.seek(SeekFrom::Start(offset)).context("cannot be read")?;
         file.read_exact(header.as_mut_bytes()).context("is cut off")?;
         if header.as_bytes().iter().all(|byte| *byte == 0) {
             return Ok(members);
@@ -105,12 +105,12 @@ pub(super) fn members(archive: &Path) -> Result<Vec<(String, SourceFile)>> {
         ensure!(header.cksum().ok() == recomputed.cksum().ok(), "is damaged");
         let kind = header.entry_type();
         let is_extension = kind.is_gnu_longname() || kind.is_pax_local_extensions();
-        let own = header.entry_size().context("is damaged")?;
-        let size = if is_extension { own } else { extended_size.take().unwrap_or(own) };
-        let start = at + BLOCK;
+        let header_size = header.entry_size().context("is damaged")?;
+        let size = if is_extension { header_size } else { extended_size.take().unwrap_or(header_size) };
+        let start = offset + TAR_BLOCK_BYTES;
         let end = start.checked_add(size).filter(|end| *end <= length).context("is cut off")?;
         if is_extension {
-            ensure!(size <= MAX_EXTENSION, "is damaged");
+            ensure!(size <= MAX_EXTENSION_BYTES, "is damaged");
             let mut bytes = Vec::new();
             (&mut file).take(size).read_to_end(&mut bytes).context("cannot be read")?;
             if kind.is_gnu_longname() {
@@ -127,11 +127,11 @@ pub(super) fn members(archive: &Path) -> Result<Vec<(String, SourceFile)>> {
         } else {
             let name = name.take().unwrap_or_else(|| String::from_utf8_lossy(&header.path_bytes()).into_owned());
             if kind.is_file() {
-                let member = SourceFile { path: archive.to_owned(), part: Some((start, size)) };
+                let member = SourceFile { path: archive.to_owned(), archive_range: Some((start, size)) };
                 members.push((name.trim_start_matches("./").to_owned(), member));
             }
         }
-        at = end.next_multiple_of(BLOCK);
+        offset = end.next_multiple_of(TAR_BLOCK_BYTES);
     }
     bail!("has too many files")
 }
@@ -160,13 +160,13 @@ mod tests {
         let extended_size = "x".repeat(150);
         let path =
             archive(directory.path(), &[("web.ovf", b"<a/>"), (extended_size.as_str(), &[7; 1000]), ("empty", b"")]);
-        let members = members(&path).unwrap();
-        let found: Vec<_> = members.iter().map(|(name, file)| (name.as_str(), file.head(2000).unwrap())).collect();
+        let members = list_archive(&path).unwrap();
+        let found: Vec<_> = members.iter().map(|(name, file)| (name.as_str(), file.read_head(2000).unwrap())).collect();
         assert_eq!(
             found,
             [("web.ovf", b"<a/>".to_vec()), (extended_size.as_str(), vec![7; 1000]), ("empty", Vec::new())]
         );
-        assert_eq!((members[0].1.text().unwrap().as_str(), members[1].1.length().unwrap()), ("<a/>", 1000));
+        assert_eq!((members[0].1.read_text().unwrap().as_str(), members[1].1.length().unwrap()), ("<a/>", 1000));
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
         let cut = [&whole[..600], &whole[..1600], &whole[..1024]].map(<[u8]>::to_vec);
         for (bytes, why) in cut.into_iter().map(|bytes| (bytes, "cut off")).chain([(changed, "damaged")]) {
             std::fs::write(&path, bytes).unwrap();
-            assert_eq!(members(&path).unwrap_err().to_string(), format!("is {why}"));
+            assert_eq!(list_archive(&path).unwrap_err().to_string(), format!("is {why}"));
         }
     }
 
@@ -195,8 +195,8 @@ mod tests {
         std::os::unix::fs::symlink("../secret", inner.join("link")).unwrap();
         let secret = directory.path().join("secret");
         for name in ["../secret", "link", "sub/disk", "sub", "", "..", "disk/", secret.to_str().unwrap()] {
-            assert_eq!(SourceFile::beside(&inner, name), None, "{name}");
+            assert_eq!(SourceFile::find_in_directory(&inner, name), None, "{name}");
         }
-        assert_eq!(SourceFile::beside(&inner, "disk").unwrap().path, inner.join("disk"));
+        assert_eq!(SourceFile::find_in_directory(&inner, "disk").unwrap().path, inner.join("disk"));
     }
 }

@@ -4,7 +4,7 @@ use basalt_types::Map;
 use clap::ValueEnum;
 
 /// The key that keeps an instance from being deleted.
-pub(super) const PROTECTED: &str = "security.protection.delete";
+pub(super) const DELETE_PROTECTION_KEY: &str = "security.protection.delete";
 
 /// The properties of a VM, as read from its description.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) struct Vm {
     pub(super) disks: Vec<Disk>,
     pub(super) nics: Vec<Nic>,
     /// Descriptions of the devices and settings that are not imported.
-    pub(super) left_out: Vec<String>,
+    pub(super) omitted: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) struct Nic {
     /// The name of the original network.
     pub(super) network: String,
     /// Whether the interface was disconnected.
-    pub(super) is_down: bool,
+    pub(super) is_disconnected: bool,
     /// Additional keys for the NIC device.
     pub(super) keys: Map,
 }
@@ -90,29 +90,29 @@ impl Bus {
 
 impl Vm {
     /// Sets a configuration key of the instance.
-    pub(super) fn set(&mut self, key: &str, value: impl std::fmt::Display) {
+    pub(super) fn set_config(&mut self, key: &str, value: impl std::fmt::Display) {
         self.config.insert(key.to_owned(), value.to_string());
     }
 
     /// Adds a disconnected interface.
-    pub(super) fn add_disconnected(&mut self, id: &str, mac: Option<String>, network: String) {
+    pub(super) fn add_disconnected_nic(&mut self, id: &str, mac: Option<String>, network: String) {
         let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
-        self.leave_out(format!("the disconnected interface {id}{address}"));
-        self.nics.push(Nic { mac, network, is_down: true, keys: Map::new() });
+        self.record_omitted(format!("the disconnected interface {id}{address}"));
+        self.nics.push(Nic { mac, network, is_disconnected: true, keys: Map::new() });
     }
 
     /// Records a device or setting that is not imported, unless it is already listed.
-    pub(super) fn leave_out(&mut self, what: impl Into<String>) {
-        let what = what.into();
-        if !self.left_out.contains(&what) {
-            self.left_out.push(what);
+    pub(super) fn record_omitted(&mut self, description: impl Into<String>) {
+        let description = description.into();
+        if !self.omitted.contains(&description) {
+            self.omitted.push(description);
         }
     }
 }
 
 /// Parses a unicast MAC address, with or without separators. Returns `None` for all ones or all zeros, which exports
 /// use to hide the address.
-pub(super) fn mac(text: &str) -> Option<String> {
+pub(super) fn parse_mac(text: &str) -> Option<String> {
     let digits: String = text.trim().chars().filter(|c| !matches!(c, ':' | '-' | '.')).collect();
     let is_valid = digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     if !is_valid {
@@ -132,12 +132,12 @@ mod tests {
     #[test]
     fn hardware_addresses_have_one_form() {
         for text in ["BC:24:11:0A:0b:0C", "bc-24-11-0a-0b-0c", "BC24110A0B0C", " bc24.110a.0b0c "] {
-            assert_eq!(mac(text).as_deref(), Some("bc:24:11:0a:0b:0c"), "{text}");
+            assert_eq!(parse_mac(text).as_deref(), Some("bc:24:11:0a:0b:0c"), "{text}");
         }
         for text in
             ["", "FFFFFFFFFFFF", "000000000000", "01:00:5e:00:00:01", "bc:24:11:0a:0b", "+c24110a0b0c", "virtio"]
         {
-            assert_eq!(mac(text), None, "{text}");
+            assert_eq!(parse_mac(text), None, "{text}");
         }
     }
 }

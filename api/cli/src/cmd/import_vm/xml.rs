@@ -26,40 +26,40 @@ impl Element {
     /// The error text continues a sentence that begins with the file name.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let text = text.trim_start();
-        let mut open: Vec<Element> = Vec::new();
+        let mut open_elements: Vec<Element> = Vec::new();
         let mut count = 0;
         for token in Tokenizer::from(text) {
             match token.context("is not XML")? {
                 Token::ElementStart { local, .. } => {
                     count += 1;
                     ensure!(
-                        open.len() < MAX_DEPTH && count <= MAX_ELEMENTS,
+                        open_elements.len() < MAX_DEPTH && count <= MAX_ELEMENTS,
                         "has too many elements, or is nested too deeply"
                     );
-                    open.push(Element { name: local.as_str().to_owned(), ..Element::default() });
+                    open_elements.push(Element { name: local.as_str().to_owned(), ..Element::default() });
                 }
                 Token::Attribute { local, value, .. } => {
-                    let value = decoded(value.as_str())?;
-                    open.last_mut().context("is not XML")?.attributes.push((local.as_str().to_owned(), value));
+                    let value = decode_entities(value.as_str())?;
+                    open_elements.last_mut().context("is not XML")?.attributes.push((local.as_str().to_owned(), value));
                 }
                 Token::ElementEnd { end: ElementEnd::Open, .. } => {}
                 Token::ElementEnd { end, .. } => {
-                    let done = open.pop().context("is not XML")?;
+                    let closed = open_elements.pop().context("is not XML")?;
                     if let ElementEnd::Close(_, name) = end {
-                        ensure!(name.as_str() == done.name, "closes {} while {} is open", name.as_str(), done.name);
+                        ensure!(name.as_str() == closed.name, "closes {} while {} is open", name.as_str(), closed.name);
                     }
-                    match open.last_mut() {
-                        Some(parent) => parent.children.push(done),
-                        None => return Ok(done),
+                    match open_elements.last_mut() {
+                        Some(parent) => parent.children.push(closed),
+                        None => return Ok(closed),
                     }
                 }
                 Token::Text { text } => {
-                    if let Some(element) = open.last_mut() {
-                        element.text.push_str(&decoded(text.as_str())?);
+                    if let Some(element) = open_elements.last_mut() {
+                        element.text.push_str(&decode_entities(text.as_str())?);
                     }
                 }
                 Token::Cdata { text, .. } => {
-                    if let Some(element) = open.last_mut() {
+                    if let Some(element) = open_elements.last_mut() {
                         element.text.push_str(text.as_str());
                     }
                 }
@@ -99,7 +99,7 @@ impl Element {
 }
 
 /// Replaces character references and the predefined entities. Any other entity is an error.
-fn decoded(text: &str) -> Result<String> {
+fn decode_entities(text: &str) -> Result<String> {
     let mut parts = text.split('&');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -5,41 +5,43 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use anyhow::Result;
 use basalt_client::Client;
 
-const PORT: u16 = 8443;
+const DEFAULT_PORT: u16 = 8443;
 /// A documentation address (RFC 5737), which is only reached through the default route.
-const DEFAULT_ROUTE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// `host:port`, with the default port if there is none.
 pub(crate) fn with_default_port(address: &str) -> String {
     let address = address.trim_prefix("https://");
     match address.parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
+        Ok(ip) => SocketAddr::new(ip, DEFAULT_PORT).to_string(),
         Err(_) if address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) => address.to_owned(),
-        Err(_) => format!("{address}:{PORT}"),
+        Err(_) => format!("{address}:{DEFAULT_PORT}"),
     }
 }
 
 /// The address that the member listens on, else the address of the default route, else that of any interface.
 pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
     let configured = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
-    Ok(configured.filter(|address| !address.is_empty()).unwrap_or_else(|| guess(&[DEFAULT_ROUTE])))
+    Ok(configured.filter(|address| !address.is_empty()).unwrap_or_else(|| guess_address(&[DEFAULT_ROUTE_PROBE])))
 }
 
 /// The local address on the route to `addresses`.
-pub(crate) fn towards(addresses: &[String]) -> String {
+pub(crate) fn local_address_towards(addresses: &[String]) -> String {
     let targets: Vec<SocketAddr> = addresses.iter().filter_map(|address| address.parse().ok()).collect();
-    guess(&targets)
+    guess_address(&targets)
 }
 
-fn guess(targets: &[SocketAddr]) -> String {
-    let routed = targets.iter().find_map(|target| source(*target));
-    let ip =
-        routed.or_else(|| source(DEFAULT_ROUTE)).or_else(first_interface_address).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    SocketAddr::new(ip, PORT).to_string()
+fn guess_address(targets: &[SocketAddr]) -> String {
+    let routed = targets.iter().find_map(|target| source_address(*target));
+    let ip = routed
+        .or_else(|| source_address(DEFAULT_ROUTE_PROBE))
+        .or_else(first_interface_address)
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
+    SocketAddr::new(ip, DEFAULT_PORT).to_string()
 }
 
 /// The source address that the kernel chooses for `target`. Connecting a UDP socket sends no packet.
-fn source(target: SocketAddr) -> Option<IpAddr> {
+fn source_address(target: SocketAddr) -> Option<IpAddr> {
     let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).ok()?;
     socket.connect(target).ok()?;
@@ -67,6 +69,6 @@ mod tests {
 
     #[test]
     fn loopback_is_reached_from_loopback() {
-        assert_eq!(towards(&["127.0.0.1:1".to_owned()]), "127.0.0.1:8443");
+        assert_eq!(local_address_towards(&["127.0.0.1:1".to_owned()]), "127.0.0.1:8443");
     }
 }

@@ -7,14 +7,15 @@ use basalt_client::{Client, Token};
 use basalt_types::cluster::JoinToken;
 
 use super::address;
-use super::plan::{self, BRIDGE, Membership, POOL, Plan, Resources};
+use super::plan::{self, DEFAULT_BRIDGE_NAME, DEFAULT_POOL_NAME, Membership, Plan, Resources};
 
 pub(crate) async fn plan(client: &Client) -> Result<Plan> {
-    if yes("Join an existing cluster?", false)? {
-        let token = checked("Join token (run `basalt cluster token NAME` on a member)", None, JoinToken::decode)?;
-        let default = address::towards(&token.addresses);
+    if ask_yes_or_no("Join an existing cluster?", false)? {
+        let token =
+            ask_until_valid("Join token (run `basalt cluster token NAME` on a member)", None, JoinToken::decode)?;
+        let default = address::local_address_towards(&token.addresses);
         let address = address::with_default_port(&ask("Address of this member's API", Some(&default))?);
-        return Ok(Plan { begin: Membership::Join { token, address }, resources: Resources::default() });
+        return Ok(Plan { membership: Membership::Join { token, address }, resources: Resources::default() });
     }
     let name = ask("Name of this member", Some(&plan::host_name()?))?;
     let default = address::of_this_host(client).await?;
@@ -22,7 +23,7 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     let mut resources = Resources::default();
     let driver = plan::best_driver(client).await?;
     let question = format!("Storage driver ({})", plan::DRIVERS.join(", "));
-    let driver = checked(&question, Some(&driver), |answer| {
+    let driver = ask_until_valid(&question, Some(&driver), |answer| {
         if plan::DRIVERS.contains(&answer) {
             Ok(answer.to_owned())
         } else {
@@ -30,9 +31,9 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
         }
     })?;
     let mut pool = plan::default_pool(&driver);
-    pool.name = ask("Name of the storage pool", Some(POOL))?;
+    pool.name = ask("Name of the storage pool", Some(DEFAULT_POOL_NAME))?;
     if driver == "ceph" {
-        pool.config.insert(plan::CEPH_USER.to_owned(), ask("Ceph user, without \"client.\"", Some("basalt"))?);
+        pool.config.insert(plan::CEPH_USER_KEY.to_owned(), ask("Ceph user, without \"client.\"", Some("basalt"))?);
     } else if driver != "dir" {
         let size = ask("Size of the pool's loop file (empty: a fifth of the free space)", Some(""))?;
         if !size.is_empty() {
@@ -40,9 +41,9 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
         }
     }
     let mut bridge = None;
-    if yes("Create a bridge network with DHCP and NAT?", true)? {
+    if ask_yes_or_no("Create a bridge network with DHCP and NAT?", true)? {
         let mut network = plan::default_network();
-        network.name = ask("Name of the network", Some(BRIDGE))?;
+        network.name = ask("Name of the network", Some(DEFAULT_BRIDGE_NAME))?;
         let subnet = ask("IPv4 address and prefix of the network (auto: a free subnet)", Some("auto"))?;
         if subnet != "auto" {
             network.config.insert("ipv4.address".to_owned(), subnet);
@@ -53,24 +54,26 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     }
     resources.profiles.push(plan::default_profile(&pool.name, bridge.as_deref()));
     resources.pools.push(pool);
-    Ok(Plan { begin: Membership::Bootstrap { name, address }, resources })
+    Ok(Plan { membership: Membership::Bootstrap { name, address }, resources })
 }
 
-pub(in crate::cmd) fn yes(question: &str, default: bool) -> Result<bool> {
-    let shown = if default { "yes" } else { "no" };
-    checked(&format!("{question} (yes/no)"), Some(shown), |answer| match answer.to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(true),
-        "n" | "no" => Ok(false),
-        _ => Err("answer yes or no".to_owned()),
+pub(in crate::cmd) fn ask_yes_or_no(question: &str, default: bool) -> Result<bool> {
+    let default_answer = if default { "yes" } else { "no" };
+    ask_until_valid(&format!("{question} (yes/no)"), Some(default_answer), |answer| {
+        match answer.to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(true),
+            "n" | "no" => Ok(false),
+            _ => Err("answer yes or no".to_owned()),
+        }
     })
 }
 
 pub(in crate::cmd) fn ask(question: &str, default: Option<&str>) -> Result<String> {
-    checked(question, default, |answer| Ok::<_, String>(answer.to_owned()))
+    ask_until_valid(question, default, |answer| Ok::<_, String>(answer.to_owned()))
 }
 
 /// Repeats the question until `check` accepts the answer.
-pub(in crate::cmd) fn checked<T, E: std::fmt::Display>(
+pub(in crate::cmd) fn ask_until_valid<T, E: std::fmt::Display>(
     question: &str,
     default: Option<&str>,
     check: impl Fn(&str) -> Result<T, E>,

@@ -14,12 +14,12 @@ use basalt_types::volume::Source;
 use serde::Deserialize;
 
 /// Default name of the bridge.
-pub(crate) const BRIDGE: &str = "basaltbr0";
-pub(crate) const POOL: &str = "default";
+pub(crate) const DEFAULT_BRIDGE_NAME: &str = "basaltbr0";
+pub(crate) const DEFAULT_POOL_NAME: &str = "default";
 /// Storage drivers, the best first. Shared storage is only used on request, as every host has `dir`.
 pub(crate) const DRIVERS: [&str; 5] = ["zfs", "btrfs", "dir", "ceph", "shared"];
 /// Key that every Ceph pool needs.
-pub(crate) const CEPH_USER: &str = "ceph.user.name";
+pub(crate) const CEPH_USER_KEY: &str = "ceph.user.name";
 
 /// How this host becomes part of a cluster.
 #[derive(Debug, Clone, PartialEq)]
@@ -30,7 +30,7 @@ pub(crate) enum Membership {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Plan {
-    pub(crate) begin: Membership,
+    pub(crate) membership: Membership,
     pub(crate) resources: Resources,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Plan {
 pub(crate) struct Resources {
     pub(crate) config: Map,
     pub(crate) pools: Vec<PoolPost>,
-    pub(crate) networks: Vec<OwnedNetwork>,
+    pub(crate) networks: Vec<ProjectNetwork>,
     pub(crate) profiles: Vec<Profile>,
     pub(crate) projects: Vec<Project>,
     pub(crate) volumes: Vec<Volume>,
@@ -66,7 +66,7 @@ pub(crate) struct Volume {
 /// A network and its project, `None` for the default one.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(from = "NetworkSection")]
-pub(crate) struct OwnedNetwork {
+pub(crate) struct ProjectNetwork {
     pub(crate) project: Option<String>,
     pub(crate) network: NetworkPost,
 }
@@ -84,17 +84,17 @@ struct NetworkSection {
     config: Map,
 }
 
-impl From<NetworkSection> for OwnedNetwork {
+impl From<NetworkSection> for ProjectNetwork {
     fn from(section: NetworkSection) -> Self {
         let NetworkSection { project, name, description, kind, config } = section;
         let project = project.filter(|project| !project.is_empty());
-        OwnedNetwork { project, network: NetworkPost { name, description, kind, config } }
+        ProjectNetwork { project, network: NetworkPost { name, description, kind, config } }
     }
 }
 
-impl From<NetworkPost> for OwnedNetwork {
+impl From<NetworkPost> for ProjectNetwork {
     fn from(network: NetworkPost) -> Self {
-        OwnedNetwork { project: None, network }
+        ProjectNetwork { project: None, network }
     }
 }
 
@@ -108,22 +108,22 @@ pub(crate) fn host_name() -> Result<String> {
 /// The best storage driver of the host. A server does not list ZFS if that is zfs-fuse.
 pub(crate) async fn best_driver(client: &Client) -> Result<String> {
     let drivers = client.server().await?.value.environment.unwrap_or_default().storage_supported_drivers;
-    let found: Vec<&str> = drivers.iter().map(|driver| driver.name.as_str()).collect();
-    Ok(best_of(&found).to_owned())
+    let available: Vec<&str> = drivers.iter().map(|driver| driver.name.as_str()).collect();
+    Ok(choose_driver(&available).to_owned())
 }
 
 /// Returns the best of the drivers found. `dir` is always available.
-fn best_of(found: &[&str]) -> &'static str {
-    DRIVERS.into_iter().find(|driver| found.contains(driver)).unwrap_or("dir")
+fn choose_driver(available: &[&str]) -> &'static str {
+    DRIVERS.into_iter().find(|driver| available.contains(driver)).unwrap_or("dir")
 }
 
 pub(crate) fn default_pool(driver: &str) -> PoolPost {
-    PoolPost { name: POOL.to_owned(), driver: driver.to_owned(), ..PoolPost::default() }
+    PoolPost { name: DEFAULT_POOL_NAME.to_owned(), driver: driver.to_owned(), ..PoolPost::default() }
 }
 
 pub(crate) fn default_network() -> NetworkPost {
     let config = [("bridge.scope".to_owned(), "cluster".to_owned())].into();
-    NetworkPost { name: BRIDGE.to_owned(), kind: "bridge".to_owned(), config, ..NetworkPost::default() }
+    NetworkPost { name: DEFAULT_BRIDGE_NAME.to_owned(), kind: "bridge".to_owned(), config, ..NetworkPost::default() }
 }
 
 /// The default profile, with a root disk on `pool` and an interface on `network`.
@@ -145,9 +145,9 @@ mod tests {
 
     #[test]
     fn the_best_driver_is_chosen() {
-        assert_eq!(best_of(&["btrfs", "dir", "zfs"]), "zfs");
-        assert_eq!(best_of(&["btrfs", "dir"]), "btrfs");
-        assert_eq!(best_of(&["dir"]), "dir");
-        assert_eq!(best_of(&[]), "dir");
+        assert_eq!(choose_driver(&["btrfs", "dir", "zfs"]), "zfs");
+        assert_eq!(choose_driver(&["btrfs", "dir"]), "btrfs");
+        assert_eq!(choose_driver(&["dir"]), "dir");
+        assert_eq!(choose_driver(&[]), "dir");
     }
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::address;
-use super::plan::{Membership, OwnedNetwork, Plan, Resources, Volume, host_name};
+use super::plan::{Membership, Plan, ProjectNetwork, Resources, Volume, host_name};
 use crate::cmd::trust::der_base64;
 use crate::yaml;
 
@@ -24,12 +24,12 @@ pub(super) struct Preseed {
     config: Map,
     storage_pools: Vec<PoolPost>,
     storage_volumes: Vec<Volume>,
-    networks: Vec<OwnedNetwork>,
+    networks: Vec<ProjectNetwork>,
     profiles: Vec<Profile>,
     projects: Vec<ProjectSection>,
     certificates: Vec<CertificatePost>,
     cluster_groups: Vec<Group>,
-    cluster: Cluster,
+    cluster: ClusterSection,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -45,7 +45,7 @@ struct ProjectSection {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Cluster {
+struct ClusterSection {
     server_name: String,
     enabled: Option<bool>,
     /// `HOST` or `HOST:PORT` of this member's API.
@@ -62,13 +62,13 @@ struct Cluster {
 impl Preseed {
     pub(super) fn read(text: &str) -> Result<Self> {
         // Sections may be copied from the output of `show`.
-        let shown = json!({
+        let read_only_fields = json!({
             "storage_pools": [Pool::default()],
             "networks": [Network::default()],
             "projects": [Project::default()],
             "certificates": [{"fingerprint": ""}],
         });
-        let preseed: Self = yaml::read(text, &shown).context("preseed")?;
+        let preseed: Self = yaml::read(text, &read_only_fields).context("preseed")?;
         preseed.check().context("preseed")?;
         Ok(preseed)
     }
@@ -99,10 +99,10 @@ impl Preseed {
 
     pub(super) async fn into_plan(mut self, client: &Client) -> Result<Plan> {
         // A preseed for a standalone LXD or Incus server has no `cluster` section, which then has its defaults.
-        let begin = std::mem::take(&mut self.cluster).into_begin(client).await?;
-        for wanted in self.certificates.iter_mut().filter(|wanted| wanted.certificate.contains("-----BEGIN")) {
-            wanted.certificate =
-                der_base64(&wanted.certificate).with_context(|| format!("preseed: certificate {}", wanted.name))?;
+        let membership = std::mem::take(&mut self.cluster).into_membership(client).await?;
+        for request in self.certificates.iter_mut().filter(|request| request.certificate.contains("-----BEGIN")) {
+            request.certificate =
+                der_base64(&request.certificate).with_context(|| format!("preseed: certificate {}", request.name))?;
         }
         let project = |ProjectSection { name, description, config, .. }| Project {
             name,
@@ -120,14 +120,14 @@ impl Preseed {
             certificates: self.certificates,
             groups: self.cluster_groups,
         };
-        if matches!(begin, Membership::Join { .. }) && resources != Resources::default() {
+        if matches!(membership, Membership::Join { .. }) && resources != Resources::default() {
             bail!("preseed: a joining host is configured by the cluster; remove all sections except `cluster`");
         }
-        Ok(Plan { begin, resources })
+        Ok(Plan { membership, resources })
     }
 }
 
-impl Cluster {
+impl ClusterSection {
     fn check(&self) -> Result<()> {
         ensure!(
             self.enabled != Some(false) || *self == Self { enabled: Some(false), ..Self::default() },
@@ -145,7 +145,7 @@ impl Cluster {
         Ok(())
     }
 
-    async fn into_begin(self, client: &Client) -> Result<Membership> {
+    async fn into_membership(self, client: &Client) -> Result<Membership> {
         let [name, address] = [self.server_name, self.server_address].map(|text| (!text.is_empty()).then_some(text));
         let address = address.map(|address| address::with_default_port(&address));
         if !self.cluster_token.is_empty() {
@@ -153,7 +153,7 @@ impl Cluster {
             if let Some(name) = name.filter(|name| *name != token.server_name) {
                 bail!("preseed: the token is for the member {:?}, not {name:?}", token.server_name);
             }
-            let address = address.unwrap_or_else(|| address::towards(&token.addresses));
+            let address = address.unwrap_or_else(|| address::local_address_towards(&token.addresses));
             return Ok(Membership::Join { token, address });
         }
         let address = match address {
@@ -237,7 +237,7 @@ cluster:
         let lists: String = lists.split(' ').map(|name| format!("{name}: []\n")).collect();
         assert_eq!(Preseed::read(&format!("config: {{}}\n{lists}cluster: null\n")).unwrap(), Preseed::default());
         let read = Preseed::read(&format!("cluster: {cluster}")).unwrap().cluster;
-        assert_eq!(read, Cluster { enabled: Some(false), ..Cluster::default() });
+        assert_eq!(read, ClusterSection { enabled: Some(false), ..ClusterSection::default() });
         let parts = "networks: [{name: n, project: ''}]\nprojects: [{name: p, storage: '', network: ''}]";
         assert_eq!(Preseed::read(parts).unwrap().networks[0].project, None);
     }

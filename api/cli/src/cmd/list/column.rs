@@ -7,20 +7,20 @@ use crate::output;
 
 pub(super) struct Column {
     pub(super) heading: String,
-    source: Source,
+    source: CellSource,
     /// Maximum number of characters in a cell.
     width: Option<usize>,
 }
 
-enum Source {
+enum CellSource {
     BuiltIn(fn(&Full) -> String),
     Key(String),
     Device { name: String, key: String },
 }
 
-type BuiltIn = (char, &'static str, fn(&Full) -> String);
+type BuiltInColumn = (char, &'static str, fn(&Full) -> String);
 
-const BUILT_IN_COLUMNS: &[BuiltIn] = &[
+const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     ('n', "NAME", |i| i.instance.name.clone()),
     ('s', "STATE", |i| i.instance.status.to_uppercase()),
     ('4', "IPV4", |i| addresses(i, "inet")),
@@ -30,21 +30,21 @@ const BUILT_IN_COLUMNS: &[BuiltIn] = &[
     ('L', "LOCATION", |i| i.instance.location.clone()),
     ('p', "PID", |i| number(i.state.pid)),
     ('P', "PROFILES", |i| i.instance.profiles.join("\n")),
-    ('m', "MEMORY USAGE", |i| size(i.state.memory.usage)),
-    ('M', "MEMORY USAGE%", memory_share),
-    ('D', "DISK USAGE", |i| size(i.state.disk.get("root").map_or(0, |d| d.usage))),
+    ('m', "MEMORY USAGE", |i| size_text(i.state.memory.usage)),
+    ('M', "MEMORY USAGE%", memory_percent),
+    ('D', "DISK USAGE", |i| size_text(i.state.disk.get("root").map_or(0, |d| d.usage))),
     ('N', "PROCESSES", |i| number(i.state.processes)),
     ('u', "CPU USAGE", cpu_time),
-    ('U', "STARTED AT", |i| output::time(&i.state.started_at)),
-    ('c', "CREATED AT", |i| output::time(&i.instance.created_at)),
-    ('l', "LAST USED AT", |i| output::time(&i.instance.last_used_at)),
+    ('U', "STARTED AT", |i| output::format_date_time(&i.state.started_at)),
+    ('c', "CREATED AT", |i| output::format_date_time(&i.instance.created_at)),
+    ('l', "LAST USED AT", |i| output::format_date_time(&i.instance.last_used_at)),
     ('a', "ARCHITECTURE", |i| i.instance.architecture.clone()),
-    ('b', "STORAGE POOL", pool),
-    ('f', "BASE IMAGE", |i| image(i).chars().take(12).collect()),
-    ('F', "BASE IMAGE", |i| image(i).to_owned()),
+    ('b', "STORAGE POOL", root_pool),
+    ('f', "BASE IMAGE", |i| base_image(i).chars().take(12).collect()),
+    ('F', "BASE IMAGE", |i| base_image(i).to_owned()),
     ('d', "DESCRIPTION", |i| i.instance.description.clone()),
     ('e', "PROJECT", |i| i.instance.project.clone()),
-    ('r', "COPY AGE", copy_age),
+    ('r', "COPY AGE", standby_age),
     ('o', "FAILOVER", |i| i.protection.as_ref().map(|found| found.failover.summary.to_uppercase()).unwrap_or_default()),
     ('B', "BACKUP", |i| i.protection.as_ref().map(|found| found.backup.summary.to_uppercase()).unwrap_or_default()),
 ];
@@ -62,7 +62,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
                 Some((_, heading, cell)) => {
                     columns.push(Column {
                         heading: (*heading).to_owned(),
-                        source: Source::BuiltIn(*cell),
+                        source: CellSource::BuiltIn(*cell),
                         width: None,
                     });
                 }
@@ -75,7 +75,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
 
 /// Parses `[config:]KEY[:HEADING[:WIDTH]]` or `devices:DEVICE.KEY[:HEADING[:WIDTH]]`.
 fn parse_key_column(entry: &str) -> Result<Column> {
-    let (of_device, rest) = match (entry.strip_prefix("devices:"), entry.strip_prefix("config:")) {
+    let (is_device_key, rest) = match (entry.strip_prefix("devices:"), entry.strip_prefix("config:")) {
         (Some(rest), _) => (true, rest),
         (None, Some(rest)) => (false, rest),
         (None, None) => (false, entry),
@@ -91,9 +91,9 @@ fn parse_key_column(entry: &str) -> Result<Column> {
             Err(_) => bail!("column {entry:?}: the width {width:?} is not a whole number"),
         },
     };
-    let source = match (of_device, key.split_once('.')) {
-        (false, _) => Source::Key(key.to_owned()),
-        (true, Some((name, key))) => Source::Device { name: name.to_owned(), key: key.to_owned() },
+    let source = match (is_device_key, key.split_once('.')) {
+        (false, _) => CellSource::Key(key.to_owned()),
+        (true, Some((name, key))) => CellSource::Device { name: name.to_owned(), key: key.to_owned() },
         (true, None) => bail!("column {entry:?} must be devices:DEVICE.KEY"),
     };
     Ok(Column { heading, source, width })
@@ -103,11 +103,11 @@ impl Column {
     pub(super) fn cell(&self, full: &Full) -> String {
         let instance = &full.instance;
         let text = match &self.source {
-            Source::BuiltIn(cell) => cell(full),
-            Source::Key(key) => {
+            CellSource::BuiltIn(cell) => cell(full),
+            CellSource::Key(key) => {
                 instance.config.get(key).or_else(|| instance.expanded_config.get(key)).cloned().unwrap_or_default()
             }
-            Source::Device { name, key } => {
+            CellSource::Device { name, key } => {
                 instance.expanded_devices.get(name).and_then(|device| device.get(key)).cloned().unwrap_or_default()
             }
         };
@@ -137,11 +137,11 @@ fn number(value: i64) -> String {
     if value > 0 { value.to_string() } else { String::new() }
 }
 
-fn size(value: i64) -> String {
-    u64::try_from(value).ok().filter(|&v| v > 0).map_or_else(String::new, output::bytes)
+fn size_text(value: i64) -> String {
+    u64::try_from(value).ok().filter(|&v| v > 0).map_or_else(String::new, output::format_bytes)
 }
 
-fn memory_share(full: &Full) -> String {
+fn memory_percent(full: &Full) -> String {
     let memory = &full.state.memory;
     if memory.usage > 0 && memory.total > 0 {
         format!("{:.1}%", memory.usage as f64 * 100.0 / memory.total as f64)
@@ -155,17 +155,17 @@ fn cpu_time(full: &Full) -> String {
     if usage > 0 { format!("{}s", usage / 1_000_000_000) } else { String::new() }
 }
 
-fn copy_age(full: &Full) -> String {
+fn standby_age(full: &Full) -> String {
     full.state.standby_age.map_or_else(String::new, |age| format!("{age}s"))
 }
 
-fn pool(full: &Full) -> String {
+fn root_pool(full: &Full) -> String {
     let root =
         full.instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     root.and_then(|device| device.get("pool")).cloned().unwrap_or_default()
 }
 
-fn image(full: &Full) -> &str {
+fn base_image(full: &Full) -> &str {
     full.instance.config.get("volatile.base_image").map_or("", String::as_str)
 }
 

@@ -10,16 +10,16 @@ pub(super) enum Filter {
 }
 
 /// Compiles a pattern that must match the whole text, unless it has its own anchors. `None` if it is not valid.
-fn pattern(text: &str) -> Option<Regex> {
-    let whole = if text.contains(['^', '$']) { text.to_owned() } else { format!("^(?:{text})$") };
-    RegexBuilder::new(&whole).case_insensitive(true).build().ok()
+fn compile_pattern(text: &str) -> Option<Regex> {
+    let anchored = if text.contains(['^', '$']) { text.to_owned() } else { format!("^(?:{text})$") };
+    RegexBuilder::new(&anchored).case_insensitive(true).build().ok()
 }
 
 impl Filter {
     pub(super) fn new(text: &str) -> Self {
         match text.split_once('=') {
-            Some((key, value)) => Self::Key { key: key.into(), value: value.into(), pattern: pattern(value) },
-            None => Self::Name { beginning: text.into(), pattern: pattern(text) },
+            Some((key, value)) => Self::Key { key: key.into(), value: value.into(), pattern: compile_pattern(value) },
+            None => Self::Name { beginning: text.into(), pattern: compile_pattern(text) },
         }
     }
 
@@ -50,14 +50,16 @@ impl Filter {
             // A key that exists is never treated as the abbreviation of a longer key.
             key => match instance.expanded_config.get(key) {
                 Some(text) => is_match(text),
-                None => instance.expanded_config.iter().any(|(long, text)| is_short_for(key, long) && is_match(text)),
+                None => {
+                    instance.expanded_config.iter().any(|(long, text)| is_abbreviation(key, long) && is_match(text))
+                }
             },
         }
     }
 }
 
 /// Whether each dotted part of `short` is a prefix of that part of `key`, as with `u.colour` and `user.colour`.
-fn is_short_for(short: &str, key: &str) -> bool {
+fn is_abbreviation(short: &str, key: &str) -> bool {
     let short: Vec<&str> = short.split('.').collect();
     let key: Vec<&str> = key.split('.').collect();
     short.len() == key.len() && key.iter().zip(&short).all(|(part, beginning)| part.starts_with(beginning))

@@ -66,7 +66,7 @@ pub(crate) enum Direction {
 }
 
 impl Direction {
-    fn of(self, acl: &mut Acl) -> &mut Vec<Rule> {
+    fn rules_mut(self, acl: &mut Acl) -> &mut Vec<Rule> {
         match self {
             Direction::Ingress => &mut acl.ingress,
             Direction::Egress => &mut acl.egress,
@@ -83,9 +83,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List(list) => list.run(&client, Path::of("network-acls"), table).await,
         Command::Create { name, pairs, description } => {
-            let acl = Acl { name: name.clone(), ..resource::new_object(&pairs, description)? };
+            let acl = Acl { name: name.clone(), ..resource::read_new_object(&pairs, description)? };
             resource::create(&client, Path::of("network-acls"), &acl).await?;
-            context.say(format!("Created network ACL {name}"))
+            context.report(format!("Created network ACL {name}"))
         }
         Command::Object(command) => {
             command.run::<Acl>(context, |id| path(&id.name), |id| format!("network ACL {}", id.name)).await
@@ -96,16 +96,17 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             output::print(&String::from_utf8_lossy(&log))
         }
         Command::Rule(RuleCommand::Add { name, direction, fields }) => {
-            let rule = rule(&pairs::plain(&fields)?)?;
+            let rule = parse_rule(&pairs::parse_verbatim(&fields)?)?;
             object::change::<Acl>(&client, path(&name), |acl| {
-                direction.of(acl).push(rule);
+                direction.rules_mut(acl).push(rule);
                 Ok(())
             })
             .await
         }
         Command::Rule(RuleCommand::Remove { name, direction, fields, force }) => {
-            let fields = pairs::plain(&fields)?;
-            object::change::<Acl>(&client, path(&name), |acl| remove(direction.of(acl), &fields, force)).await
+            let fields = pairs::parse_verbatim(&fields)?;
+            object::change::<Acl>(&client, path(&name), |acl| remove_rules(direction.rules_mut(acl), &fields, force))
+                .await
         }
     }
 }
@@ -113,13 +114,13 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(acls: &[Acl]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "USED BY"]);
     for acl in acls {
-        table.row([&acl.name, &acl.description, &acl.used_by.len().to_string()]);
+        table.add_row([&acl.name, &acl.description, &acl.used_by.len().to_string()]);
     }
     table
 }
 
 /// The fields of a rule by name.
-fn fields(rule: &mut Rule) -> [(&'static str, &mut String); 10] {
+fn fields_by_name(rule: &mut Rule) -> [(&'static str, &mut String); 10] {
     [
         ("action", &mut rule.action),
         ("source", &mut rule.source),
@@ -134,10 +135,10 @@ fn fields(rule: &mut Rule) -> [(&'static str, &mut String); 10] {
     ]
 }
 
-fn rule(given: &Map) -> Result<Rule> {
+fn parse_rule(values: &Map) -> Result<Rule> {
     let mut rule = Rule { state: "enabled".into(), ..Rule::default() };
-    for (key, value) in given {
-        match fields(&mut rule).into_iter().find(|(name, _)| name == key) {
+    for (key, value) in values {
+        match fields_by_name(&mut rule).into_iter().find(|(name, _)| name == key) {
             Some((_, field)) => *field = value.clone(),
             None => bail!("rules have no field {key:?}"),
         }
@@ -145,12 +146,12 @@ fn rule(given: &Map) -> Result<Rule> {
     Ok(rule)
 }
 
-fn remove(rules: &mut Vec<Rule>, wanted: &Map, force: bool) -> Result<()> {
-    rule(wanted)?;
+fn remove_rules(rules: &mut Vec<Rule>, criteria: &Map, force: bool) -> Result<()> {
+    parse_rule(criteria)?;
     let matches = |rule: &Rule| {
         let mut rule = rule.clone();
-        let fields = fields(&mut rule);
-        wanted.iter().all(|(key, value)| fields.iter().any(|(name, field)| name == key && *field == value))
+        let fields = fields_by_name(&mut rule);
+        criteria.iter().all(|(key, value)| fields.iter().any(|(name, field)| name == key && *field == value))
     };
     match rules.iter().filter(|rule| matches(rule)).count() {
         0 => bail!("no rule matches"),
@@ -172,13 +173,13 @@ mod tests {
 
     #[test]
     fn several_rules_are_only_removed_by_force() {
-        let web = rule(&map(&[("action", "allow"), ("protocol", "tcp"), ("destination_port", "80")])).unwrap();
-        let dns = rule(&map(&[("action", "allow"), ("protocol", "udp")])).unwrap();
+        let web = parse_rule(&map(&[("action", "allow"), ("protocol", "tcp"), ("destination_port", "80")])).unwrap();
+        let dns = parse_rule(&map(&[("action", "allow"), ("protocol", "udp")])).unwrap();
         let mut rules = vec![web.clone(), dns.clone()];
-        assert!(remove(&mut rules, &map(&[("action", "allow")]), false).is_err());
-        assert!(remove(&mut rules, &map(&[("action", "drop")]), true).is_err());
-        assert!(remove(&mut rules, &map(&[("colour", "red")]), true).is_err());
-        remove(&mut rules, &map(&[("protocol", "udp")]), false).unwrap();
+        assert!(remove_rules(&mut rules, &map(&[("action", "allow")]), false).is_err());
+        assert!(remove_rules(&mut rules, &map(&[("action", "drop")]), true).is_err());
+        assert!(remove_rules(&mut rules, &map(&[("colour", "red")]), true).is_err());
+        remove_rules(&mut rules, &map(&[("protocol", "udp")]), false).unwrap();
         assert_eq!(rules, [web]);
     }
 }

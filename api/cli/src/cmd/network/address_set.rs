@@ -50,9 +50,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List(list) => list.run(&client, Path::of("network-address-sets"), table).await,
         Command::Create { name, pairs, description } => {
-            let wanted = AddressSet { name: name.clone(), ..resource::new_object(&pairs, description)? };
-            resource::create(&client, Path::of("network-address-sets"), &wanted).await?;
-            context.say(format!("Created network address set {name}"))
+            let request = AddressSet { name: name.clone(), ..resource::read_new_object(&pairs, description)? };
+            resource::create(&client, Path::of("network-address-sets"), &request).await?;
+            context.report(format!("Created network address set {name}"))
         }
         Command::Object(command) => {
             command
@@ -68,12 +68,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Remove { name, addresses } => {
-            object::change::<AddressSet>(&client, path(&name), |set| remove(set, &addresses)).await
+            object::change::<AddressSet>(&client, path(&name), |set| remove_addresses(set, &addresses)).await
         }
     }
 }
 
-fn remove(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
+fn remove_addresses(set: &mut AddressSet, addresses: &[String]) -> Result<()> {
     if let Some(unknown) = addresses.iter().find(|address| !set.addresses.contains(address)) {
         bail!("{unknown} is not in the set");
     }
@@ -85,7 +85,7 @@ fn table(sets: &[AddressSet]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "ADDRESSES", "USED BY"]);
     for set in sets {
         let used = set.used_by.len().to_string();
-        table.row([&set.name, &set.description, &set.addresses.join("\n"), &used]);
+        table.add_row([&set.name, &set.description, &set.addresses.join("\n"), &used]);
     }
     table
 }
@@ -98,9 +98,9 @@ mod tests {
     fn only_existing_addresses_can_be_removed() {
         let texts = |all: &[&str]| all.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         let mut set = AddressSet { addresses: texts(&["192.0.2.1", "192.0.2.2"]), ..AddressSet::default() };
-        assert!(remove(&mut set, &texts(&["192.0.2.1", "192.0.2.3"])).is_err());
+        assert!(remove_addresses(&mut set, &texts(&["192.0.2.1", "192.0.2.3"])).is_err());
         assert_eq!(set.addresses.len(), 2);
-        remove(&mut set, &texts(&["192.0.2.1"])).unwrap();
+        remove_addresses(&mut set, &texts(&["192.0.2.1"])).unwrap();
         assert_eq!(set.addresses, texts(&["192.0.2.2"]));
     }
 }

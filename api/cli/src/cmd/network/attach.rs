@@ -5,7 +5,7 @@ use basalt_client::Client;
 use basalt_types::{Devices, Map};
 use clap::Args;
 
-use crate::cmd::device::{self, Owner};
+use crate::cmd::device::{self, DeviceParent};
 
 #[derive(Debug, Args)]
 pub(crate) struct Attach {
@@ -29,13 +29,13 @@ pub(crate) struct Detach {
     device: Option<String>,
 }
 
-pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Result<()> {
-    let name = wanted.device.unwrap_or_else(|| wanted.network.clone());
-    let mut nic = Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), wanted.network)]);
-    nic.extend(wanted.interface.map(|interface| ("name".to_owned(), interface)));
-    device::change(client, owner, &wanted.owner, |devices| {
+pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -> Result<()> {
+    let name = args.device.unwrap_or_else(|| args.network.clone());
+    let mut nic = Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), args.network)]);
+    nic.extend(args.interface.map(|interface| ("name".to_owned(), interface)));
+    device::change(client, owner, &args.owner, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: choose a different name for the new one", wanted.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", args.owner);
         }
         devices.insert(name, nic);
         Ok(())
@@ -43,22 +43,22 @@ pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Res
     .await
 }
 
-pub(super) async fn detach(client: &Client, wanted: Detach, owner: Owner) -> Result<()> {
-    device::change(client, owner, &wanted.owner, |devices| {
-        let name = find(devices, &wanted)?;
+pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -> Result<()> {
+    device::change(client, owner, &args.owner, |devices| {
+        let name = find_device_name(devices, &args)?;
         devices.remove(&name);
         Ok(())
     })
     .await
 }
 
-fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
-    let Detach { network, owner, device } = wanted;
+fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
+    let Detach { network, owner, device } = args;
     let on_network = devices.iter().filter(|(name, keys)| {
         keys.get("network") == Some(network) && device.as_ref().is_none_or(|device| device == *name)
     });
-    let found: Vec<&String> = on_network.map(|(name, _)| name).collect();
-    match found[..] {
+    let names: Vec<&String> = on_network.map(|(name, _)| name).collect();
+    match names[..] {
         [one] => Ok(one.clone()),
         [] => bail!("{owner} has no such device of its own on network {network}"),
         _ => bail!("{owner} has several devices on network {network}: specify one"),
@@ -75,7 +75,7 @@ mod tests {
         let devices = Devices::from([("a".into(), nic("lan")), ("b".into(), nic("wan")), ("c".into(), nic("wan"))]);
         let found = |network: &str, device: Option<&str>| {
             let wanted = Detach { network: network.into(), owner: "c1".into(), device: device.map(str::to_owned) };
-            find(&devices, &wanted).ok()
+            find_device_name(&devices, &wanted).ok()
         };
         assert_eq!(found("lan", None).as_deref(), Some("a"));
         assert_eq!(found("wan", Some("c")).as_deref(), Some("c"));

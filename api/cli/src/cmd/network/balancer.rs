@@ -31,7 +31,7 @@ pub(crate) enum Command {
         description: String,
     },
     #[command(flatten)]
-    Object(object::Command<resource::Listener>),
+    Object(object::Command<resource::ListenerArgs>),
     /// Manage the backends of a load balancer
     #[command(subcommand)]
     Backend(BackendCommand),
@@ -87,38 +87,40 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { network, list } => {
             list.run(&client, resource::collection_path(&network, "load-balancers"), table).await
         }
-        Command::Info { network, listen_address } => info(context, &client, path(&network, &listen_address)).await,
+        Command::Info { network, listen_address } => {
+            print_health(context, &client, path(&network, &listen_address)).await
+        }
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
-            let wanted = Balancer { listen_address, ..resource::new_object(&pairs, description)? };
-            resource::create(&client, resource::collection_path(&network, "load-balancers"), &wanted).await?;
-            context.say(format!("Created load balancer {listen}"))
+            let request = Balancer { listen_address, ..resource::read_new_object(&pairs, description)? };
+            resource::create(&client, resource::collection_path(&network, "load-balancers"), &request).await?;
+            context.report(format!("Created load balancer {listen}"))
         }
         Command::Object(command) => {
-            let label = |id: &resource::Listener| format!("load balancer {}", id.listen_address);
+            let label = |id: &resource::ListenerArgs| format!("load balancer {}", id.listen_address);
             command.run::<Balancer>(context, |id| path(&id.network, &id.listen_address), label).await
         }
-        Command::Backend(command) => backend(&client, command).await,
-        Command::Port(command) => port(&client, command).await,
+        Command::Backend(command) => run_backend_command(&client, command).await,
+        Command::Port(command) => run_port_command(&client, command).await,
     }
 }
 
-async fn info(context: &Context, client: &Client, path: Path) -> Result<()> {
+async fn print_health(context: &Context, client: &Client, path: Path) -> Result<()> {
     let state: BalancerState = client.get(path.segment("state")).await?;
     if state.backend_health.is_empty() {
-        return context.say("Health checks are off: set healthcheck=true to enable them (IPv4 only)");
+        return context.report("Health checks are off: set healthcheck=true to enable them (IPv4 only)");
     }
-    context.say("Backend health:")?;
+    context.report("Backend health:")?;
     for (name, backend) in state.backend_health {
-        context.say(format!("  {name} ({}):", backend.address))?;
+        context.report(format!("  {name} ({}):", backend.address))?;
         for port in backend.ports {
-            context.say(format!("    - {}/{}: {}", port.protocol, port.port, port.status))?;
+            context.report(format!("    - {}/{}: {}", port.protocol, port.port, port.status))?;
         }
     }
     Ok(())
 }
 
-async fn backend(client: &Client, command: BackendCommand) -> Result<()> {
+async fn run_backend_command(client: &Client, command: BackendCommand) -> Result<()> {
     match command {
         BackendCommand::Add { network, listen_address, name, target_address, target_ports, description } => {
             let backend = Backend { name, description, target_port: target_ports, target_address };
@@ -139,7 +141,7 @@ async fn backend(client: &Client, command: BackendCommand) -> Result<()> {
     }
 }
 
-async fn port(client: &Client, command: PortCommand) -> Result<()> {
+async fn run_port_command(client: &Client, command: PortCommand) -> Result<()> {
     match command {
         PortCommand::Add { network, listen_address, protocol, listen_ports, backends, description } => {
             let target_backend = backends.split(',').map(|name| name.trim().to_owned()).collect();
@@ -163,10 +165,10 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
 
 fn table(balancers: &[Balancer]) -> Table {
     let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "BACKENDS", "PORTS"]);
-    for b in balancers {
-        let backends = b.backends.len().to_string();
-        let ports = b.ports.len().to_string();
-        table.row([&b.listen_address, &b.description, &backends, &ports]);
+    for balancer in balancers {
+        let backends = balancer.backends.len().to_string();
+        let ports = balancer.ports.len().to_string();
+        table.add_row([&balancer.listen_address, &balancer.description, &backends, &ports]);
     }
     table
 }

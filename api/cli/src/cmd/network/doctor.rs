@@ -5,15 +5,15 @@ use basalt_client::{Client, Path};
 use basalt_types::diagnosis::{Diagnosis, Trace};
 use clap::{Args, ValueEnum};
 
-use crate::cmd::doctor::print;
+use crate::cmd::doctor::print_findings;
 use crate::number::number;
 use crate::output::{self, Output};
 
 /// The exit code when a network has errors, or a packet is dropped.
-const FAILED: u8 = 1;
+const FAILURE_EXIT_CODE: u8 = 1;
 
 #[derive(Debug, Args)]
-pub(crate) struct Question {
+pub(crate) struct TraceArgs {
     instance: String,
     /// Destination of the packet
     address: String,
@@ -40,40 +40,40 @@ enum Protocol {
 
 /// Prints the diagnosis of a network.
 pub(super) async fn doctor(client: &Client, name: &str, output: Output) -> Result<u8> {
-    let found: Diagnosis = client.get(Path::of("networks").segment(name).segment("doctor")).await?;
-    print(output, &found, &found.findings, || report(name, &found))?;
-    Ok(if found.healthy { 0 } else { FAILED })
+    let diagnosis: Diagnosis = client.get(Path::of("networks").segment(name).segment("doctor")).await?;
+    print_findings(output, &diagnosis, &diagnosis.findings, || format_report(name, &diagnosis))?;
+    Ok(if diagnosis.healthy { 0 } else { FAILURE_EXIT_CODE })
 }
 
-fn report(name: &str, found: &Diagnosis) -> String {
-    let mut text: String = found.findings.iter().map(|finding| finding.text(usize::MAX)).collect();
-    let switches = found.hosts.len();
-    text.push_str(&if found.healthy {
+fn format_report(name: &str, diagnosis: &Diagnosis) -> String {
+    let mut text: String = diagnosis.findings.iter().map(|finding| finding.text(usize::MAX)).collect();
+    let switches = diagnosis.hosts.len();
+    text.push_str(&if diagnosis.healthy {
         format!("{name} is healthy: state, northbound, southbound and {switches} switches agree\n")
     } else {
-        let errors = found.findings.iter().filter(|finding| finding.severity == "error").count();
+        let errors = diagnosis.findings.iter().filter(|finding| finding.severity == "error").count();
         format!("{name} is not healthy: errors: {errors}\n")
     });
     text
 }
 
 /// Prints the path of a packet.
-pub(super) async fn trace(client: &Client, question: &Question) -> Result<u8> {
-    let protocol = match question.protocol {
+pub(super) async fn trace(client: &Client, args: &TraceArgs) -> Result<u8> {
+    let protocol = match args.protocol {
         Protocol::Icmp => "icmp",
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
     };
-    let path = Path::of("network-trace").with("instance", &question.instance).with("address", &question.address);
-    let path = path.with("protocol", protocol).with_some("device", question.device.as_deref());
-    let port = question.port.map(|port| port.to_string());
-    let trace: Trace = client.get(path.with_some("port", port.as_deref())).await?;
+    let path = Path::of("network-trace").with_query("instance", &args.instance).with_query("address", &args.address);
+    let path = path.with_query("protocol", protocol).with_optional_query("device", args.device.as_deref());
+    let port = args.port.map(|port| port.to_string());
+    let trace: Trace = client.get(path.with_optional_query("port", port.as_deref())).await?;
     output::print(&format_trace(&trace))?;
-    if question.verbose {
+    if args.verbose {
         output::print(&format!("\nOutput of ovn-trace on {}:\n{}", trace.location, trace.raw))?;
     }
     let succeeded = matches!(trace.outcome.as_str(), "delivered" | "left" | "asks" | "answered");
-    Ok(if succeeded { 0 } else { FAILED })
+    Ok(if succeeded { 0 } else { FAILURE_EXIT_CODE })
 }
 
 fn format_trace(trace: &Trace) -> String {
@@ -101,12 +101,12 @@ mod tests {
             what: "eth0 of c1 is not plugged in".into(),
             remedy: "plug it in".into(),
         };
-        let unhealthy = report("net0", &Diagnosis { findings: vec![finding], ..Diagnosis::default() });
+        let unhealthy = format_report("net0", &Diagnosis { findings: vec![finding], ..Diagnosis::default() });
         let expected =
             "error [port] (node1): eth0 of c1 is not plugged in\n    plug it in\nnet0 is not healthy: errors: 1\n";
         assert_eq!(unhealthy, expected);
         let healthy = Diagnosis { healthy: true, ..Diagnosis::default() };
-        assert!(report("net0", &healthy).starts_with("net0 is healthy"));
+        assert!(format_report("net0", &healthy).starts_with("net0 is healthy"));
     }
 
     #[test]

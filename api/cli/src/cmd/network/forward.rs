@@ -29,7 +29,7 @@ pub(crate) enum Command {
         description: String,
     },
     #[command(flatten)]
-    Object(object::Command<resource::Listener>),
+    Object(object::Command<resource::ListenerArgs>),
     /// Manage the ports of a forward
     #[command(subcommand)]
     Port(PortCommand),
@@ -68,19 +68,19 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
-            let wanted = Forward { listen_address, ..resource::new_object(&pairs, description)? };
-            resource::create(&client, resource::collection_path(&network, "forwards"), &wanted).await?;
-            context.say(format!("Created forward {listen}"))
+            let request = Forward { listen_address, ..resource::read_new_object(&pairs, description)? };
+            resource::create(&client, resource::collection_path(&network, "forwards"), &request).await?;
+            context.report(format!("Created forward {listen}"))
         }
         Command::Object(command) => {
-            let label = |id: &resource::Listener| format!("forward {}", id.listen_address);
+            let label = |id: &resource::ListenerArgs| format!("forward {}", id.listen_address);
             command.run::<Forward>(context, |id| path(&id.network, &id.listen_address), label).await
         }
-        Command::Port(command) => port(&client, command).await,
+        Command::Port(command) => run_port_command(&client, command).await,
     }
 }
 
-async fn port(client: &Client, command: PortCommand) -> Result<()> {
+async fn run_port_command(client: &Client, command: PortCommand) -> Result<()> {
     match command {
         PortCommand::Add {
             network,
@@ -113,7 +113,7 @@ fn table(forwards: &[Forward]) -> Table {
     let mut table = Table::new(["LISTEN ADDRESS", "DESCRIPTION", "DEFAULT TARGET ADDRESS", "PORTS"]);
     for forward in forwards {
         let target = forward.config.get("target_address").map_or("", String::as_str);
-        table.row([&forward.listen_address, &forward.description, target, &forward.ports.len().to_string()]);
+        table.add_row([&forward.listen_address, &forward.description, target, &forward.ports.len().to_string()]);
     }
     table
 }

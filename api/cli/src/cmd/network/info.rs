@@ -38,13 +38,13 @@ fn format_state(name: &str, state: &State) -> String {
         line("Uplink IPv6:", &ovn.uplink_ipv6);
     }
     if let (Some(ovn), Some(packet_path)) = (&state.ovn, &state.basalt_path) {
-        text.push_str(&path(state, ovn, packet_path));
+        text.push_str(&format_packet_path(state, ovn, packet_path));
     }
     text
 }
 
 /// The path from the uplink to the instances, with a line for each hop.
-fn path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> String {
+fn format_packet_path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> String {
     let mut text = "Path:\n".to_owned();
     if !packet_path.lacking.is_empty() {
         let _ = writeln!(text, "  (the locations of ports are unknown: {})", packet_path.lacking);
@@ -53,38 +53,38 @@ fn path(state: &State, ovn: &Ovn, packet_path: &PacketPath) -> String {
         "" => text.push_str("  no uplink: the network is isolated\n"),
         uplink => {
             let _ = writeln!(text, "  {uplink}");
-            let _ = writeln!(text, "  -> {}", gateways(packet_path));
+            let _ = writeln!(text, "  -> {}", describe_gateways(packet_path));
         }
     }
-    let outside = [&ovn.uplink_ipv4, &ovn.uplink_ipv6].into_iter().filter(|ip| !ip.is_empty()).cloned();
-    let inside = state.addresses.iter().map(|a| format!("{}/{}", a.address, a.netmask));
-    let addresses: Vec<String> = outside.chain(inside).collect();
+    let uplink_addresses = [&ovn.uplink_ipv4, &ovn.uplink_ipv6].into_iter().filter(|ip| !ip.is_empty()).cloned();
+    let router_addresses = state.addresses.iter().map(|a| format!("{}/{}", a.address, a.netmask));
+    let addresses: Vec<String> = uplink_addresses.chain(router_addresses).collect();
     let _ = writeln!(text, "  -> router {} ({})", ovn.logical_router, addresses.join(", "));
     let _ = writeln!(text, "  -> switch {}", ovn.logical_switch);
     if packet_path.ports.is_empty() {
         text.push_str("     no instance is connected\n")
     } else {
-        text.extend(ports(packet_path).boxed().lines().map(|line| format!("     {line}\n")))
+        text.extend(port_table(packet_path).render_boxed().lines().map(|line| format!("     {line}\n")))
     }
     text
 }
 
 /// The active gateway, and the standby ones by priority.
-fn gateways(packet_path: &PacketPath) -> String {
-    let (active, rest): (Vec<_>, Vec<_>) = packet_path.gateways.iter().partition(|gateway| gateway.active);
-    let rest: Vec<&str> = rest.iter().map(|gateway| gateway.location.as_str()).collect();
-    match (active.first(), rest.is_empty()) {
+fn describe_gateways(packet_path: &PacketPath) -> String {
+    let (active, standby): (Vec<_>, Vec<_>) = packet_path.gateways.iter().partition(|gateway| gateway.active);
+    let standby: Vec<&str> = standby.iter().map(|gateway| gateway.location.as_str()).collect();
+    match (active.first(), standby.is_empty()) {
         (Some(active), true) => format!("gateway {}", active.location),
-        (Some(active), false) => format!("gateway {} (standby: {})", active.location, rest.join(", ")),
+        (Some(active), false) => format!("gateway {} (standby: {})", active.location, standby.join(", ")),
         (None, true) => "no member can be the gateway".into(),
         (None, false) if packet_path.lacking.is_empty() => {
-            format!("no active gateway (candidates: {})", rest.join(", "))
+            format!("no active gateway (candidates: {})", standby.join(", "))
         }
-        (None, false) => format!("gateway: one of {}", rest.join(", ")),
+        (None, false) => format!("gateway: one of {}", standby.join(", ")),
     }
 }
 
-fn ports(packet_path: &PacketPath) -> Table {
+fn port_table(packet_path: &PacketPath) -> Table {
     let mut table = Table::new(["INSTANCE", "DEVICE", "ADDRESSES", "LOCATION", "BOUND AT", "STATE"]);
     for port in &packet_path.ports {
         let name = match port.project.as_str() {
@@ -98,7 +98,7 @@ fn ports(packet_path: &PacketPath) -> Table {
         };
         let addresses = port.addresses.join(" ");
         let device = port.device.clone();
-        table.row([name, device, addresses, port.location.clone(), port.bound.clone(), state.to_owned()]);
+        table.add_row([name, device, addresses, port.location.clone(), port.bound.clone(), state.to_owned()]);
     }
     table
 }
@@ -127,12 +127,12 @@ mod tests {
     #[test]
     fn the_path_has_a_line_for_each_hop() {
         let ovn = Ovn { logical_router: "lr".into(), logical_switch: "ls".into(), ..Ovn::default() };
-        let text = path(&State::default(), &ovn, &packet_path());
+        let text = format_packet_path(&State::default(), &ovn, &packet_path());
         let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} is not in {text}"));
         assert!(at("outside") < at("gateway node2 (standby: node1)"), "{text}");
         assert!(at("router lr") < at("switch ls") && at("switch ls") < at("c1"), "{text}");
         let lost = PacketPath { lacking: "southbound: no connection".into(), ..packet_path() };
-        let text = path(&State::default(), &ovn, &lost);
+        let text = format_packet_path(&State::default(), &ovn, &lost);
         assert!(text.contains("unknown: southbound: no connection") && !text.contains(" UP "), "{text}");
     }
 
@@ -140,10 +140,10 @@ mod tests {
     fn active_and_standby_gateways_are_distinguished() {
         let mut packet_path = packet_path();
         packet_path.gateways[0].active = false;
-        assert_eq!(gateways(&packet_path), "no active gateway (candidates: node2, node1)");
+        assert_eq!(describe_gateways(&packet_path), "no active gateway (candidates: node2, node1)");
         packet_path.lacking = "x".into();
-        assert_eq!(gateways(&packet_path), "gateway: one of node2, node1");
+        assert_eq!(describe_gateways(&packet_path), "gateway: one of node2, node1");
         packet_path.gateways.clear();
-        assert_eq!(gateways(&packet_path), "no member can be the gateway");
+        assert_eq!(describe_gateways(&packet_path), "no member can be the gateway");
     }
 }

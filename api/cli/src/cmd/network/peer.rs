@@ -51,15 +51,15 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::List { network, list } => list.run(&client, resource::collection_path(&network, "peers"), table).await,
         Command::Create { network, name, target, pairs, description } => {
             let (target_project, target_network) = target.split_once('/').unwrap_or(("", target.as_str()));
-            let wanted = Peer {
+            let request = Peer {
                 name: name.clone(),
                 target_project: target_project.to_owned(),
                 target_network: target_network.to_owned(),
-                ..resource::new_object(&pairs, description)?
+                ..resource::read_new_object(&pairs, description)?
             };
-            resource::create(&client, resource::collection_path(&network, "peers"), &wanted).await?;
+            resource::create(&client, resource::collection_path(&network, "peers"), &request).await?;
             let created: Peer = client.get(path(&network, &name)).await?;
-            context.say(format!("Peering {name} is {}", created.status.to_lowercase()))
+            context.report(format!("Peering {name} is {}", created.status.to_lowercase()))
         }
         Command::Object(command) => {
             command.run::<Peer>(context, |id| path(&id.network, &id.name), |id| format!("peering {}", id.name)).await
@@ -71,7 +71,7 @@ fn table(peers: &[Peer]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "PEER", "STATE"]);
     for peer in peers {
         let target = format!("{}/{}", peer.target_project, peer.target_network);
-        table.row([&peer.name, &peer.description, &target, &peer.status.to_uppercase()]);
+        table.add_row([&peer.name, &peer.description, &target, &peer.status.to_uppercase()]);
     }
     table
 }

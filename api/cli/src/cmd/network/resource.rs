@@ -4,12 +4,12 @@ use anyhow::Result;
 use basalt_client::{Client, Path};
 use clap::Args;
 
-use crate::cmd::object::Keyed;
+use crate::cmd::object::Configurable;
 use crate::pairs;
 
 /// Identifies a forward or a load balancer.
 #[derive(Debug, Args)]
-pub(crate) struct Listener {
+pub(crate) struct ListenerArgs {
     pub(super) network: String,
     pub(super) listen_address: String,
 }
@@ -20,17 +20,17 @@ pub(super) fn collection_path(network: &str, collection: &str) -> Path {
 }
 
 /// Builds a new object from the YAML on standard input, if any, and from arguments, which take precedence.
-pub(super) fn new_object<T: Keyed + Default>(pairs: &[String], description: String) -> Result<T> {
-    let pairs = pairs::map(pairs)?;
-    let mut wanted: T = crate::edit::read_optional_object(&T::default())?;
-    wanted.config().extend(pairs);
+pub(super) fn read_new_object<T: Configurable + Default>(pairs: &[String], description: String) -> Result<T> {
+    let pairs = pairs::parse(pairs)?;
+    let mut object: T = crate::edit::read_optional_object(&T::default())?;
+    object.config().extend(pairs);
     if !description.is_empty() {
-        *wanted.description() = description;
+        *object.description() = description;
     }
-    Ok(wanted)
+    Ok(object)
 }
 
 /// Creates an object.
-pub(super) async fn create<T: Keyed + Sync>(client: &Client, collection: Path, wanted: &T) -> Result<()> {
-    Ok(client.apply(basalt_client::Method::POST, collection, Some(wanted)).await?)
+pub(super) async fn create<T: Configurable + Sync>(client: &Client, collection: Path, object: &T) -> Result<()> {
+    Ok(client.apply(basalt_client::Method::POST, collection, Some(object)).await?)
 }

@@ -52,12 +52,13 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List { all_projects: false, list } => list.run(&client, Path::of("network-zones"), table).await,
         Command::List { all_projects: true, list } => {
-            list.run(&client.in_project(None), Path::of("network-zones").with("all-projects", "true"), table).await
+            list.run(&client.in_project(None), Path::of("network-zones").with_query("all-projects", "true"), table)
+                .await
         }
         Command::Create { zone, pairs, description } => {
-            let wanted = Zone { name: zone.clone(), ..resource::new_object(&pairs, description)? };
-            resource::create(&client, Path::of("network-zones"), &wanted).await?;
-            context.say(format!("Created network zone {zone}"))
+            let request = Zone { name: zone.clone(), ..resource::read_new_object(&pairs, description)? };
+            resource::create(&client, Path::of("network-zones"), &request).await?;
+            context.report(format!("Created network zone {zone}"))
         }
         Command::Object(command) => {
             command.run::<Zone>(context, |id| path(&id.zone), |id| format!("network zone {}", id.zone)).await
@@ -69,7 +70,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 fn table(zones: &[Zone]) -> Table {
     let mut table = Table::new(["PROJECT", "NAME", "DESCRIPTION", "USED BY"]);
     for zone in zones {
-        table.row([&zone.project, &zone.name, &zone.description, &zone.used_by.len().to_string()]);
+        table.add_row([&zone.project, &zone.name, &zone.description, &zone.used_by.len().to_string()]);
     }
     table
 }

@@ -7,32 +7,32 @@ use basalt_types::operation::Status;
 use basalt_types::profile::Profile;
 use basalt_types::{Devices, Map};
 
-use super::{Copy, Destination, Move};
-use crate::cmd::file_transfer::{FileTransfer, Route};
+use super::{Copy, DestinationArgs, Move};
+use crate::cmd::file_transfer::{FileTransfer, MoveDirection};
 use crate::cmd::{remote_copy, state};
 use crate::context::Context;
 use crate::pairs;
 
 /// Prefix of the keys that hold instance-specific state, which a copy must not inherit.
-const VOLATILE: &str = "volatile.";
-const BASE_IMAGE: &str = "volatile.base_image";
+const VOLATILE_PREFIX: &str = "volatile.";
+const BASE_IMAGE_KEY: &str = "volatile.base_image";
 
 pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let (from, source) = remote_copy::resolve_remote(context, &args.source)?;
     let (to, name) = remote_copy::resolve_remote(context, args.name.as_deref().unwrap_or_default())?;
     let (instance, snapshot) = source.split_once('/').map_or((source, None), |(name, point)| (name, Some(point)));
-    let mut found = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    let mut source_instance = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     let mut path = Path::of("instances").segment(instance);
     if let Some(snapshot) = snapshot {
-        let then = from.snapshot(instance, snapshot).await?.value;
-        found.config = then.config;
-        found.devices = then.devices;
-        found.profiles = then.profiles;
-        found.expanded_devices = then.expanded_devices;
+        let source_snapshot = from.snapshot(instance, snapshot).await?.value;
+        source_instance.config = source_snapshot.config;
+        source_instance.devices = source_snapshot.devices;
+        source_instance.profiles = source_snapshot.profiles;
+        source_instance.expanded_devices = source_snapshot.expanded_devices;
         path = path.segment("snapshots").segment(snapshot);
     }
-    found.config.retain(|key, _| !key.starts_with(VOLATILE) || key == BASE_IMAGE);
-    found.ephemeral |= args.ephemeral;
+    source_instance.config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX) || key == BASE_IMAGE_KEY);
+    source_instance.ephemeral |= args.ephemeral;
     let options = Source {
         // A snapshot has no snapshots, which must not make a refresh delete those of the copy.
         instance_only: args.instance_only || snapshot.is_some(),
@@ -41,9 +41,9 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
         ..Source::default()
     };
     let name = if name.is_empty() { instance } else { name };
-    let original = Original { client: &from, path, instance: found };
-    Box::pin(send(context, original, &to, name, &args.destination, options)).await?;
-    context.say(format!("Copied {} to {}", args.source, remote_copy::with_remote_prefix(args.name.as_deref(), name)))
+    let original = Original { client: &from, path, instance: source_instance };
+    Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
+    context.report(format!("Copied {} to {}", args.source, remote_copy::with_remote_prefix(args.name.as_deref(), name)))
 }
 
 pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -52,44 +52,51 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     if source.contains('/') {
         bail!("a snapshot cannot be moved without its instance: copy it instead");
     }
-    let found = from.instance(source).await.map_err(state::name_if_not_found(source))?.value;
-    if found.status_code != Status::Stopped.code() {
+    let source_instance = from.instance(source).await.map_err(state::name_if_not_found(source))?.value;
+    if source_instance.status_code != Status::Stopped.code() {
         bail!("{source} is running: stop it first, or data written before it is deleted would be lost");
     }
-    if found.stateful {
+    if source_instance.stateful {
         bail!("the saved memory of {source} cannot be transferred: start it, then stop it without --stateful");
     }
     let name = if name.is_empty() { source } else { name };
     let options = Source { instance_only: args.instance_only, ..Source::default() };
     let path = Path::of("instances").segment(source);
-    let is_container = found.kind == "container";
-    match Route::between(&from, &to).await? {
-        Route::FromBasalt if !is_container => bail!(
+    let is_container = source_instance.kind == "container";
+    match MoveDirection::detect(&from, &to).await? {
+        MoveDirection::FromBasalt if !is_container => bail!(
             "LXD and Incus cannot receive the UEFI variables and the TPM state of {source}: copy it, and check the copy \
              before you delete the original"
         ),
-        route @ (Route::ToBasalt | Route::FromBasalt) if is_container => {
+        route @ (MoveDirection::ToBasalt | MoveDirection::FromBasalt) if is_container => {
             let to = target_client(&to, &args.destination);
-            let collection = import_path(&to, route, &args.destination, found).await?;
+            let collection = import_path(&to, route, &args.destination, source_instance).await?;
             let pool = args.destination.storage.as_deref();
             let without_snapshots = args.instance_only;
-            let transfer =
-                FileTransfer { from: &from, source: path, to: &to, collection, name, pool, without_snapshots };
+            let transfer = FileTransfer {
+                source_client: &from,
+                source: path,
+                target_client: &to,
+                target_collection: collection,
+                name,
+                pool,
+                without_snapshots,
+            };
             Box::pin(transfer.run(context)).await?;
         }
-        Route::Direct | Route::ToBasalt | Route::FromBasalt => {
-            let original = Original { client: &from, path, instance: found };
-            Box::pin(send(context, original, &to, name, &args.destination, options)).await?;
+        MoveDirection::Direct | MoveDirection::ToBasalt | MoveDirection::FromBasalt => {
+            let original = Original { client: &from, path, instance: source_instance };
+            Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
         }
     }
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
     let copy = remote_copy::with_remote_prefix(args.new_name.as_deref(), name);
     deleted.await.with_context(|| format!("{copy} is complete, but {} still exists", args.name))?;
-    context.say(format!("Moved {} to {copy}", args.name))
+    context.report(format!("Moved {} to {copy}", args.name))
 }
 
-fn target_client(to: &Client, destination: &Destination) -> Client {
-    let to = to.at(destination.target.as_deref());
+fn target_client(to: &Client, destination: &DestinationArgs) -> Client {
+    let to = to.with_target(destination.target.as_deref());
     match &destination.target_project {
         Some(project) => to.in_project(Some(project)),
         None => to,
@@ -97,48 +104,60 @@ fn target_client(to: &Client, destination: &Destination) -> Client {
 }
 
 /// Returns the API path to which the backup file of a moved container is uploaded. Its query has the user's changes.
-async fn import_path(to: &Client, route: Route, destination: &Destination, mut found: Instance) -> Result<Path> {
+async fn import_path(
+    to: &Client,
+    route: MoveDirection,
+    destination: &DestinationArgs,
+    mut source_instance: Instance,
+) -> Result<Path> {
     let instances = Path::of("instances");
-    if route == Route::FromBasalt {
+    if route == MoveDirection::FromBasalt {
         if !destination.config.is_empty() || !destination.devices.is_empty() || destination.profiles().is_some() {
-            bail!("LXD and Incus cannot change {} while they import it: change it before the move", found.name);
+            bail!(
+                "LXD and Incus cannot change {} while they import it: change it before the move",
+                source_instance.name
+            );
         }
         return Ok(instances);
     }
-    let before = found.devices.clone();
-    let changed = destination.devices_of_copy(&found)?;
-    found.devices.extend(changed);
+    let before = source_instance.devices.clone();
+    let changed = destination.devices_of_copy(&source_instance)?;
+    source_instance.devices.extend(changed);
     if destination.profiles().is_none() {
-        keep_root_size(to, &mut found).await;
+        keep_root_size(to, &mut source_instance).await;
     }
-    found.devices.retain(|name, device| before.get(name) != Some(&*device));
+    source_instance.devices.retain(|name, device| before.get(name) != Some(&*device));
     let changes = Put {
-        config: Some(pairs::map(&destination.config)?),
-        devices: Some(found.devices),
+        config: Some(pairs::parse(&destination.config)?),
+        devices: Some(source_instance.devices),
         profiles: destination.profiles(),
         ..Put::default()
     };
-    let instances = instances.with("move", &serde_json::to_string(&changes)?);
-    Ok(instances.with_some("share-disks", destination.share_disks.then_some("true")))
+    let instances = instances.with_query("move", &serde_json::to_string(&changes)?);
+    Ok(instances.with_optional_query("share-disks", destination.share_disks.then_some("true")))
 }
 
-fn root(devices: &Devices) -> Option<(&String, &Map)> {
+fn root_disk(devices: &Devices) -> Option<(&String, &Map)> {
     devices.iter().find(|(_, device)| device.get("path").is_some_and(|path| path == "/"))
 }
 
 /// Preserves the size of a root disk that comes from a profile, if the target's profiles specify another size.
-async fn keep_root_size(to: &Client, found: &mut Instance) {
-    if root(&found.devices).is_some() {
+async fn keep_root_size(to: &Client, source_instance: &mut Instance) {
+    if root_disk(&source_instance.devices).is_some() {
         return;
     }
-    let inherited = root(&found.expanded_devices);
+    let inherited = root_disk(&source_instance.expanded_devices);
     let Some(size) = inherited.and_then(|(_, device)| device.get("size")) else { return };
-    for name in found.profiles.iter().rev() {
+    for name in source_instance.profiles.iter().rev() {
         // A missing profile is left for the target to handle.
-        let Ok(profile) = to.at(None).object::<Profile>(name).await else { continue };
-        let Some((name, device)) = root(&profile.value.devices) else { continue };
+        let Ok(profile) = to.with_target(None).object::<Profile>(name).await else { continue };
+        let Some((name, device)) = root_disk(&profile.value.devices) else { continue };
         if device.get("size") != Some(size) {
-            found.devices.entry(name.clone()).or_insert_with(|| device.clone()).insert("size".to_owned(), size.clone());
+            source_instance
+                .devices
+                .entry(name.clone())
+                .or_insert_with(|| device.clone())
+                .insert("size".to_owned(), size.clone());
         }
         return;
     }
@@ -153,23 +172,23 @@ struct Original<'a> {
 }
 
 /// Copies an instance or snapshot to another cluster, with the changes in `destination`.
-async fn send(
+async fn copy_to_cluster(
     context: &Context,
     original: Original<'_>,
     to: &Client,
     name: &str,
-    destination: &Destination,
+    destination: &DestinationArgs,
     options: Source,
 ) -> Result<()> {
-    let Original { client: from, path, instance: mut found } = original;
+    let Original { client: from, path, instance: mut source_instance } = original;
     let to = target_client(to, destination);
-    let changed = destination.devices_of_copy(&found)?;
-    found.devices.extend(changed);
+    let changed = destination.devices_of_copy(&source_instance)?;
+    source_instance.devices.extend(changed);
     if destination.profiles().is_none() {
-        keep_root_size(&to, &mut found).await;
+        keep_root_size(&to, &mut source_instance).await;
     }
-    found.config.extend(pairs::map(&destination.config)?);
-    let activity = format!("Copying {}", found.name);
+    source_instance.config.extend(pairs::parse(&destination.config)?);
+    let activity = format!("Copying {}", source_instance.name);
     let request = Rename {
         name: name.to_owned(),
         migration: true,
@@ -180,13 +199,13 @@ async fn send(
     };
     let post = Post {
         name: name.to_owned(),
-        kind: found.kind,
-        architecture: found.architecture,
-        config: found.config,
-        devices: found.devices,
-        ephemeral: found.ephemeral,
-        profiles: Some(destination.profiles().unwrap_or(found.profiles)),
-        description: found.description,
+        kind: source_instance.kind,
+        architecture: source_instance.architecture,
+        config: source_instance.config,
+        devices: source_instance.devices,
+        ephemeral: source_instance.ephemeral,
+        profiles: Some(destination.profiles().unwrap_or(source_instance.profiles)),
+        description: source_instance.description,
         source: Source {
             kind: "migration".to_owned(),
             container_only: options.instance_only,
@@ -197,7 +216,7 @@ async fn send(
     };
     let send = async |target| {
         let request = Rename { target, ..request.clone() };
-        from.start(Method::POST, path.clone(), Some(&request)).await
+        from.start_operation(Method::POST, path.clone(), Some(&request)).await
     };
     let receive = async |mode: &'static str, other: basalt_types::volume::Target| {
         let mut post = post.clone();

@@ -12,27 +12,27 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds the member and the state of the instance to the error of a move whose operation was lost.
-pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, wanted: &Rename) -> anyhow::Error {
+pub(super) async fn explain(error: anyhow::Error, client: &Client, name: &str, request: &Rename) -> anyhow::Error {
     if !error.downcast_ref().is_some_and(is_lost_contact) {
         return error;
     }
-    let client = client.at(None);
+    let client = client.with_target(None);
     let poll = async {
         loop {
-            match describe_location(&client, name, wanted).await {
+            match describe_location(&client, name, request).await {
                 Err(error) if is_lost_contact(&error) => tokio::time::sleep(RETRY_INTERVAL).await,
-                found => return found,
+                result => return result,
             }
         }
     };
-    let found = match tokio::time::timeout(RESTART_TIMEOUT, poll).await {
-        Ok(Ok(found)) => found,
+    let result = match tokio::time::timeout(RESTART_TIMEOUT, poll).await {
+        Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => format!(
             "The cluster completes the move or leaves {name} on its source: `basalt list` on another member shows its \
              member and state"
         ),
     };
-    anyhow!("lost contact with the member that served the move ({error}). {found}")
+    anyhow!("lost contact with the member that served the move ({error}). {result}")
 }
 
 fn is_lost_contact(error: &Error) -> bool {
@@ -46,7 +46,7 @@ fn is_lost_contact(error: &Error) -> bool {
     )
 }
 
-async fn describe_location(client: &Client, name: &str, wanted: &Rename) -> Result<String, Error> {
+async fn describe_location(client: &Client, name: &str, request: &Rename) -> Result<String, Error> {
     // Read the move before the instance. If the move ends in between, the instance's final state is reported.
     let is_moving = match client.migration(name).await {
         Ok(_) => true,
@@ -55,10 +55,10 @@ async fn describe_location(client: &Client, name: &str, wanted: &Rename) -> Resu
     };
     let instance = match client.instance(name).await {
         Err(error) if error.is_not_found() => {
-            let project = if wanted.project.is_empty() { client.project() } else { &wanted.project };
-            client.in_project(Some(project)).instance(&wanted.name).await?.value
+            let project = if request.project.is_empty() { client.project() } else { &request.project };
+            client.in_project(Some(project)).instance(&request.name).await?.value
         }
-        found => found?.value,
+        result => result?.value,
     };
     let state = format!("{} is on {}, with the status {}", instance.name, instance.location, instance.status);
     Ok(if is_moving {

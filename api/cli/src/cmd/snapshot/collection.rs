@@ -17,7 +17,7 @@ pub(crate) struct Snapshots<'a> {
     pub(crate) context: &'a Context,
     pub(crate) client: &'a Client,
     /// Name of the instance or volume, for messages.
-    pub(crate) owner: &'a str,
+    pub(crate) parent_name: &'a str,
     pub(crate) path: Path,
 }
 
@@ -39,12 +39,12 @@ impl Snapshots<'_> {
     ) -> Result<()> {
         let replaces = reuse && !name.is_empty();
         let created = if replaces { Box::pin(self.replace(name, take)).await? } else { take(name).await? };
-        self.context.say(format!("Created snapshot {created}"))
+        self.context.report(format!("Created snapshot {created}"))
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        let operation = self.client.start(Method::DELETE, self.path_of(name), None::<&()>).await?;
-        self.context.follow(self.client, &operation, &format!("Deleting {}/{name}", self.owner)).await?;
+        let operation = self.client.start_operation(Method::DELETE, self.path_of(name), None::<&()>).await?;
+        self.context.wait_for(self.client, &operation, &format!("Deleting {}/{name}", self.parent_name)).await?;
         Ok(())
     }
 
@@ -52,26 +52,27 @@ impl Snapshots<'_> {
     /// exists after any failure, unless the project's limits do not allow both.
     async fn replace(&self, name: &str, take: impl AsyncFn(&str) -> Result<String>) -> Result<String> {
         let temporary = temporary_name(name);
-        self.recover(name, &temporary).await?;
+        self.clean_up_interrupted(name, &temporary).await?;
         let Some(old) = self.find(name).await? else { return take(name).await };
         if let Err(error) = take(&temporary).await {
-            if !is_limit_held_by(&old, &error) {
+            if !is_limit_used_by(&old, &error) {
                 return Err(error);
             }
             // The server checks the limits last, so it has no other objection to the request.
             self.delete(name).await?;
-            let lost = || format!("snapshot {name} was deleted first, because the project's limits do not allow both");
-            return take(name).await.with_context(lost);
+            let deleted_context =
+                || format!("snapshot {name} was deleted first, because the project's limits do not allow both");
+            return take(name).await.with_context(deleted_context);
         }
-        let unfinished =
+        let unfinished_context =
             || format!("the new snapshot is still named {temporary} (repeat the command to replace {name})");
-        self.delete(name).await.with_context(unfinished)?;
-        object::rename(self.client, self.path_of(&temporary), name).await.with_context(unfinished)?;
+        self.delete(name).await.with_context(unfinished_context)?;
+        object::rename(self.client, self.path_of(&temporary), name).await.with_context(unfinished_context)?;
         Ok(name.to_owned())
     }
 
     /// Frees the temporary name after an interrupted replacement, and keeps one snapshot under the proper name.
-    async fn recover(&self, name: &str, temporary: &str) -> Result<()> {
+    async fn clean_up_interrupted(&self, name: &str, temporary: &str) -> Result<()> {
         if self.find(temporary).await?.is_none() {
             return Ok(());
         }
@@ -102,7 +103,7 @@ fn temporary_name(name: &str) -> String {
 
 /// Whether the error is the refusal by a project limit that the `old` snapshot counts against. Such a refusal begins
 /// with the key of the limit.
-fn is_limit_held_by(old: &ExistingSnapshot, error: &anyhow::Error) -> bool {
+fn is_limit_used_by(old: &ExistingSnapshot, error: &anyhow::Error) -> bool {
     let Some(Error::Api { code: 400, text }) = error.downcast_ref() else { return false };
     let Some((key, _)) = text.split_once(": ") else { return false };
     // Saved memory counts as disk space; the disk data of a snapshot does not.

@@ -44,29 +44,30 @@ fn volumes_among(devices: &BTreeMap<String, Map>) -> BTreeMap<(&String, &str), b
 }
 
 /// Returns a volume that the instance has now, and that is not among the devices of a snapshot.
-async fn attached_later(client: &Client, instance: &Instance, name: &str) -> Result<Option<String>> {
-    let root = client.snapshot(&instance.name, name).await?.value;
-    let then = volumes_among(&root.expanded_devices);
-    let mut now = volumes_among(&instance.expanded_devices).into_iter();
-    let later = now.find(|(key, is_excluded)| !is_excluded && !then.contains_key(key));
+async fn find_volume_attached_later(client: &Client, instance: &Instance, name: &str) -> Result<Option<String>> {
+    let root_snapshot = client.snapshot(&instance.name, name).await?.value;
+    let snapshot_volumes = volumes_among(&root_snapshot.expanded_devices);
+    let mut current_volumes = volumes_among(&instance.expanded_devices).into_iter();
+    let later = current_volumes.find(|(key, is_excluded)| !is_excluded && !snapshot_volumes.contains_key(key));
     Ok(later.map(|((pool, volume), _)| format!("{pool}/{volume}")))
 }
 
 /// Returns the volumes of a snapshot that still exist.
-async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Vec<AttachedVolume>> {
-    let root = client.snapshot(&instance.name, name).await?.value;
+async fn read_attached_volumes(client: &Client, instance: &Instance, name: &str) -> Result<Vec<AttachedVolume>> {
+    let root_snapshot = client.snapshot(&instance.name, name).await?.value;
     let member = Some(instance.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let mut all = Vec::new();
-    for ((pool, volume), is_excluded) in volumes_among(&root.expanded_devices) {
-        let path = Path::volumes(pool).segment(volume).with_some("target", member);
+    for ((pool, volume), is_excluded) in volumes_among(&root_snapshot.expanded_devices) {
+        let path = Path::volumes(pool).segment(volume).with_optional_query("target", member);
         let found: Volume = match client.get(path.clone()).await {
             Err(error) if error.is_not_found() => continue,
             found => found?,
         };
-        let other_users = other_users(client, &found, instance).await?;
-        let is_own = !is_copied(client, instance, &root.created_at, &other_users).await?;
-        let snapshots: Vec<Snapshot> = client.get(path.clone().segment("snapshots").with("recursion", "1")).await?;
-        let snapshot = snapshots.iter().find(|snapshot| is_own && snapshot.created_at == root.created_at);
+        let other_users = read_other_users(client, &found, instance).await?;
+        let is_own = !is_copied(client, instance, &root_snapshot.created_at, &other_users).await?;
+        let snapshots: Vec<Snapshot> =
+            client.get(path.clone().segment("snapshots").with_query("recursion", "1")).await?;
+        let snapshot = snapshots.iter().find(|snapshot| is_own && snapshot.created_at == root_snapshot.created_at);
         let snapshot = snapshot.and_then(|snapshot| snapshot.name.rsplit('/').next()).map(str::to_owned);
         // An ISO image never changes.
         if snapshot.is_some() || found.content_type != "iso" {
@@ -76,28 +77,29 @@ async fn attached(client: &Client, instance: &Instance, name: &str) -> Result<Ve
     Ok(all)
 }
 
-/// Runs the restore of the `root` volume, with the storage volumes if requested, and names those that it leaves unchanged.
+/// Runs the restore of the `restore_root` volume, with the storage volumes if requested, and names those that it leaves unchanged.
 pub(super) async fn restore(
     context: &Context,
     client: &Client,
     instance: &str,
     name: &str,
     with_volumes: bool,
-    root: impl Future<Output = Result<()>>,
+    restore_root: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let found = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    let current_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
     let name = name.strip_prefix(&format!("{instance}/")).unwrap_or(name);
-    let volumes = match attached(client, &found, name).await {
+    let volumes = match read_attached_volumes(client, &current_instance, name).await {
         // Without `--with-volumes`, the volumes are needed only for warnings.
         Err(_) if !with_volumes => Vec::new(),
         volumes => volumes?,
     };
-    let (restored, kept): (Vec<_>, Vec<_>) =
+    let (restored, unchanged): (Vec<_>, Vec<_>) =
         volumes.iter().partition(|volume| with_volumes && volume.snapshot.is_some());
-    let mut missing = kept.iter().find(|volume| with_volumes && !volume.is_excluded).map(|volume| volume.name.clone());
+    let mut missing =
+        unchanged.iter().find(|volume| with_volumes && !volume.is_excluded).map(|volume| volume.name.clone());
     if with_volumes && restored.is_empty() && missing.is_none() {
         // An import removes the devices of volumes from the snapshots.
-        missing = attached_later(client, &found, name).await?;
+        missing = find_volume_attached_later(client, &current_instance, name).await?;
     }
     if let Some(volume) = missing {
         bail!("storage volume {volume} has no snapshot that was taken with {instance}/{name}: omit --with-volumes");
@@ -108,26 +110,27 @@ pub(super) async fn restore(
             bail!("storage volume {} is also used by instance {}: stop it first", volume.name, user.name);
         }
     }
-    let is_protected = found
+    let is_protected = current_instance
         .expanded_config
         .get("security.protection.delete")
         .is_some_and(|value| !value.is_empty() && !is_false(value));
-    let stops = !restored.is_empty() && is_running(&found) && !is_protected;
-    if stops {
-        state::kill_for_restart(context, client, &found).await?;
+    let must_stop = !restored.is_empty() && is_running(&current_instance) && !is_protected;
+    if must_stop {
+        state::kill_for_restart(context, client, &current_instance).await?;
     }
-    let partial = || format!("{instance} is stopped and may be partly restored: repeat the command, then start it");
-    root.await.map_err(|error| if stops { error.context(partial()) } else { error })?;
+    let partial_restore_hint =
+        || format!("{instance} is stopped and may be partly restored: repeat the command, then start it");
+    restore_root.await.map_err(|error| if must_stop { error.context(partial_restore_hint()) } else { error })?;
     for (volume, snapshot) in restored.iter().filter_map(|volume| Some((volume, volume.snapshot.as_ref()?))) {
-        Box::pin(client.restore_volume(volume.path.clone(), snapshot)).await.with_context(partial)?;
+        Box::pin(client.restore_volume(volume.path.clone(), snapshot)).await.with_context(partial_restore_hint)?;
     }
     if !context.is_quiet() {
-        for volume in &kept {
+        for volume in &unchanged {
             let hint = if volume.snapshot.is_some() { ": --with-volumes restores it" } else { "" };
-            output::note(format!("Warning: storage volume {} was not restored{hint}", volume.name));
+            output::eprint_line(format!("Warning: storage volume {} was not restored{hint}", volume.name));
         }
     }
-    if stops { state::restart_killed(context, client, instance).await } else { Ok(()) }
+    if must_stop { state::restart_killed(context, client, instance).await } else { Ok(()) }
 }
 
 fn is_running(instance: &Instance) -> bool {
@@ -135,34 +138,34 @@ fn is_running(instance: &Instance) -> bool {
 }
 
 /// Returns the other instances that have a volume among their own devices.
-async fn other_users(client: &Client, volume: &Volume, own: &Instance) -> Result<Vec<Instance>> {
+async fn read_other_users(client: &Client, volume: &Volume, instance: &Instance) -> Result<Vec<Instance>> {
     let mut users: Vec<Instance> = Vec::new();
     for url in volume.used_by.iter().filter(|url| url.starts_with("/1.0/instances/")) {
         users.push(client.in_project(None).get(Path::raw(url)).await?);
     }
-    users.retain(|user| (&user.project, &user.name) != (&own.project, &own.name));
+    users.retain(|user| (&user.project, &user.name) != (&instance.project, &instance.name));
     Ok(users)
 }
 
 /// Whether the instance's snapshot at `taken_at` came from a copy or refresh. The volume's snapshot then belongs to the
 /// original instance.
-async fn is_copied(client: &Client, own: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
+async fn is_copied(client: &Client, instance: &Instance, taken_at: &str, users: &[Instance]) -> Result<bool> {
     let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    for user in users.iter().filter(|user| time(&user.created_at) < time(&own.created_at)) {
+    for user in users.iter().filter(|user| time(&user.created_at) < time(&instance.created_at)) {
         let snapshots = client.in_project(Some(&user.project)).snapshots(&user.name).await?;
         if snapshots.iter().any(|snapshot| snapshot.created_at == taken_at) {
             return Ok(true);
         }
     }
-    Ok(time(taken_at) < time(&own.created_at))
+    Ok(time(taken_at) < time(&instance.created_at))
 }
 
 pub(super) async fn delete(context: &Context, client: &Client, instance: &str, name: &str) -> Result<()> {
-    let found = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
-    for volume in attached(client, &found, name).await? {
+    let current_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    for volume in read_attached_volumes(client, &current_instance, name).await? {
         let Some(name) = &volume.snapshot else { continue };
         let path = volume.path.segment("snapshots");
-        Snapshots { context, client, owner: &volume.name, path }.delete(name).await?;
+        Snapshots { context, client, parent_name: &volume.name, path }.delete(name).await?;
     }
     Ok(())
 }

@@ -21,13 +21,13 @@ use basalt_client::Path;
 use basalt_types::volume::{Snapshot, Volume};
 use clap::{Args, Subcommand};
 
-use crate::cmd::device::{self, Owner};
-use crate::cmd::object::{self, Keyed};
+use crate::cmd::device::{self, DeviceParent};
+use crate::cmd::object::{self, Configurable};
 use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 
 /// Types of volumes. Users create only custom volumes.
-const KINDS: [&str; 4] = [CUSTOM, "container", "virtual-machine", "image"];
+const VOLUME_TYPES: [&str; 4] = [CUSTOM, "container", "virtual-machine", "image"];
 const CUSTOM: &str = "custom";
 
 #[derive(Debug, Subcommand)]
@@ -56,12 +56,12 @@ pub(crate) enum Command {
     /// /srv/data of the instance web. `basalt config device set web data readonly=true` then protects them from web.
     Attach(attach::Attach),
     /// Attach a volume to the instances of a profile
-    #[command(mut_args(device::of_profile))]
+    #[command(mut_args(device::use_profile_placeholder))]
     AttachProfile(attach::Attach),
     /// Detach a volume from an instance; its files are kept
     Detach(attach::Detach),
     /// Detach a volume from the instances of a profile
-    #[command(mut_args(device::of_profile))]
+    #[command(mut_args(device::use_profile_placeholder))]
     DetachProfile(attach::Detach),
     /// Edit a volume or snapshot as YAML
     Edit(VolumeArgs),
@@ -89,7 +89,7 @@ pub(crate) enum Command {
     /// Rename a volume; it stays attached to its instances, which must not be running
     Rename {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         new_name: String,
     },
     /// Copy a volume or one of its snapshots, or update an earlier copy
@@ -115,23 +115,23 @@ pub(crate) struct VolumeArgs {
     pool: String,
     /// Custom volume; for volumes of instances and images, prefix the type, such as container/web
     #[arg(value_name = "[TYPE/]VOLUME[/SNAPSHOT]")]
-    volume: Name,
+    volume: VolumeName,
     #[command(flatten)]
-    location: Location,
+    location: MemberArgs,
 }
 
 // A custom volume.
 #[derive(Debug, Args)]
-pub(crate) struct Custom {
+pub(crate) struct CustomVolumeArgs {
     pool: String,
     volume: String,
     #[command(flatten)]
-    location: Location,
+    location: MemberArgs,
 }
 
 // The member of a volume.
 #[derive(Debug, Args)]
-pub(crate) struct Location {
+pub(crate) struct MemberArgs {
     /// Member that has the volume, if the name is ambiguous
     #[arg(long = "target", id = "member", value_name = "MEMBER")]
     target: Option<String>,
@@ -139,18 +139,18 @@ pub(crate) struct Location {
 
 /// `[TYPE/]VOLUME[/SNAPSHOT]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Name {
+struct VolumeName {
     kind: String,
     volume: String,
     snapshot: Option<String>,
 }
 
-impl FromStr for Name {
+impl FromStr for VolumeName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (kind, name) = match text.split_once('/') {
-            Some((kind, name)) if KINDS.contains(&kind) => (kind, name),
+            Some((kind, name)) if VOLUME_TYPES.contains(&kind) => (kind, name),
             _ => (CUSTOM, text),
         };
         let (volume, snapshot) = match name.split_once('/') {
@@ -164,23 +164,23 @@ impl FromStr for Name {
     }
 }
 
-impl Location {
+impl MemberArgs {
     /// Adds the member to a path.
-    fn of(&self, path: Path) -> Path {
-        path.with_some("target", self.target.as_deref())
+    fn add_to_path(&self, path: Path) -> Path {
+        path.with_optional_query("target", self.target.as_deref())
     }
 }
 
-impl Custom {
+impl CustomVolumeArgs {
     fn path(&self) -> Path {
-        self.location.of(Path::volumes(&self.pool).segment(&self.volume))
+        self.location.add_to_path(Path::volumes(&self.pool).segment(&self.volume))
     }
 }
 
 impl VolumeArgs {
     fn path(&self) -> Path {
         let volume = Path::volumes_of_kind(&self.pool, &self.volume.kind).segment(&self.volume.volume);
-        self.location.of(match &self.volume.snapshot {
+        self.location.add_to_path(match &self.volume.snapshot {
             Some(snapshot) => volume.segment("snapshots").segment(snapshot),
             None => volume,
         })
@@ -195,45 +195,49 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List(args) => list::list(&client, &args).await,
-        Command::Show(chosen) if chosen.is_snapshot() => object::show::<Snapshot>(&client, chosen.path()).await,
-        Command::Show(chosen) => object::show::<Volume>(&client, chosen.path()).await,
-        Command::Info(chosen) => info::info(&client, &chosen).await,
+        Command::Show(selection) if selection.is_snapshot() => {
+            object::show::<Snapshot>(&client, selection.path()).await
+        }
+        Command::Show(selection) => object::show::<Volume>(&client, selection.path()).await,
+        Command::Info(selection) => info::info(&client, &selection).await,
         Command::Create(args) => create::create(context, &client, args).await,
         Command::Import(args) => Box::pin(create::import(context, &client, args)).await,
         Command::Export(args) => Box::pin(export::export(context, &client, args)).await,
-        Command::Attach(args) => attach::attach(&client, args, Owner::Instance).await,
-        Command::AttachProfile(args) => attach::attach(&client, args, Owner::Profile).await,
-        Command::Detach(args) => attach::detach(&client, args, Owner::Instance).await,
-        Command::DetachProfile(args) => attach::detach(&client, args, Owner::Profile).await,
-        Command::Edit(chosen) if chosen.is_snapshot() => object::edit(context, chosen.path(), snapshot::editable).await,
-        Command::Edit(chosen) => Volume::edit(context, chosen.path()).await,
-        Command::Get { chosen, key } if chosen.is_snapshot() => {
-            object::get::<Snapshot>(&client, chosen.path(), &key).await
+        Command::Attach(args) => attach::attach(&client, args, DeviceParent::Instance).await,
+        Command::AttachProfile(args) => attach::attach(&client, args, DeviceParent::Profile).await,
+        Command::Detach(args) => attach::detach(&client, args, DeviceParent::Instance).await,
+        Command::DetachProfile(args) => attach::detach(&client, args, DeviceParent::Profile).await,
+        Command::Edit(selection) if selection.is_snapshot() => {
+            object::edit(context, selection.path(), snapshot::editable_fields).await
         }
-        Command::Get { chosen, key } => object::get::<Volume>(&client, chosen.path(), &key).await,
-        Command::Set { chosen, pairs } => {
-            if chosen.is_snapshot() && pairs.keys(&client, chosen.path()).await?.is_none() {
+        Command::Edit(selection) => Volume::edit(context, selection.path()).await,
+        Command::Get { chosen: selection, key } if selection.is_snapshot() => {
+            object::get::<Snapshot>(&client, selection.path(), &key).await
+        }
+        Command::Get { chosen: selection, key } => object::get::<Volume>(&client, selection.path(), &key).await,
+        Command::Set { chosen: selection, pairs } => {
+            if selection.is_snapshot() && pairs.keys_or_set_properties(&client, selection.path()).await?.is_none() {
                 return Ok(());
             }
-            refuse_snapshot(&chosen)?;
-            object::set::<Volume>(&client, chosen.path(), &pairs).await
+            check_not_snapshot(&selection)?;
+            object::set::<Volume>(&client, selection.path(), &pairs).await
         }
-        Command::Unset { chosen, key } => {
-            if chosen.is_snapshot() && key.unset(&client, chosen.path()).await? {
+        Command::Unset { chosen: selection, key } => {
+            if selection.is_snapshot() && key.unset_if_property(&client, selection.path()).await? {
                 return Ok(());
             }
-            refuse_snapshot(&chosen)?;
-            object::unset::<Volume>(&client, chosen.path(), &key).await
+            check_not_snapshot(&selection)?;
+            object::unset::<Volume>(&client, selection.path(), &key).await
         }
-        Command::Rename { of, new_name } => object::rename(&client, of.path(), &new_name).await,
+        Command::Rename { of: volume_args, new_name } => object::rename(&client, volume_args.path(), &new_name).await,
         Command::Copy(args) => copy::copy(context, &client, args).await,
         Command::Move(args) => copy::relocate(context, &client, args).await,
-        Command::Delete(chosen) => {
-            let label = match &chosen.volume.snapshot {
+        Command::Delete(selection) => {
+            let label = match &selection.volume.snapshot {
                 Some(snapshot) => format!("snapshot {snapshot}"),
-                None => format!("storage volume {}", chosen.volume.volume),
+                None => format!("storage volume {}", selection.volume.volume),
             };
-            object::delete(context, chosen.path(), &label).await
+            object::delete(context, selection.path(), &label).await
         }
         Command::Snapshot(command) => Box::pin(snapshot::run(context, &client, command)).await,
         Command::File(command) => Box::pin(file::run(context, &client, command)).await,
@@ -241,8 +245,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 }
 
 /// Refuses to change the keys of a snapshot, which record the configuration of its volume at that time.
-fn refuse_snapshot(chosen: &VolumeArgs) -> Result<()> {
-    match &chosen.volume.snapshot {
+fn check_not_snapshot(selection: &VolumeArgs) -> Result<()> {
+    match &selection.volume.snapshot {
         Some(_) => bail!(
             "the keys of a snapshot cannot be changed; use `set --property description=TEXT` to set its description"
         ),
@@ -257,7 +261,7 @@ mod tests {
     #[test]
     fn a_volume_may_have_a_type_and_a_snapshot() {
         let read = |text: &str| {
-            let Name { kind, volume, snapshot } = text.parse().ok()?;
+            let VolumeName { kind, volume, snapshot } = text.parse().ok()?;
             Some((kind, volume, snapshot.unwrap_or_default()))
         };
         let is =

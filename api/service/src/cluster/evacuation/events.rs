@@ -17,23 +17,24 @@ type InstanceStatuses = BTreeMap<InstanceId, (Ownership, bool)>;
 /// it.
 pub(crate) async fn publish_events_until<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
     let mut view = call.view.clone();
-    let is_concerned = |instance: &&Instance| {
-        let belongs = instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
-        belongs || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
+    let is_affected = |instance: &&Instance| {
+        let is_evacuated_from_member =
+            instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
+        is_evacuated_from_member || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
     };
-    let concerned = view.instances.values().filter(is_concerned);
-    let mut seen: InstanceStatuses =
+    let concerned = view.instances.values().filter(is_affected);
+    let mut last_statuses: InstanceStatuses =
         concerned.filter_map(|instance| Some((instance.id, instance_status(instance)?))).collect();
     tokio::pin!(end);
     loop {
         tokio::select! {
             ended = &mut end => {
-                publish_changes(call, &call.latest(), &mut seen);
+                publish_changes(call, &call.latest_view(), &mut last_statuses);
                 return ended;
             }
             next = call.tasks.cluster.changed_since(view.version) => view = next,
         }
-        publish_changes(call, &view, &mut seen);
+        publish_changes(call, &view, &mut last_statuses);
     }
 }
 
@@ -46,8 +47,8 @@ fn is_moved(instance: &Instance, (from, epoch): Ownership, (to, _): Ownership) -
     from != to && !instance.pending.abandoned.contains(&epoch)
 }
 
-fn publish_changes(call: &Call, view: &StateView, seen: &mut InstanceStatuses) {
-    for (id, last) in seen {
+fn publish_changes(call: &Call, view: &StateView, last_statuses: &mut InstanceStatuses) {
+    for (id, last) in last_statuses {
         let Some((instance, now)) =
             view.instances.get(id).and_then(|instance| Some((instance, instance_status(instance)?)))
         else {

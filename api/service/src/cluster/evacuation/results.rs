@@ -8,7 +8,7 @@ use basalt_types::migration::{Guest, Plan};
 use crate::render;
 
 /// Compares the instances of a `forecast` before and after the order. Those that were deleted meanwhile are left out.
-pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView) -> Vec<Plan> {
+pub(super) fn compare_instances(forecast: Vec<Forecast>, before: &StateView, after: &StateView) -> Vec<Plan> {
     let result = |forecast: Forecast| {
         let old = before.instances.get(&forecast.id)?;
         let new = after.instances.get(&forecast.id)?;
@@ -22,15 +22,15 @@ pub(super) fn of(forecast: Vec<Forecast>, before: &StateView, after: &StateView)
         };
         let failed = new.pending.evacuation.as_ref().and_then(|evacuation| evacuation.failed.clone());
         // The state records no reason for an instance that stays as planned, so the reason is taken from the forecast.
-        let planned = if forecast.to.is_none() && from == to && !new.runs() { forecast.why } else { None };
+        let forecast_reason = if forecast.to.is_none() && from == to && !new.runs() { forecast.why } else { None };
         Some(Plan {
             instance: new.name.to_string(),
             project: new.project.to_string(),
-            from: render::member(before, Some(from)),
-            to: if from == to { String::new() } else { render::member(after, Some(to)) },
+            from: render::member_name(before, Some(from)),
+            to: if from == to { String::new() } else { render::member_name(after, Some(to)) },
             guest,
             paused: new.phase() == Some(Phase::Frozen),
-            obstacles: failed.or(planned).into_iter().collect(),
+            obstacles: failed.or(forecast_reason).into_iter().collect(),
             ..Plan::default()
         })
     };

@@ -16,7 +16,7 @@ const NAME_KEYS: &[&str] =
     &["type", "nictype", "name", "network", "parent", "path", "pool", "source", instance::BACKUPS_TARGET.name()];
 
 /// Whether values of this format cannot hold a secret. Text, URLs and new formats can.
-fn is_plain(check: Check) -> bool {
+fn cannot_hold_secret(check: Check) -> bool {
     use Check::{
         Address, Addresses, Allowance, Architecture, Bool, Cpu, DiskRate, Domain, Domains, Expiry, Gateway4, Gateway6,
         Interface, Interval, Lease, Listen, Mac, Memory, Mode, NetworkName, Networks, Networks4, Networks6, NextHop,
@@ -30,22 +30,22 @@ fn is_plain(check: Check) -> bool {
 
 /// The values that have been omitted so far, by their first bytes.
 #[derive(Debug, Default)]
-pub(super) struct Secrets(HashMap<[u8; MIN_SECRET_BYTES], BTreeSet<String>>);
+pub(super) struct SecretScrubber(HashMap<[u8; MIN_SECRET_BYTES], BTreeSet<String>>);
 
-impl Secrets {
+impl SecretScrubber {
     /// Returns a configuration with only the allowed values. An omitted key of a family, such as `user.*`, is shown
     /// under the name of the family.
-    pub(super) fn shown(&mut self, config: &Config) -> BTreeMap<String, String> {
+    pub(super) fn redact_config(&mut self, config: &Config) -> BTreeMap<String, String> {
         let mut shown = BTreeMap::new();
         for (key, value) in config {
             let entries = || OBJECTS.iter().filter_map(|object| keys::find(object.keys, key));
-            let allows = |entry: &Entry| is_plain(entry.check) && entry.check.accepts(value).is_ok();
+            let allows = |entry: &Entry| cannot_hold_secret(entry.check) && entry.check.accepts(value).is_ok();
             let is_name = NAME_KEYS.contains(&key.as_str()) && !value.contains([':', '@']);
             if is_name || entries().any(allows) {
                 shown.insert(key.clone(), value.clone());
             } else {
                 shown.insert(entries().next().map_or("<unknown>", |entry| entry.name).to_owned(), OMITTED.to_owned());
-                self.remember(value);
+                self.record_secret(value);
             }
         }
         shown
@@ -53,7 +53,7 @@ impl Secrets {
 
     /// Records a secret in every form in which messages may quote it: each line, and the value that a line assigns,
     /// both verbatim and escaped.
-    fn remember(&mut self, value: &str) {
+    fn record_secret(&mut self, value: &str) {
         let lines = value.lines().flat_map(|line| [line, line.split_once('=').map_or("", |(_, assigned)| assigned)]);
         for part in lines.map(str::trim) {
             let quoted = format!("{part:?}");
@@ -80,7 +80,7 @@ impl Secrets {
         for (at, separator) in text.match_indices("://") {
             let start = at + separator.len();
             let url = text[start..].split(char::is_whitespace).next().unwrap_or_default();
-            let host = host(url);
+            let host = host_range(url);
             hidden[start..start + host.start].fill(true);
             hidden[start + host.end..start + url.len()].fill(true);
         }
@@ -97,7 +97,7 @@ impl Secrets {
 }
 
 /// Returns where the host is in a URL without its scheme, with the characters that delimit it; empty if that is ambiguous.
-fn host(url: &str) -> Range<usize> {
+fn host_range(url: &str) -> Range<usize> {
     let start = url.rfind('@').unwrap_or_default();
     let end = url.find(['/', '?', '#']).map_or(url.len(), |at| at + 1);
     if start < end { start..end } else { 0..0 }
@@ -120,7 +120,7 @@ mod tests {
             ("<unknown>", OMITTED),
             ("pool", "p"),
         ];
-        assert_eq!(Secrets::default().shown(&map(&config)), map(&expected));
+        assert_eq!(SecretScrubber::default().redact_config(&map(&config)), map(&expected));
     }
 
     #[test]
@@ -129,20 +129,20 @@ mod tests {
         for entry in OBJECTS.iter().flat_map(|object| object.keys) {
             let is_secret = words.iter().any(|word| entry.name.starts_with(word))
                 || ["secret", "_key", "password"].iter().any(|word| entry.name.ends_with(word));
-            assert!(!(is_secret && is_plain(entry.check)), "{}", entry.name);
+            assert!(!(is_secret && cannot_hold_secret(entry.check)), "{}", entry.name);
         }
     }
 
     #[test]
     fn messages_lose_what_they_quote() {
-        let mut secrets = Secrets::default();
-        secrets.shown(&map(&[("raw.lxc", "lxc.a = pässword\nlxc.b = say \"hello\""), ("user.a", "pässword2")]));
+        let mut secrets = SecretScrubber::default();
+        secrets.redact_config(&map(&[("raw.lxc", "lxc.a = pässword\nlxc.b = say \"hello\""), ("user.a", "pässword2")]));
         let text = r#"bad pässword2, "lxc.b = say \"hello\"" and pässword at https://u:p@example.org/a?t=1 today"#;
         assert_eq!(
             secrets.scrub(text),
             r#"bad <omitted>, "<omitted>" and <omitted> at https://<omitted>@example.org/<omitted> today"#
         );
-        secrets.shown(&map(&[("user.a", "https://"), ("user.b", "http://example.org")]));
+        secrets.redact_config(&map(&[("user.a", "https://"), ("user.b", "http://example.org")]));
         let text = "https://u:p@a.example http://example.org/?t=1 ftp://u:p/w@b.example";
         assert_eq!(secrets.scrub(text), "<omitted>@a.example <omitted>/<omitted> ftp://<omitted>");
     }

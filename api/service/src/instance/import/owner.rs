@@ -12,33 +12,33 @@ use crate::error::Error;
 
 /// Returns this member if it may host the instance, otherwise another one that may. Fails if there is none.
 pub fn choose(call: &Call, project: &ProjectName, target: &Target) -> Result<NodeId, Error> {
-    choose_near(&call.view, project, target, call.me())
+    choose_preferring(&call.view, project, target, call.local_member_id())
 }
 
 /// Like [`choose`], with another member as the first choice.
-pub(crate) fn choose_near(
+pub(crate) fn choose_preferring(
     view: &StateView,
     project: &ProjectName,
     target: &Target,
-    near: NodeId,
+    preferred: NodeId,
 ) -> Result<NodeId, Error> {
-    let groups = view.projects.get(project).and_then(restriction::groups);
-    let able =
-        view.members.values().filter(|member| view.online(member.id) && can_host(member, target, groups.as_ref()));
-    let able: Vec<NodeId> = able.map(|member| member.id).collect();
-    let nobody =
+    let groups = view.projects.get(project).and_then(restriction::allowed_groups);
+    let candidates =
+        view.members.values().filter(|member| view.is_online(member.id) && can_host(member, target, groups.as_ref()));
+    let candidates: Vec<NodeId> = candidates.map(|member| member.id).collect();
+    let no_member_error =
         || Error::Refused("no member that is online may host the instance: choose another with --target".into());
-    able.iter().find(|member| **member == near).or(able.first()).copied().ok_or_else(nobody)
+    candidates.iter().find(|member| **member == preferred).or(candidates.first()).copied().ok_or_else(no_member_error)
 }
 
 fn can_host(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {
-    let open_to = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
-    let is_meant = match target {
-        Target::Any => open_to == "all",
+    let scheduler_mode = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
+    let matches_target = match target {
+        Target::Any => scheduler_mode == "all",
         Target::Member(name) => *name == member.name,
-        Target::Group(group) => matches!(open_to, "all" | "group") && member.groups.contains(group),
+        Target::Group(group) => matches!(scheduler_mode, "all" | "group") && member.groups.contains(group),
     };
-    is_meant && member.duty == Duty::Active && groups.is_none_or(|groups| !groups.is_disjoint(&member.groups))
+    matches_target && member.duty == Duty::Active && groups.is_none_or(|groups| !groups.is_disjoint(&member.groups))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::disk;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::DISK_SIZE;
+use basalt_model::volume::DEFAULT_DISK_SIZE;
 use basalt_model::{ProjectName, StateView};
 use basalt_types::Devices;
 use basalt_types::backup_file::Index;
@@ -11,7 +11,12 @@ use basalt_types::backup_file::Index;
 use super::translate::is_root;
 
 /// Removes the root devices that only stand in for those of profiles. `snapshots` are in the order of the index.
-pub(super) fn inherit(view: &StateView, index: &Index, instance: &mut Instance, snapshots: &mut [Snapshot]) {
+pub(super) fn restore_root_inheritance(
+    view: &StateView,
+    index: &Index,
+    instance: &mut Instance,
+    snapshots: &mut [Snapshot],
+) {
     // Files of LXD and Incus list an inherited root disk only among the expanded devices.
     let was_inherited = |name: &str, own: &Devices, expanded: &Devices| {
         index.inherited_roots.iter().any(|listed| listed == name)
@@ -23,8 +28,10 @@ pub(super) fn inherit(view: &StateView, index: &Index, instance: &mut Instance, 
         use_profile_root(view, &instance.project, &mut instance.spec, may_shrink);
     }
     for (name, snapshot) in index.snapshots.iter().zip(snapshots) {
-        let known = index.config.snapshots.iter().find(|known| known.name == *name);
-        if known.is_some_and(|known| was_inherited(name, &known.devices, &known.expanded_devices)) {
+        let saved_snapshot = index.config.snapshots.iter().find(|saved_snapshot| saved_snapshot.name == *name);
+        if saved_snapshot.is_some_and(|saved_snapshot| {
+            was_inherited(name, &saved_snapshot.devices, &saved_snapshot.expanded_devices)
+        }) {
             use_profile_root(view, &instance.project, &mut snapshot.spec, false);
         }
     }
@@ -33,16 +40,16 @@ pub(super) fn inherit(view: &StateView, index: &Index, instance: &mut Instance, 
 /// Removes the root device of `spec` if a profile has one in the same pool, and that is large enough.
 fn use_profile_root(view: &StateView, project: &ProjectName, spec: &mut Spec, may_shrink: bool) {
     let Some((name, saved)) = view.root_device(project, spec) else { return };
-    let mut bare = spec.clone();
-    bare.devices.remove(&name);
-    let Some((_, offered)) = view.root_device(project, &bare) else { return };
-    let without_size = match spec.kind {
+    let mut without_root = spec.clone();
+    without_root.devices.remove(&name);
+    let Some((_, profile_root)) = view.root_device(project, &without_root) else { return };
+    let default_size = match spec.kind {
         Kind::Container => u64::MAX,
-        Kind::VirtualMachine => DISK_SIZE,
+        Kind::VirtualMachine => DEFAULT_DISK_SIZE,
     };
-    let size = disk::SIZE.of(&offered).filter(|size| *size > 0).unwrap_or(without_size);
+    let size = disk::SIZE.of(&profile_root).filter(|size| *size > 0).unwrap_or(default_size);
     let fits = may_shrink || disk::SIZE.of(&saved).is_none_or(|saved| saved <= size);
-    if fits && disk::POOL.text(&offered) == disk::POOL.text(&saved) {
-        *spec = bare;
+    if fits && disk::POOL.text(&profile_root) == disk::POOL.text(&saved) {
+        *spec = without_root;
     }
 }

@@ -11,7 +11,7 @@ use crate::spec;
 
 /// Configuration in a backup file, of the instance or of a snapshot.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Foreign<'a> {
+pub(crate) struct ForeignSpec<'a> {
     pub(crate) architecture: &'a str,
     pub(crate) description: &'a str,
     pub(crate) ephemeral: bool,
@@ -32,32 +32,33 @@ pub(crate) struct Translated {
 
 /// The project and pool that the instance is imported into.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct ImportDestination<'a> {
     pub(crate) view: &'a StateView,
     pub(crate) project: &'a ProjectName,
     pub(crate) pool: &'a PoolName,
     pub(crate) kind: Kind,
 }
 
-impl Place<'_> {
-    pub(crate) fn translate(&self, foreign: &Foreign<'_>) -> Translated {
+impl ImportDestination<'_> {
+    pub(crate) fn translate(&self, foreign: &ForeignSpec<'_>) -> Translated {
         let mut left_out = Vec::new();
         let mut spec = Spec {
             kind: self.kind,
             // An unknown architecture is refused when the instance starts.
-            architecture: spec::architecture(foreign.architecture).unwrap_or_else(|_| foreign.architecture.to_owned()),
+            architecture: spec::parse_architecture(foreign.architecture)
+                .unwrap_or_else(|_| foreign.architecture.to_owned()),
             origin: Origin::External,
             description: foreign.description.to_owned(),
             ephemeral: foreign.ephemeral,
-            config: self.config(foreign.config, &mut left_out),
+            config: self.accepted_config(foreign.config, &mut left_out),
             devices: Devices::new(),
-            profiles: self.profiles(foreign.profiles, &mut left_out),
+            profiles: self.existing_profiles(foreign.profiles, &mut left_out),
         };
         for (name, properties) in foreign.devices.iter().filter(|(_, properties)| !is_root(properties)) {
             let one = Devices::from([(name.clone(), properties.clone())]);
-            let why = match spec::devices(self.view, one, &Devices::new()) {
+            let why = match spec::validate_devices(self.view, one, &Devices::new()) {
                 Err(why) => why.to_string(),
-                Ok(checked) => match unsupported(&spec, &checked) {
+                Ok(checked) => match engine_rejection(&spec, &checked) {
                     Some(why) => format!("devices.{name}.{}: {}", why.key, why.why),
                     None => {
                         spec.devices.extend(checked);
@@ -68,24 +69,26 @@ impl Place<'_> {
             left_out.push(why);
             set_aside::device(self.view, self.project, &mut spec, name, properties);
         }
-        self.keep_protection(&mut spec, foreign, &mut left_out);
-        let lost = adapt::lost_devices(self.view, self.project, &spec);
+        self.keep_security_settings(&mut spec, foreign, &mut left_out);
+        let lost = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
         set_aside::devices(self.view, self.project, &mut spec, lost.keys());
         left_out.extend(adapt::describe_omissions(&[], &lost));
-        self.add_root(&mut spec, foreign, &mut left_out);
+        self.add_root_disk(&mut spec, foreign, &mut left_out);
         Translated { spec, left_out }
     }
 
     /// Copies into `spec` the security settings that the instance had from its profiles, and would lose with the
     /// profiles of this cluster.
-    fn keep_protection(&self, spec: &mut Spec, foreign: &Foreign<'_>, left_out: &mut Vec<String>) {
+    fn keep_security_settings(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, left_out: &mut Vec<String>) {
         let own = spec.devices.clone();
         protection::keep_filters(self.view, self.project, spec, foreign.expanded_devices);
         protection::keep_security(self.view, self.project, spec, foreign.expanded_config);
         let mut added = spec.devices.clone();
         added.retain(|name, _| !own.contains_key(name));
         for (name, properties) in added {
-            if let Err(why) = spec::devices(self.view, [(name.clone(), properties.clone())].into(), &Devices::new()) {
+            if let Err(why) =
+                spec::validate_devices(self.view, [(name.clone(), properties.clone())].into(), &Devices::new())
+            {
                 left_out.push(why.to_string());
                 set_aside::device(self.view, self.project, spec, &name, &properties);
             }
@@ -94,24 +97,25 @@ impl Place<'_> {
 
     /// Returns the keys that all members accept. Volatile keys belong to the other server and are dropped, except for
     /// the base image.
-    fn config(&self, foreign: &Map, left_out: &mut Vec<String>) -> Map {
+    fn accepted_config(&self, foreign: &Map, left_out: &mut Vec<String>) -> Map {
         let mut config = foreign.clone();
         config.retain(|key, value| {
-            let is_ours = instance::VOLATILE.rest(key).is_none() || key == instance::VOLATILE_BASE_IMAGE.name();
-            is_ours && !value.is_empty()
+            let is_portable =
+                instance::VOLATILE.wildcard_part(key).is_none() || key == instance::VOLATILE_BASE_IMAGE.name();
+            is_portable && !value.is_empty()
         });
         config.retain(|key, value| {
             let one = Map::from([(key.clone(), value.clone())]);
-            let wrong = spec::config(self.view, one.clone()).err().map(|why| why.to_string());
-            let wrong = wrong.or_else(|| Some(keys::check_kind(&one, self.kind).err()?.first()?.to_string()));
-            let is_right = wrong.is_none();
-            left_out.extend(wrong);
-            is_right
+            let rejection = spec::validate_config(self.view, one.clone()).err().map(|why| why.to_string());
+            let rejection = rejection.or_else(|| Some(keys::check_kind(&one, self.kind).err()?.first()?.to_string()));
+            let is_accepted = rejection.is_none();
+            left_out.extend(rejection);
+            is_accepted
         });
         config
     }
 
-    fn profiles(&self, foreign: &[String], left_out: &mut Vec<String>) -> Vec<ProfileName> {
+    fn existing_profiles(&self, foreign: &[String], left_out: &mut Vec<String>) -> Vec<ProfileName> {
         let mut profiles: Vec<ProfileName> = Vec::new();
         for text in foreign {
             let known = ProfileName::new(text.as_str()).ok();
@@ -125,45 +129,46 @@ impl Place<'_> {
     }
 
     /// Gives the instance its root disk in the pool, unless a profile has the same.
-    fn add_root(&self, spec: &mut Spec, foreign: &Foreign<'_>, left_out: &mut Vec<String>) {
+    fn add_root_disk(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, left_out: &mut Vec<String>) {
         let mut all = foreign.devices.iter().chain(foreign.expanded_devices);
         let (name, mut root) = match all.find(|(_, properties)| is_root(properties)) {
             Some((name, properties)) => (name.clone(), properties.clone()),
             None => ("root".to_owned(), Map::new()),
         };
-        let whole = [(disk::TYPE.name(), "disk"), (disk::PATH.name(), "/"), (disk::POOL.name(), self.pool.as_str())];
-        let whole = whole.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        root.extend(whole.clone());
+        let required_keys =
+            [(disk::TYPE.name(), "disk"), (disk::PATH.name(), "/"), (disk::POOL.name(), self.pool.as_str())];
+        let required_keys = required_keys.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        root.extend(required_keys.clone());
         root.retain(|_, value| !value.is_empty());
-        if let Err(why) = spec::devices(self.view, [(name.clone(), root.clone())].into(), &Devices::new()) {
+        if let Err(why) = spec::validate_devices(self.view, [(name.clone(), root.clone())].into(), &Devices::new()) {
             left_out.push(why.to_string());
-            root = whole.into();
+            root = required_keys.into();
         }
-        let present = self.view.root_device(self.project, spec);
-        if present.as_ref().is_none_or(|(_, same)| *same != root) {
+        let inherited = self.view.root_device(self.project, spec);
+        if inherited.as_ref().is_none_or(|(_, same)| *same != root) {
             // Use the name of the profile's root disk to override it, because there can be only one.
-            let name = present.map_or(name, |(name, _)| name);
+            let name = inherited.map_or(name, |(name, _)| name);
             spec.devices.insert(name, root);
         }
     }
 
-    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if it is `renamed` or the
+    /// Keeps the UUIDs and MAC addresses of the saved instance, or generates new ones if it is `is_renamed` or the
     /// original is still in the cluster. Keeps the fixed addresses that are free, and describes the others in the
     /// result.
-    pub(crate) fn identify(&self, spec: &mut Spec, foreign: &Foreign<'_>, renamed: bool) -> Vec<String> {
+    pub(crate) fn assign_identity(&self, spec: &mut Spec, foreign: &ForeignSpec<'_>, is_renamed: bool) -> Vec<String> {
         let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
         let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
         volatile::generate_identity(&mut spec.config);
-        let taken = address::taken(self.view, self.project, &spec.devices);
-        address::leave_out(&mut spec.devices, &taken, &Devices::new());
-        if renamed || exists_in_cluster(self.view, foreign.config) {
-            return address::describe_taken(&taken);
+        let taken = address::unavailable_addresses(self.view, self.project, &spec.devices);
+        address::remove_source_addresses(&mut spec.devices, &taken, &Devices::new());
+        if is_renamed || exists_in_cluster(self.view, foreign.config) {
+            return address::describe_unavailable(&taken);
         }
         for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
             spec.config.insert(key.to_owned(), text(key).to_owned());
         }
-        spec.config.extend(macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
-        address::describe_taken(&taken)
+        spec.config.extend(generated_macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
+        address::describe_unavailable(&taken)
     }
 }
 
@@ -171,12 +176,12 @@ impl Place<'_> {
 pub(crate) fn exists_in_cluster(view: &StateView, config: &Map) -> bool {
     let key = instance::VOLATILE_UUID.name();
     let has_uuid = |uuid: &String| view.instances.values().any(|other| other.spec.config.get(key) == Some(uuid));
-    config.get(key).is_some_and(has_uuid) || macs(config).any(|(_, mac)| view.instances.has_mac(mac))
+    config.get(key).is_some_and(has_uuid) || generated_macs(config).any(|(_, mac)| view.instances.has_mac(mac))
 }
 
 /// Returns the hardware addresses that were generated for an instance, with their keys.
-fn macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
-    let macs = config.iter().filter(|(key, _)| instance::VOLATILE_HWADDR.rest(key).is_some());
+fn generated_macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
+    let macs = config.iter().filter(|(key, _)| instance::VOLATILE_HWADDR.wildcard_part(key).is_some());
     macs.filter_map(|(key, mac)| Some((key, mac.parse().ok()?)))
 }
 
@@ -186,7 +191,7 @@ pub(super) fn is_root(properties: &Map) -> bool {
 }
 
 /// Says why the instance's engine cannot have the device.
-fn unsupported(spec: &Spec, devices: &Devices) -> Option<InvalidKey> {
+fn engine_rejection(spec: &Spec, devices: &Devices) -> Option<InvalidKey> {
     let parsed = devices.values().find_map(|properties| device::parse(properties).ok())?;
     parsed.check_engine(spec.default_engine()).err()
 }
@@ -212,13 +217,13 @@ mod tests {
         StateView::new(Version(1), Arc::new(state))
     }
 
-    fn translated(pool: &str, foreign: &Foreign<'_>) -> Translated {
+    fn translated(pool: &str, foreign: &ForeignSpec<'_>) -> Translated {
         let view = view();
         let pool = PoolName::new(pool).unwrap();
         let project = ProjectName::default_project();
-        let place = Place { view: &view, project: &project, pool: &pool, kind: Kind::Container };
+        let place = ImportDestination { view: &view, project: &project, pool: &pool, kind: Kind::Container };
         let mut translated = place.translate(foreign);
-        place.identify(&mut translated.spec, foreign, false);
+        place.assign_identity(&mut translated.spec, foreign, false);
         translated
     }
 
@@ -239,7 +244,7 @@ mod tests {
             ("none".to_owned(), map(&[("type", "none")])),
         ]);
         let profiles = ["default".to_owned(), "lost".to_owned(), "default".to_owned()];
-        let foreign = Foreign {
+        let foreign = ForeignSpec {
             architecture: "amd64",
             description: "d",
             ephemeral: false,
@@ -275,11 +280,16 @@ mod tests {
         state.profiles.insert((other.project.clone(), other.name.clone()), other);
         let view = StateView::new(Version(1), Arc::new(state));
         let pool = PoolName::new("default").unwrap();
-        let place = Place { view: &view, project: &ProjectName::default_project(), pool: &pool, kind: Kind::Container };
+        let place = ImportDestination {
+            view: &view,
+            project: &ProjectName::default_project(),
+            pool: &pool,
+            kind: Kind::Container,
+        };
         let devices = Devices::from([("eth0".to_owned(), taken), ("eth1".to_owned(), free.clone())]);
         let found = basalt_types::instance::Instance { devices, ..Default::default() };
-        let mut spec = place.translate(&Foreign::from(&found)).spec;
-        let left_out = place.identify(&mut spec, &Foreign::from(&found), true);
+        let mut spec = place.translate(&ForeignSpec::from(&found)).spec;
+        let left_out = place.assign_identity(&mut spec, &ForeignSpec::from(&found), true);
         assert_eq!(left_out, ["devices.eth0.hwaddr: 00:16:3e:00:00:01 is not available on its network"]);
         assert_eq!((spec.devices["eth0"].get("hwaddr"), &spec.devices["eth1"]), (None, &free));
     }
@@ -289,7 +299,7 @@ mod tests {
         let none = Map::new();
         let devices = testing::root_disk("dir0");
         let profiles = ["default".to_owned()];
-        let foreign = Foreign {
+        let foreign = ForeignSpec {
             architecture: "x86_64",
             description: "",
             ephemeral: false,
@@ -301,7 +311,7 @@ mod tests {
         };
         assert!(translated("default", &foreign).spec.devices.is_empty());
         assert_eq!(translated("fast", &foreign).spec.devices, testing::root_disk("fast"));
-        let alone = Foreign { profiles: &[], ..foreign };
+        let alone = ForeignSpec { profiles: &[], ..foreign };
         assert_eq!(translated("default", &alone).spec.devices, testing::root_disk("default"));
     }
 }

@@ -7,7 +7,7 @@ use basalt_types::backup_file::{AttachedVolume, Index};
 
 use crate::error::Error;
 
-pub(super) const WITHOUT_VOLUMES: &str = "basalt import --without-volumes";
+pub(super) const IMPORT_WITHOUT_VOLUMES_HINT: &str = "basalt import --without-volumes";
 
 /// Checks that `files` are those of the volumes that `index` lists. If there are no files, the volumes are removed from the
 /// list, and returned as left out.
@@ -26,7 +26,7 @@ pub(super) fn match_files(index: &mut Index, files: &[Box<dyn BackupFile>]) -> R
 /// Returns a member that owns all of the instance's existing volumes, preferring `me`. The LXD and Incus clients cannot
 /// name a member. If the request `has_volumes`, the exported volumes are ignored, because they are restored as new
 /// volumes.
-pub fn with_volumes(
+pub fn member_owning_volumes(
     view: &StateView,
     project: &ProjectName,
     index: &Index,
@@ -51,10 +51,11 @@ pub fn with_volumes(
 pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &CustomVolume) -> bool {
     let Some(saved) = &index.config.container else { return false };
     // A project that is gone may have used the volumes of the default project.
-    let is_apart =
+    let uses_other_volumes =
         |project: &ProjectName| view.projects.contains_key(project) && view.volume_project(project) != volume.project;
-    let was_other = if index.volume_ids.is_empty() {
-        volume.origin == Origin::External && ProjectName::new(index.project()).is_ok_and(|project| is_apart(&project))
+    let was_not_attached = if index.volume_ids.is_empty() {
+        volume.origin == Origin::External
+            && ProjectName::new(index.project()).is_ok_and(|project| uses_other_volumes(&project))
     } else {
         // A move gives a volume a new id.
         let was_moved = matches!(&volume.origin, Origin::Copy(copy) if copy.moves);
@@ -63,5 +64,5 @@ pub(super) fn is_unrelated_volume(view: &StateView, index: &Index, volume: &Cust
     let key = keys::instance::VOLATILE_UUID.name();
     let uuid = saved.config.get(key);
     let mut originals = view.instances.values().filter(|found| uuid.is_some() && found.spec.config.get(key) == uuid);
-    was_other && originals.all(|original| is_apart(&original.project))
+    was_not_attached && originals.all(|original| uses_other_volumes(&original.project))
 }

@@ -6,20 +6,22 @@ use basalt_port::Downtime;
 
 use crate::error::Error;
 
-/// Returns the milliseconds left for the final transfer if the total downtime may be `allowed`. If the shutdown and
+/// Returns the milliseconds left for the final transfer if the total downtime may be `max_downtime_ms`. If the shutdown and
 /// start times have not been measured yet, the whole budget is returned.
 ///
 /// # Errors
 /// The shutdown and start alone exceed the budget.
-pub(crate) fn final_transfer_budget(allowed: Option<u64>, known: Downtime) -> Result<Option<u64>, Error> {
-    let (Some(allowed), Some(restart)) = (allowed, known.restart_ms()) else { return Ok(allowed) };
-    match allowed.saturating_sub(restart) {
+pub(crate) fn final_transfer_budget(max_downtime_ms: Option<u64>, measured: Downtime) -> Result<Option<u64>, Error> {
+    let (Some(max_downtime_ms), Some(restart)) = (max_downtime_ms, measured.restart_ms()) else {
+        return Ok(max_downtime_ms);
+    };
+    match max_downtime_ms.saturating_sub(restart) {
         0 => {
             let seconds = Duration::from_millis(restart).as_secs_f64();
             let why = format!("is too short: its last shutdown and start took {seconds:.1} s, so allow more");
             Err(Error::invalid("max_downtime_ms", why))
         }
-        left => Ok(Some(left)),
+        remaining_ms => Ok(Some(remaining_ms)),
     }
 }
 

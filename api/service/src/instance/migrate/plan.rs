@@ -5,46 +5,46 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Instance, VM_MEMORY};
+use basalt_model::instance::{DEFAULT_VM_MEMORY, Instance};
 use basalt_model::keys::instance::LIMITS_MEMORY;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, PoolName, VolumeId};
-use basalt_scheduler::{Choice, choice, fits, move_request};
+use basalt_scheduler::{Choice, check_member, explained_choice, move_request};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Guest, Proposal, is_move, send};
+use super::{GuestEffect, MoveProposal, is_move, send};
 use crate::call::Call;
 use crate::error::Error;
 use crate::instance::stopped;
 use crate::load;
-use crate::outcome::{self, Shown};
-use crate::render::{self, Live};
+use crate::outcome::{self, ObjectResult};
+use crate::render::{self, LiveStates};
 
 /// Time limit for the estimates of one request. It must end well before the 60 seconds that a client waits for the response.
 const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of instances that are measured at the same time.
 const MAX_CONCURRENT_ESTIMATES: usize = 4;
 
-pub async fn post(call: Call, name: String, body: Rename) -> Shown<wire::Plan> {
-    call.on_leader()?;
-    let instance = call.instance(&name)?;
+pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::Plan> {
+    call.forward_to_leader()?;
+    let instance = call.find_instance(&name)?;
     if send::targets_other_server(&call, &body) || !is_move(&call, &body) {
         let why = "only a move to another member, pool or project of this cluster can be planned";
         return Err(Error::Refused(why.into()));
     }
-    let live = call.ports.telemetry.live().await;
+    let live = call.ports.telemetry.live_states().await;
     let downtime = live.get(&instance.id).map(|live| live.downtime).unwrap_or_default();
-    let proposal = Proposal::of(&call, &instance, &body, downtime)?;
+    let proposal = MoveProposal::from_request(&call, &instance, &body, downtime)?;
     let project = &proposal.plan.project;
     let spec = &proposal.plan.spec;
     let volumes = call.view.volumes_to_move(&instance, project, spec);
     let pool = call.view.root_pool(project, spec);
     let plan = simulate_move(&call, &instance, proposal, &live)?;
     let moved = MovedDisks { instance: &instance, pool, volumes };
-    outcome::shown(with_size(&call, moved, plan, Instant::now() + ESTIMATE_TIMEOUT).await)
+    outcome::without_etag(add_size_estimate(&call, moved, plan, Instant::now() + ESTIMATE_TIMEOUT).await)
 }
 
 /// Directs the command of a move to the `member` that its plan has named, if any. Returns that member and the reason.
@@ -61,20 +61,21 @@ pub(super) fn apply_planned_member(
     if member.is_empty() {
         return Ok(None);
     }
-    call.on_leader()?;
-    let outdated =
+    call.forward_to_leader()?;
+    let outdated_error =
         || Error::Conflict(format!("the plan is out of date, and nothing was moved to {member}: review the new one"));
-    let node = call.view.members.values().find(|known| known.name.as_str() == member).ok_or_else(outdated)?.id;
+    let node = call.view.members.values().find(|known| known.name.as_str() == member).ok_or_else(outdated_error)?.id;
     let mut state = ClusterState::clone(&call.view);
     state.apply(command)?;
-    let request = state.instances.get(&id).and_then(|instance| move_request(&state, instance)).ok_or_else(outdated)?;
-    let loads = call.loads();
-    let chosen = match choice(&state, &loads, &request) {
+    let request =
+        state.instances.get(&id).and_then(|instance| move_request(&state, instance)).ok_or_else(outdated_error)?;
+    let loads = call.member_loads();
+    let chosen = match explained_choice(&state, &loads, &request) {
         Ok(best) if best.node == node => best,
-        _ if call.who.has_full_access() && fits(&state, &loads, &request, node).is_ok() => {
+        _ if call.caller.has_full_access() && check_member(&state, &loads, &request, node).is_ok() => {
             Choice { node, why: "the plan of the move named it".into() }
         }
-        _ => return Err(outdated()),
+        _ => return Err(outdated_error()),
     };
     if let Command::Instance(InstanceCommand::Move { to, .. } | InstanceCommand::MoveRunning { to, .. }) = command {
         *to = Some(node);
@@ -83,7 +84,7 @@ pub(super) fn apply_planned_member(
 }
 
 /// Gives plans the bytes that their moves would send. A volume with several users counts once.
-pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
+pub(crate) async fn add_size_estimates(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
     let mut counted = BTreeSet::new();
     let mut pending = Vec::new();
     let deadline = Instant::now() + ESTIMATE_TIMEOUT;
@@ -91,7 +92,7 @@ pub(crate) async fn with_sizes(call: &Call, plans: Vec<(&Instance, wire::Plan)>)
         let mut volumes = call.view.volumes_to_move(instance, &instance.project, &instance.spec);
         volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
         let pool = call.view.pool_of(instance.id.into());
-        pending.push(with_size(call, MovedDisks { instance, pool, volumes }, plan, deadline));
+        pending.push(add_size_estimate(call, MovedDisks { instance, pool, volumes }, plan, deadline));
     }
     stream::iter(pending).buffered(MAX_CONCURRENT_ESTIMATES).collect().await
 }
@@ -105,7 +106,7 @@ struct MovedDisks<'a> {
 }
 
 /// Gives a plan the bytes that the move would send. Without an estimate, it keeps the last sample of the root volume.
-async fn with_size(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
+async fn add_size_estimate(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
     let MovedDisks { instance, pool, mut volumes } = moved;
     let root = VolumeId::from(instance.id);
     let (Some(from), Some(pool)) = (call.view.volume_owner(root), pool) else {
@@ -120,10 +121,11 @@ async fn with_size(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadlin
         volumes.clear();
     }
     // A volume that stays in a shared pool is not sent.
-    let stays = call.view.is_shared_pool(&pool) && call.view.pool_of(root).as_ref() == Some(&pool);
+    let stays_in_shared_pool = call.view.is_shared_pool(&pool) && call.view.pool_of(root).as_ref() == Some(&pool);
     volumes.retain(|volume| !call.view.is_shared_pool(&volume.pool));
     let estimate = async {
-        let mut bytes = if stays { 0 } else { call.ports.volumes.bytes_to_move(root, to, &pool).await? };
+        let mut bytes =
+            if stays_in_shared_pool { 0 } else { call.ports.volumes.bytes_to_move(root, to, &pool).await? };
         for volume in volumes {
             bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, to, &volume.pool).await?);
         }
@@ -131,48 +133,53 @@ async fn with_size(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadlin
     };
     // An expired timeout still polls once, which would start the scan.
     let size = if Instant::now() < deadline { timeout_at(deadline, estimate).await.ok().flatten() } else { None };
-    let memory = if plan.guest == wire::Guest::Runs { memory(&call.view, instance, from) } else { 0 };
+    let memory = if plan.guest == wire::Guest::Runs { vm_memory_bytes(&call.view, instance, from) } else { 0 };
     let size_is_fallback = size.is_none() && plan.size.is_some();
     wire::Plan { size: size.or(plan.size).map(|disks| disks.saturating_add(memory)), size_is_fallback, ..plan }
 }
 
 /// Returns the size of a VM's memory. All of it counts, since a guest soon fills what is free with its page cache.
-fn memory(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
+fn vm_memory_bytes(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
     let limit = LIMITS_MEMORY.read(state.config_value(&instance.project, &instance.spec, LIMITS_MEMORY.name()));
     let host = state.members.get(&owner).map_or(0, |member| member.announced.memory);
-    limit.map_or(VM_MEMORY, |limit| limit.on_host(host))
+    limit.map_or(DEFAULT_VM_MEMORY, |limit| limit.on_host(host))
 }
 
 /// Returns what the move would do.
 ///
 /// # Errors
 /// The request would be refused.
-fn simulate_move(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> Result<wire::Plan, Error> {
+fn simulate_move(
+    call: &Call,
+    instance: &Instance,
+    proposal: MoveProposal,
+    live: &LiveStates,
+) -> Result<wire::Plan, Error> {
     let mut state = ClusterState::clone(&call.view);
-    let known = render::plan(&call.view, instance, live);
-    let (known, hindrance) = match proposal.guest {
-        Guest::RunsOn => match call.view.live_migration_blocker(instance) {
-            Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..known }, Some(why)),
-            None => (render::with_running_guest(known, instance, live), None),
+    let base_plan = render::base_move_plan(&call.view, instance, live);
+    let (base_plan, obstacle) = match proposal.guest {
+        GuestEffect::KeepsRunning => match call.view.live_migration_blocker(instance) {
+            Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..base_plan }, Some(why)),
+            None => (render::with_running_guest(base_plan, instance, live), None),
         },
-        Guest::Stops(why) => {
-            stopped::stop(&mut state, instance.id);
-            (wire::Plan { guest: wire::Guest::Stops, ..known }, Some(why))
+        GuestEffect::MustStop(why) => {
+            stopped::simulate_stop(&mut state, instance.id);
+            (wire::Plan { guest: wire::Guest::Stops, ..base_plan }, Some(why))
         }
-        Guest::Down => (wire::Plan { guest: wire::Guest::Down, ..known }, None),
+        GuestEffect::NotRunning => (wire::Plan { guest: wire::Guest::Down, ..base_plan }, None),
     };
     state.apply(&proposal.command)?;
-    let (to, reason, refusal) = match destination(call, &state, instance.id) {
-        Some(Ok(Choice { node, why })) => (render::member(&call.view, Some(node)), why, None),
+    let (to, reason, refusal) = match choose_destination(call, &state, instance.id) {
+        Some(Ok(Choice { node, why })) => (render::member_name(&call.view, Some(node)), why, None),
         Some(Err(why)) => (String::new(), String::new(), Some(why)),
         None => Default::default(),
     };
-    Ok(wire::Plan { to, reason, obstacles: hindrance.into_iter().chain(refusal).collect(), ..known })
+    Ok(wire::Plan { to, reason, obstacles: obstacle.into_iter().chain(refusal).collect(), ..base_plan })
 }
 
 /// Returns the destination that the leader would choose for a move that has begun, or why there is none; `None` if the
 /// instance stays on its member.
-fn destination(call: &Call, state: &ClusterState, id: InstanceId) -> Option<Result<Choice, String>> {
+fn choose_destination(call: &Call, state: &ClusterState, id: InstanceId) -> Option<Result<Choice, String>> {
     let request = move_request(state, state.instances.get(&id)?)?;
-    Some(load::shown_choice(&call.who, choice(state, &call.loads(), &request)))
+    Some(load::redact_choice(&call.caller, explained_choice(state, &call.member_loads(), &request)))
 }

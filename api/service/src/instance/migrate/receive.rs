@@ -21,23 +21,23 @@ use request::ReceiveRequest;
 
 /// The member that handles the request owns a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
-    let old = if body.source.refresh { refresh::target(&call, &body)? } else { None };
-    let owner = match &old {
-        Some(old) => old.placement.owner().map(|(owner, _)| owner),
+    let refreshed_copy = if body.source.refresh { refresh::find_target(&call, &body)? } else { None };
+    let owner = match &refreshed_copy {
+        Some(refreshed_copy) => refreshed_copy.placement.owner().map(|(owner, _)| owner),
         None => {
             let project = call.project()?;
-            Some(owner::choose(&call, &project, &new_instance::target(&call, &project)?)?)
+            Some(owner::choose(&call, &project, &new_instance::allowed_target(&call, &project)?)?)
         }
     };
     let owner = owner.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
-    call.on(owner)?;
+    call.forward_unless_local(owner)?;
     let source = &mut body.source;
-    let other = Target {
+    let source_server = Target {
         operation: std::mem::take(&mut source.operation),
         certificate: std::mem::take(&mut source.certificate),
         secrets: std::mem::take(&mut source.secrets),
     };
-    let mode = Mode::of(&call, &source.mode, other)?;
-    let wanted = ReceiveRequest::of(&call, old, body)?;
-    receive::receive(call, mode, wanted).await
+    let mode = Mode::parse(&call, &source.mode, source_server)?;
+    let receive_request = ReceiveRequest::parse(&call, refreshed_copy, body)?;
+    receive::receive(call, mode, receive_request).await
 }

@@ -11,13 +11,13 @@ use crate::outcome::Outcome;
 
 /// Whether a request is about another server, not about another member, pool or project.
 pub(crate) fn targets_other_server(call: &Call, body: &Rename) -> bool {
-    let is_near = call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty();
-    body.target.is_some() || body.migration && !is_near
+    let stays_in_cluster = call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty();
+    body.target.is_some() || body.migration && !stays_in_cluster
 }
 
 /// Sends an instance with its snapshots. Only its owner can do that, so any other member forwards the whole request.
 pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcome {
-    let instance = call.local_instance(name).await?;
+    let instance = call.find_instance_or_forward(name).await?;
     if instance.runs() {
         if instance.spec.kind == Kind::VirtualMachine {
             let why = format!("Virtual machine {name} is running: stop it first, or copy one of its snapshots");
@@ -34,6 +34,6 @@ pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcom
 
 /// Sends an instance as it was when one of its snapshots was taken.
 pub(crate) async fn snapshot(mut call: Call, name: &str, snapshot: &str, body: Rename) -> Outcome {
-    let instance = call.local_instance(name).await?;
+    let instance = call.find_instance_or_forward(name).await?;
     migration::send(&call, Volume::root(&call.view, &instance), Some(snapshot), true, body.target)
 }

@@ -9,24 +9,24 @@ use basalt_types::zone as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::network::listen::config;
-use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::network::listen::clean_config;
+use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
-fn show(record: &Record) -> wire::Record {
+fn to_wire(record: &Record) -> wire::Record {
     wire::Record {
         name: record.name.to_string(),
         description: record.description.clone(),
-        entries: record.entries.iter().map(show_entry).collect(),
+        entries: record.entries.iter().map(entry_to_wire).collect(),
         config: record.config.clone(),
     }
 }
 
-fn show_entry(entry: &Entry) -> wire::Entry {
+fn entry_to_wire(entry: &Entry) -> wire::Entry {
     wire::Entry { kind: entry.kind.clone(), ttl: entry.ttl.into(), value: entry.value.clone() }
 }
 
-fn entries(given: Vec<wire::Entry>) -> Result<Vec<Entry>, Error> {
+fn parse_entries(given: Vec<wire::Entry>) -> Result<Vec<Entry>, Error> {
     let entry = |(at, entry): (usize, wire::Entry)| {
         let ttl = u32::try_from(entry.ttl)
             .map_err(|_| Error::invalid(format!("entries[{at}].ttl"), format!("{} is too long", entry.ttl)))?;
@@ -47,20 +47,20 @@ fn path(zone: &Zone, name: &RecordName) -> String {
     format!("/1.0/network-zones/{}/records/{name}", zone.name)
 }
 
-fn tag(record: &Record) -> String {
-    let entries: Vec<wire::Entry> = record.entries.iter().map(show_entry).collect();
+fn compute_etag(record: &Record) -> String {
+    let entries: Vec<wire::Entry> = record.entries.iter().map(entry_to_wire).collect();
     etag::of(&(&record.description, entries, &record.config))
 }
 
-pub async fn list(call: Call, zone: String, filter: Filter) -> Listed<wire::Record> {
+pub async fn list(call: Call, zone: String, filter: Filter) -> ListResult<wire::Record> {
     let zone = super::find(&call, &zone)?;
-    let suffix = zone.project.suffix();
-    filter.select(zone.records.values().map(|record| (path(&zone, &record.name) + &suffix, show(record))))
+    let suffix = zone.project.query_suffix();
+    filter.select(zone.records.values().map(|record| (path(&zone, &record.name) + &suffix, to_wire(record))))
 }
 
-pub async fn get(call: Call, zone: String, name: String) -> Shown<wire::Record> {
+pub async fn get(call: Call, zone: String, name: String) -> ObjectResult<wire::Record> {
     let (_, record) = find(&call, &zone, &name)?;
-    outcome::tagged(show(&record), &tag(&record))
+    outcome::with_etag(to_wire(&record), &compute_etag(&record))
 }
 
 pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
@@ -69,47 +69,47 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     let record = Record {
         name: name.clone(),
         description: body.description,
-        config: config(body.config)?,
-        entries: entries(body.entries)?,
+        config: clean_config(body.config)?,
+        entries: parse_entries(body.entries)?,
         generation: Generation(1),
     };
-    let added = propose(&call, &zone, record, Expect::Absent).await?;
+    let added = propose_put(&call, &zone, record, Expect::Absent).await?;
     call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
-    let location = path(&zone, &name) + &zone.project.suffix();
-    call.zones_changed(added.version).await.add_warning(outcome::created(&location))
+    let location = path(&zone, &name) + &zone.project.query_suffix();
+    call.await_zone_changes(added.version).await.add_warning(outcome::created(&location))
 }
 
 pub async fn put(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
-    let (zone, present) = find(&call, &zone, &name)?;
+    let (zone, current) = find(&call, &zone, &name)?;
     let record = Record {
         description: body.description.unwrap_or_default(),
-        config: config(body.config.unwrap_or_default())?,
-        entries: entries(body.entries.unwrap_or_default())?,
-        ..present.clone()
+        config: clean_config(body.config.unwrap_or_default())?,
+        entries: parse_entries(body.entries.unwrap_or_default())?,
+        ..current.clone()
     };
-    update(&call, &zone, &present, record).await
+    update(&call, &zone, &current, record).await
 }
 
 pub async fn patch(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
-    let (zone, present) = find(&call, &zone, &name)?;
-    let mut record = present.clone();
+    let (zone, current) = find(&call, &zone, &name)?;
+    let mut record = current.clone();
     record.description = body.description.unwrap_or(record.description);
-    record.config = config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
+    record.config = clean_config(spec::config_after_patch(&current.config, body.config.unwrap_or_default()))?;
     if let Some(given) = body.entries {
-        record.entries = entries(given)?;
+        record.entries = parse_entries(given)?;
     }
-    update(&call, &zone, &present, record).await
+    update(&call, &zone, &current, record).await
 }
 
-async fn update(call: &Call, zone: &Zone, present: &Record, record: Record) -> Outcome {
-    call.check_tag(|| tag(present))?;
-    let expect = Expect::Present(call.expected_generation(present.generation));
-    let updated = propose(call, zone, record, expect).await?;
-    call.publish_event("network-zone-record-updated", path(zone, &present.name), Some(&zone.project));
-    call.zones_changed(updated.version).await.add_warning(outcome::done())
+async fn update(call: &Call, zone: &Zone, current: &Record, record: Record) -> Outcome {
+    call.check_etag(|| compute_etag(current))?;
+    let expect = Expect::Present(call.expected_generation(current.generation));
+    let updated = propose_put(call, zone, record, expect).await?;
+    call.publish_event("network-zone-record-updated", path(zone, &current.name), Some(&zone.project));
+    call.await_zone_changes(updated.version).await.add_warning(outcome::done())
 }
 
-async fn propose(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
+async fn propose_put(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
     let put = ZoneCommand::PutRecord { zone: zone.name.clone(), record: Box::new(record), expect };
     call.propose(Command::Zone(put)).await
 }
@@ -120,5 +120,5 @@ pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
     let deleted = call.propose(Command::Zone(removal)).await?;
     call.publish_event("network-zone-record-deleted", source, Some(&zone.project));
-    call.zones_changed(deleted.version).await.add_warning(outcome::done())
+    call.await_zone_changes(deleted.version).await.add_warning(outcome::done())
 }

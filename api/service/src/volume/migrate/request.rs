@@ -9,28 +9,28 @@ use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};
 use basalt_model::volume::{Content, CustomVolume, Volume, Work};
 use basalt_model::{ClusterState, Command, SnapshotId, Timestamp, VolumeId};
 use basalt_port::clock;
-use basalt_port::migration::{Incoming, Offered, PayloadKind};
+use basalt_port::migration::{IncomingCopy, OfferedSnapshot, PayloadKind};
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::volume as wire;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::migration::receive::{self, Begun, Delivery};
-use crate::migration::{compare_snapshots, payload, snapshot_name};
-use crate::operation::{Handle, New};
+use crate::migration::receive::{self, Delivery, PendingRecords};
+use crate::migration::{compare_snapshots, payload, sanitize_snapshot_name};
+use crate::operation::{OperationHandle, OperationSpec};
 use crate::volume::{edit, import, refresh};
-use crate::volume_resource::{operation, url};
+use crate::volume_resource::{operation_spec, url};
 use crate::wait;
 
 /// A parsed request to receive a volume.
 pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
-    old: Option<CustomVolume>,
+    earlier_copy: Option<CustomVolume>,
     content: Content,
     pool: Pool,
     volume: wire::Volume,
     /// Whether to omit the snapshots.
-    alone: bool,
+    omits_snapshots: bool,
     exclude_older: bool,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Record {
 
 /// Snapshots that are missing here.
 #[derive(Default)]
-struct Chosen {
+struct ChosenSnapshots {
     /// Their names on the other server, oldest first.
     names: Vec<String>,
     /// Names and times that they get here.
@@ -53,7 +53,7 @@ struct Chosen {
 }
 
 impl ReceiveRequest {
-    pub(crate) fn of(old: Option<CustomVolume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
+    pub(crate) fn from_post(old: Option<CustomVolume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
         let content = match (&old, body.content_type.as_str()) {
             (Some(old), _) => old.content,
             (None, "" | "filesystem") => Content::Files,
@@ -71,37 +71,40 @@ impl ReceiveRequest {
             config: body.config,
             ..wire::Volume::default()
         };
-        let alone = body.source.volume_only;
+        let omits_snapshots = body.source.volume_only;
         let exclude_older = body.source.refresh_exclude_older;
-        Ok(ReceiveRequest { old, content, pool: pool.clone(), volume, alone, exclude_older })
+        Ok(ReceiveRequest { earlier_copy: old, content, pool: pool.clone(), volume, omits_snapshots, exclude_older })
     }
 
     /// Returns the snapshots that are missing here, and those that only the copy here has.
-    fn choose(&self, call: &Call, offered: Vec<Offered>) -> Result<Chosen, Error> {
+    fn choose_snapshots(&self, call: &Call, offered: Vec<OfferedSnapshot>) -> Result<ChosenSnapshots, Error> {
         // A sender whose source is a snapshot also offers none, and that must not delete those of the copy.
         if offered.is_empty() {
-            return Ok(Chosen { names: Vec::new(), records: Vec::new(), obsolete: Vec::new() });
+            return Ok(ChosenSnapshots { names: Vec::new(), records: Vec::new(), obsolete: Vec::new() });
         }
-        let held = self.old.iter().flat_map(|old| call.view.snapshots_of_any(old.id));
-        let (missing, obsolete) = compare_snapshots(offered, held, self.exclude_older);
-        let records = missing.iter().map(record).collect::<Result<_, _>>()?;
-        Ok(Chosen { names: missing.into_iter().map(|offered| offered.name).collect(), records, obsolete })
+        let local_snapshots = self.earlier_copy.iter().flat_map(|old| call.view.snapshots_of_any(old.id));
+        let (missing, obsolete) = compare_snapshots(offered, local_snapshots, self.exclude_older);
+        let records = missing.iter().map(provisional_snapshot).collect::<Result<_, _>>()?;
+        Ok(ChosenSnapshots { names: missing.into_iter().map(|offered| offered.name).collect(), records, obsolete })
     }
 
-    /// Returns the records of the volume and of the snapshots of these names, which `found` describes, and what was left out.
-    fn records(&self, call: &Call, found: &Config, names: Vec<String>) -> Result<import::Records, Error> {
+    /// Returns the records of the volume and of the snapshots of these names, which `source_config` describes, and what was left out.
+    fn build_records(&self, call: &Call, source_config: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
-        let size = found.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
+        let size = source_config.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
         if self.content != Content::Files
             && let Some(size) = size
         {
             volume.config.entry(SIZE.to_string()).or_insert_with(|| size.clone());
         }
-        let config =
-            Config { volume: Some(volume), volume_snapshots: found.volume_snapshots.clone(), ..Config::default() };
+        let config = Config {
+            volume: Some(volume),
+            volume_snapshots: source_config.volume_snapshots.clone(),
+            ..Config::default()
+        };
         let index = Index { snapshots: names, config, ..Index::default() };
-        let (volume, mut snapshots, warnings) = import::record(call, &self.pool, "", &index)?;
-        let Some(old) = &self.old else { return Ok((volume, snapshots, warnings)) };
+        let (volume, mut snapshots, warnings) = import::build_records(call, &self.pool, "", &index)?;
+        let Some(old) = &self.earlier_copy else { return Ok((volume, snapshots, warnings)) };
         for snapshot in &mut snapshots {
             snapshot.volume = old.id;
         }
@@ -109,13 +112,13 @@ impl ReceiveRequest {
         Ok((old.clone(), snapshots, Vec::new()))
     }
 
-    fn command(
+    fn to_command(
         &self,
         volume: &CustomVolume,
         snapshots: Vec<Snapshot<VolumeSpec>>,
         obsolete: Vec<SnapshotId>,
     ) -> VolumeCommand {
-        match &self.old {
+        match &self.earlier_copy {
             Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots, obsolete },
             None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
         }
@@ -130,38 +133,43 @@ impl receive::ReceiveRequest for ReceiveRequest {
         payload::custom_kind(self.content)
     }
 
-    fn operation(&self, call: &Call) -> Result<New, Error> {
-        match &self.old {
-            Some(old) => Ok(operation(call, "Refreshing storage volume", Volume::custom(&call.view, old))),
+    fn operation_spec(&self, call: &Call) -> Result<OperationSpec, Error> {
+        match &self.earlier_copy {
+            Some(old) => Ok(operation_spec(call, "Refreshing storage volume", Volume::custom(&call.view, old))),
             None => {
-                let (volume, _, _) = self.records(call, &Config::default(), Vec::new())?;
-                Ok(operation(call, "Creating storage volume", Volume::custom(&call.view, &volume)))
+                let (volume, _, _) = self.build_records(call, &Config::default(), Vec::new())?;
+                Ok(operation_spec(call, "Creating storage volume", Volume::custom(&call.view, &volume)))
             }
         }
     }
 
     fn check(&self, call: &Call) -> Result<(), Error> {
-        let (volume, snapshots, _) = self.records(call, &Config::default(), Vec::new())?;
-        Ok(ClusterState::clone(&call.view).apply(&Command::Volume(self.command(&volume, snapshots, Vec::new())))?)
+        let (volume, snapshots, _) = self.build_records(call, &Config::default(), Vec::new())?;
+        Ok(ClusterState::clone(&call.view).apply(&Command::Volume(self.to_command(&volume, snapshots, Vec::new())))?)
     }
 
-    async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
+    async fn create_records(
+        &self,
+        call: &Call,
+        incoming: &mut dyn IncomingCopy,
+    ) -> Result<PendingRecords<Record>, Error> {
         // Clients send the move of a volume as a copy, and then delete the original.
         incoming.mark_as_move();
         let offered = incoming.snapshots().to_vec();
-        let chosen = if self.alone { Chosen::default() } else { self.choose(call, offered)? };
-        let found = incoming.choose(&chosen.names, self.old.is_some()).await?;
-        let (volume, mut snapshots, mut warnings) = self.records(call, &found, chosen.names)?;
+        let chosen =
+            if self.omits_snapshots { ChosenSnapshots::default() } else { self.choose_snapshots(call, offered)? };
+        let source_config = incoming.request_snapshots(&chosen.names, self.earlier_copy.is_some()).await?;
+        let (volume, mut snapshots, mut warnings) = self.build_records(call, &source_config, chosen.names)?;
         for (snapshot, chosen) in snapshots.iter_mut().zip(chosen.records) {
             snapshot.name = chosen.name;
             snapshot.created_at = chosen.created_at;
         }
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let command = self.command(&volume, snapshots, chosen.obsolete);
-        let job = match &self.old {
+        let command = self.to_command(&volume, snapshots, chosen.obsolete);
+        let job = match &self.earlier_copy {
             Some(old) => {
-                let of_source = found.volume.as_ref().unwrap_or(&self.volume);
-                Some(refresh::begin(call, old, &of_source.config, command).await?)
+                let source_volume = source_config.volume.as_ref().unwrap_or(&self.volume);
+                Some(refresh::begin(call, old, &source_volume.config, command).await?)
             }
             None => {
                 warnings.extend(edit::unenforced_size_warning(call, &volume));
@@ -169,10 +177,15 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 None
             }
         };
-        Ok(Begun { volume: volume.id, record: Record { volume, job }, snapshots: ids, warnings })
+        Ok(PendingRecords { volume: volume.id, record: Record { volume, job }, snapshots: ids, warnings })
     }
 
-    async fn finish(call: &Call, record: Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error> {
+    async fn await_content(
+        call: &Call,
+        record: Record,
+        delivery: Delivery<'_>,
+        handle: &OperationHandle,
+    ) -> Result<(), Error> {
         let Record { volume, job } = record;
         let event = match job {
             Some(job) => {
@@ -180,7 +193,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
                 "storage-volume-updated"
             }
             None => {
-                wait::volume::filled(&call.tasks, volume.id, delivery, handle).await?;
+                wait::volume::delivered_or_abandon(&call.tasks, volume.id, delivery, handle).await?;
                 "storage-volume-created"
             }
         };
@@ -190,11 +203,11 @@ impl receive::ReceiveRequest for ReceiveRequest {
 }
 
 /// Returns what is known of a snapshot before the other server describes it.
-fn record(offered: &Offered) -> Result<Snapshot<VolumeSpec>, Error> {
+fn provisional_snapshot(offered: &OfferedSnapshot) -> Result<Snapshot<VolumeSpec>, Error> {
     Ok(Snapshot {
         id: SnapshotId(uuid::Uuid::now_v7()),
         volume: VolumeId(uuid::Uuid::nil()),
-        name: snapshot_name(&offered.name)?,
+        name: sanitize_snapshot_name(&offered.name)?,
         spec: VolumeSpec { description: String::new(), config: Default::default() },
         created_at: if offered.created_at == Timestamp::NEVER { clock::now() } else { offered.created_at },
         expires_at: Timestamp::NEVER,

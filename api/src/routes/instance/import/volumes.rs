@@ -1,7 +1,7 @@
 //! Finds the member that has the storage volumes of an instance in a backup file.
 
 use basalt_model::{MemberName, ProjectName};
-use basalt_service::instance::import::volumes::with_volumes;
+use basalt_service::instance::import::volumes::member_owning_volumes;
 
 use crate::call::HttpCall;
 use crate::error::Error;
@@ -9,7 +9,7 @@ use crate::routes::peek;
 
 /// Returns the member that has the instance's volumes, without consuming the request body. Returns `None` if any member
 /// is suitable, or if the file cannot be read: the import reports that error later.
-pub(super) async fn member(
+pub(super) async fn member_with_volumes(
     call: &HttpCall,
     project: &ProjectName,
     has_files: bool,
@@ -18,7 +18,7 @@ pub(super) async fn member(
     if call.view.members.len() < 2 || call.view.volumes.is_empty() {
         return Ok(None);
     }
-    let Some(index) = peek::index(call).await? else { return Ok(None) };
+    let Some(index) = peek::backup_index(call).await? else { return Ok(None) };
     let has_volumes = has_files || !(without_volumes || index.enclosed.is_empty());
-    Ok(with_volumes(&call.view, project, &index, has_volumes, call.me()))
+    Ok(member_owning_volumes(&call.view, project, &index, has_volumes, call.local_member_id()))
 }

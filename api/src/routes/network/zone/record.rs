@@ -8,7 +8,7 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones/{zone}/records", Access::Projects, Need::View, list, "Records of a zone.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Record>(),
         Route::post("/1.0/network-zones/{zone}/records", Access::Admin, Need::Cluster, create, "Creates a record.")
             .takes::<wire::Record>()

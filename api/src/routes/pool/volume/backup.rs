@@ -1,12 +1,12 @@
 //! Backups of custom volumes. Root volumes are backed up with their instances.
 
-use basalt_service::volume::{Kind, Place, find};
+use basalt_service::volume::{Kind, VolumeParams, find};
 use basalt_types::backup as wire;
 
 use super::OWNER;
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
-use crate::route::{Access, BYTES, Need, Route};
+use crate::route::{Access, Need, OCTET_STREAM, Route};
 use crate::routes::backup::{self, create, delete, export, get, rename};
 use crate::volume_path::VolumePath;
 
@@ -22,14 +22,14 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post(ONE, OWNER, Need::Protect, rename, "Renames a backup.").takes::<wire::Rename>().starts_operation(),
         Route::delete(ONE, OWNER, Need::Protect, delete, "Deletes a backup.").starts_operation(),
         Route::get("/{kind}/{volume}/backups/{backup}/export", OWNER, Need::Guest, export, "The file of a backup.")
-            .returns_raw(BYTES),
+            .returns_raw(OCTET_STREAM),
     ]
 }
 
-async fn list(call: HttpCall, place: Place) -> Reply {
+async fn list(call: HttpCall, place: VolumeParams) -> Reply {
     match place.kind()? {
         Kind::Custom => return backup::list(call, VolumePath::Pool(place)).await,
-        Kind::Root(kind) => drop(find::owner(&call, &place, kind)?),
+        Kind::Root(kind) => drop(find::instance_of_root(&call, &place, kind)?),
         Kind::Image => {}
     }
     reply::sync([""; 0])

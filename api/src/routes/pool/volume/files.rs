@@ -1,24 +1,24 @@
 //! Files of file system volumes, over HTTP and SFTP, as for instances. They are on the volume's owner.
 
 use super::OWNER;
-use crate::route::{BYTES, Need, Parameter, Route};
+use crate::route::{Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 
 pub(super) fn routes() -> Vec<Route> {
     const FILES: &str = "/{kind}/{volume}/files";
     vec![
         Route::get(FILES, OWNER, Need::Guest, get, "A file, the target of a link, or the names in a directory.")
-            .with(&[Parameter::Path, Parameter::Follow])
-            .returns_raw(BYTES)
+            .with_parameters(&[Parameter::Path, Parameter::Follow])
+            .returns_raw(OCTET_STREAM)
             .returns::<Vec<String>>(),
         Route::post(FILES, OWNER, Need::Guest, post, "Writes a file, a link or a directory.")
-            .local()
-            .with(&[Parameter::Path])
-            .takes_raw(BYTES)
+            .without_quorum()
+            .with_parameters(&[Parameter::Path])
+            .takes_raw(OCTET_STREAM)
             .returns_nothing(),
         Route::delete(FILES, OWNER, Need::Guest, delete, "Removes a file or an empty directory.")
-            .local()
-            .with(&[Parameter::Path])
+            .without_quorum()
+            .with_parameters(&[Parameter::Path])
             .returns_nothing(),
         Route::get(
             "/{kind}/{volume}/snapshots/{snapshot}/files",
@@ -27,8 +27,8 @@ pub(super) fn routes() -> Vec<Route> {
             get_in_snapshot,
             "A file, link or directory in a snapshot.",
         )
-        .with(&[Parameter::Path, Parameter::Follow])
-        .returns_raw(BYTES)
+        .with_parameters(&[Parameter::Path, Parameter::Follow])
+        .returns_raw(OCTET_STREAM)
         .returns::<Vec<String>>(),
         Route::get("/{kind}/{volume}/sftp", OWNER, Need::Guest, sftp, "The volume's files by SFTP.").upgrades("SFTP"),
     ]

@@ -9,7 +9,7 @@ use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
 use basalt_port::clock;
 use basalt_service::filter::Filter;
 use basalt_service::members::metadata;
-use basalt_service::volume::{Kind, Place, find, notes, tag};
+use basalt_service::volume::{Kind, VolumeParams, compute_etag, find, notes};
 use basalt_service::{etag, render};
 use basalt_types::volume as wire;
 
@@ -21,93 +21,94 @@ use crate::reply::{self, Reply};
 struct Scope {
     projects: Vec<ProjectName>,
     /// If set, only the volumes on this member.
-    on: Option<NodeId>,
+    member: Option<NodeId>,
     /// Whether the response includes `used_by`.
-    users: bool,
+    with_used_by: bool,
 }
 
 impl Scope {
-    fn of(call: &HttpCall) -> Result<Self, Error> {
+    fn from_call(call: &HttpCall) -> Result<Self, Error> {
         let on = match call.query("target") {
-            Some(_) => Some(call.other_target()?.unwrap_or_else(|| call.me())),
+            Some(_) => Some(call.remote_target_member()?.unwrap_or_else(|| call.local_member_id())),
             None => None,
         };
         let users = call.recursion() > 0 || call.query("filter").is_some();
-        Ok(Scope { projects: call.projects()?, on, users })
+        Ok(Scope { projects: call.projects()?, member: on, with_used_by: users })
     }
 
-    fn has(&self, owner: Option<NodeId>) -> bool {
-        self.on.is_none() || self.on == owner
+    fn includes_member(&self, owner: Option<NodeId>) -> bool {
+        self.member.is_none() || self.member == owner
     }
 }
 
 /// Handles `GET` of all volumes of a pool, or of those of one kind.
-pub(super) async fn list(call: HttpCall, place: Place) -> Reply {
-    let kind = if place.kind.is_empty() { None } else { Some(place.kind()?) };
-    let pool = call.pool(&place.name)?;
+pub(super) async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
+    let kind = if volume_path.kind.is_empty() { None } else { Some(volume_path.kind()?) };
+    let pool = call.find_pool(&volume_path.pool_name)?;
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
-    let scope = Scope::of(&call)?;
+    let scope = Scope::from_call(&call)?;
     let mut volumes = Vec::new();
     if kind.is_none_or(|kind| kind == Kind::Custom) {
-        volumes.extend(of_custom_volumes(&call, &pool, &scope));
+        volumes.extend(list_custom_volumes(&call, &pool, &scope));
     }
     if kind.is_none_or(|kind| matches!(kind, Kind::Root(_))) {
-        volumes.extend(of_instances(&call, &pool, &scope, kind));
+        volumes.extend(list_root_volumes(&call, &pool, &scope, kind));
     }
     if kind.is_none_or(|kind| kind == Kind::Image) {
-        volumes.extend(of_images(&call, &pool, &scope).await);
+        volumes.extend(list_images(&call, &pool, &scope).await);
     }
     volumes.retain(|volume| filter.matches(volume));
     volumes
         .sort_by(|a, b| (&a.kind, &a.name, &a.project, &a.location).cmp(&(&b.kind, &b.name, &b.project, &b.location)));
     match call.recursion() {
-        0 => reply::sync(volumes.iter().map(|volume| url(&pool, volume)).collect::<Vec<_>>()),
+        0 => reply::sync(volumes.iter().map(|volume| volume_url(&pool, volume)).collect::<Vec<_>>()),
         _ => reply::sync(volumes),
     }
 }
 
-fn url(pool: &Pool, volume: &wire::Volume) -> String {
-    let in_url = |name: &str| VolumeName::new(name).map_or_else(|_| name.to_owned(), |name| name.in_url());
+fn volume_url(pool: &Pool, volume: &wire::Volume) -> String {
+    let in_url = |name: &str| VolumeName::new(name).map_or_else(|_| name.to_owned(), |name| name.url_encoded());
     let name = match volume.name.split_once('/') {
         Some((name, snapshot)) => format!("{}/snapshots/{}", in_url(name), in_url(snapshot)),
         None => in_url(&volume.name),
     };
-    let suffix = ProjectName::new(volume.project.as_str()).map(|project| project.suffix()).unwrap_or_default();
+    let suffix = ProjectName::new(volume.project.as_str()).map(|project| project.query_suffix()).unwrap_or_default();
     format!("/1.0/storage-pools/{}/volumes/{}/{name}{suffix}", pool.name, volume.kind)
 }
 
 /// Handles `GET` of one volume.
-pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
-    let shown = match place.kind()? {
+pub(super) async fn get(call: HttpCall, volume_path: VolumeParams) -> Reply {
+    let image_volume = match volume_path.kind()? {
         Kind::Custom => {
-            let volume = find::custom(&call, &place)?;
-            return reply::sync_etag(of_custom_volume(&call, &volume, true), &tag(&volume));
+            let volume = find::custom(&call, &volume_path)?;
+            return reply::sync_with_etag(render_custom_volume(&call, &volume, true), &compute_etag(&volume));
         }
         Kind::Root(kind) => {
-            let instance = find::owner(&call, &place, kind)?;
-            return reply::sync_etag(of_instance(&call, &instance), &notes::tag(&instance));
+            let instance = find::instance_of_root(&call, &volume_path, kind)?;
+            return reply::sync_with_etag(render_root_volume(&call, &instance), &notes::compute_etag(&instance));
         }
         Kind::Image => {
-            let pool = call.pool(&place.name)?;
-            let scope = Scope::of(&call)?;
-            let found = of_images(&call, &pool, &scope).await.into_iter().find(|image| image.name == place.volume);
+            let pool = call.find_pool(&volume_path.pool_name)?;
+            let scope = Scope::from_call(&call)?;
+            let found =
+                list_images(&call, &pool, &scope).await.into_iter().find(|image| image.name == volume_path.volume);
             found.ok_or_else(|| Error::NotFound("Storage volume".into()))?
         }
     };
-    let etag = etag::of(&(&shown.name, &shown.config));
-    reply::sync_etag(shown, &etag)
+    let etag = etag::of(&(&image_volume.name, &image_volume.config));
+    reply::sync_with_etag(image_volume, &etag)
 }
 
 /// Converts a custom volume to its wire type.
-pub(super) fn of_custom_volume(call: &HttpCall, volume: &CustomVolume, users: bool) -> wire::Volume {
+pub(super) fn render_custom_volume(call: &HttpCall, volume: &CustomVolume, with_used_by: bool) -> wire::Volume {
     wire::Volume {
         name: volume.name.to_string(),
         kind: "custom".into(),
         content_type: volume.content.as_str().into(),
         description: volume.description.clone(),
         config: volume.config.clone(),
-        used_by: if users { call.visible_urls(call.view.volume_users(volume.id)) } else { Vec::new() },
-        location: render::member(
+        used_by: if with_used_by { call.visible_urls(call.view.volume_users(volume.id)) } else { Vec::new() },
+        location: render::member_name(
             &call.view,
             if call.view.is_shared_pool(&volume.pool) { None } else { Some(volume.owner) },
         ),
@@ -117,33 +118,33 @@ pub(super) fn of_custom_volume(call: &HttpCall, volume: &CustomVolume, users: bo
 }
 
 /// Converts a snapshot of a volume to an entry of its own.
-fn of_snapshot(of: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Volume {
+fn render_snapshot(parent: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Volume {
     wire::Volume {
-        name: format!("{}/{name}", of.name),
+        name: format!("{}/{name}", parent.name),
         created_at: clock::text(created_at),
         used_by: Vec::new(),
-        ..of.clone()
+        ..parent.clone()
     }
 }
 
-fn of_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+fn list_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
     let shown = |volume: &&CustomVolume| {
         volume.pool == pool.name
             && volume.holds_name()
-            && !volume.is_successor()
+            && !volume.is_move_target()
             && projects.contains(&volume.project)
-            && scope.has(Some(volume.owner))
+            && scope.includes_member(Some(volume.owner))
     };
     let with_snapshots = |volume: &CustomVolume| {
-        let shown = of_custom_volume(call, volume, scope.users);
+        let shown = render_custom_volume(call, volume, scope.with_used_by);
         let snapshots = view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
         let mut all: Vec<wire::Volume> = snapshots
             .map(|snapshot| wire::Volume {
                 description: snapshot.spec.description.clone(),
                 config: snapshot.spec.config.clone(),
-                ..of_snapshot(&shown, snapshot.name.as_str(), snapshot.created_at)
+                ..render_snapshot(&shown, snapshot.name.as_str(), snapshot.created_at)
             })
             .collect();
         all.push(shown);
@@ -152,14 +153,14 @@ fn of_custom_volumes(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::V
     view.volumes.values().filter(shown).flat_map(with_snapshots).collect()
 }
 
-fn of_instance(call: &HttpCall, instance: &Instance) -> wire::Volume {
-    let (description, config) = notes::of(instance);
+fn render_root_volume(call: &HttpCall, instance: &Instance) -> wire::Volume {
+    let (description, config) = notes::read(instance);
     wire::Volume {
         description,
         config,
         name: instance.name.to_string(),
         kind: instance.spec.kind.as_str().into(),
-        content_type: content_of(instance.spec.kind).into(),
+        content_type: content_type_of(instance.spec.kind).into(),
         used_by: vec![render::instance_url(instance)],
         location: render::location(&call.view, instance),
         project: instance.project.to_string(),
@@ -168,26 +169,26 @@ fn of_instance(call: &HttpCall, instance: &Instance) -> wire::Volume {
 }
 
 /// Returns the content type of the root volumes of instances, and of the images that they are made from.
-fn content_of(kind: instance::Kind) -> &'static str {
+fn content_type_of(kind: instance::Kind) -> &'static str {
     match kind {
         instance::Kind::Container => "filesystem",
         instance::Kind::VirtualMachine => "block",
     }
 }
 
-fn of_instances(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> Vec<wire::Volume> {
+fn list_root_volumes(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> Vec<wire::Volume> {
     let view = &call.view;
     let shown = |i: &&Instance| {
         scope.projects.contains(&i.project)
             && kind.is_none_or(|kind| kind == Kind::Root(i.spec.kind))
-            && scope.has(i.placement.owner().map(|(node, _)| node))
+            && scope.includes_member(i.placement.owner().map(|(node, _)| node))
             && view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name)
     };
     let with_snapshots = |instance: &Instance| {
-        let shown = of_instance(call, instance);
+        let shown = render_root_volume(call, instance);
         let snapshots = view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready());
         let mut all: Vec<wire::Volume> =
-            snapshots.map(|s| of_snapshot(&shown, s.name.as_str(), s.created_at)).collect();
+            snapshots.map(|s| render_snapshot(&shown, s.name.as_str(), s.created_at)).collect();
         all.push(shown);
         all
     };
@@ -195,9 +196,9 @@ fn of_instances(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>)
 }
 
 /// Returns the images that are unpacked in the pool, on every member that answers.
-async fn of_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
-    let me = call.me();
-    let mut all = if scope.has(Some(me)) { images_here(call, pool, scope).await } else { Vec::new() };
+async fn list_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+    let me = call.local_member_id();
+    let mut all = if scope.includes_member(Some(me)) { list_local_images(call, pool, scope).await } else { Vec::new() };
     let projects = if call.flag("all-projects") {
         "all-projects=true".to_owned()
     } else {
@@ -206,14 +207,14 @@ async fn of_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Vol
     let path = |node: NodeId| {
         let target = &call.view.members.get(&node)?.name;
         let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={target}&{projects}", pool.name);
-        scope.has(Some(node)).then_some(path)
+        scope.includes_member(Some(node)).then_some(path)
     };
-    let answers = call.ask_other_members(path, metadata::<Vec<wire::Volume>>).await;
-    all.extend(answers.into_iter().flatten());
+    let responses = call.query_other_members(path, metadata::<Vec<wire::Volume>>).await;
+    all.extend(responses.into_iter().flatten());
     all
 }
 
-async fn images_here(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+async fn list_local_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let convert = |fingerprint: Fingerprint| {
         let mut keys = scope.projects.iter().map(|project| view.image_key(project, &fingerprint));
@@ -221,12 +222,12 @@ async fn images_here(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::V
         Some(wire::Volume {
             name: fingerprint.to_string(),
             kind: "image".into(),
-            content_type: content_of(image.kind).into(),
-            location: render::member(view, Some(call.me())),
+            content_type: content_type_of(image.kind).into(),
+            location: render::member_name(view, Some(call.local_member_id())),
             project: image.project.to_string(),
             created_at: clock::text(image.created_at),
             ..wire::Volume::default()
         })
     };
-    call.ports.volumes.images(&pool.name).await.into_iter().filter_map(convert).collect()
+    call.ports.volumes.unpacked_images(&pool.name).await.into_iter().filter_map(convert).collect()
 }

@@ -2,8 +2,8 @@
 
 use basalt_model::Timestamp;
 use basalt_service::filter::Filter;
-use basalt_service::volume::snapshot::{create, delete, get, of_root, patch, put, rename, shown};
-use basalt_service::volume::{Kind, Place, find};
+use basalt_service::volume::snapshot::{create, delete, get, patch, put, rename, root_to_wire, to_wire};
+use basalt_service::volume::{Kind, VolumeParams, find};
 use basalt_types::volume as wire;
 
 use super::OWNER;
@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
     const ONE: &str = "/{kind}/{volume}/snapshots/{snapshot}";
     vec![
         Route::get(ALL, Access::Projects, Need::View, list, "Snapshots of a volume.")
-            .with(&[Parameter::Filter])
+            .with_parameters(&[Parameter::Filter])
             .lists::<wire::Snapshot>(),
         Route::post(ALL, OWNER, Need::Protect, create, "Takes a snapshot of a volume.")
             .takes::<wire::SnapshotPost>()
@@ -38,22 +38,24 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Converts a snapshot to a list entry. Clients expect the name `VOLUME/SNAPSHOT` there, and no time for "never
 /// expires".
-fn entry(volume: &str, snapshot: wire::Snapshot, expires_at: Timestamp) -> wire::Snapshot {
+fn list_entry(volume: &str, snapshot: wire::Snapshot, expires_at: Timestamp) -> wire::Snapshot {
     let expires_at = if expires_at == Timestamp::NEVER { None } else { snapshot.expires_at };
     wire::Snapshot { name: format!("{volume}/{}", snapshot.name), expires_at, ..snapshot }
 }
 
-async fn list(call: HttpCall, place: Place) -> Reply {
-    let all: Vec<wire::Snapshot> = match place.kind()? {
+async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
+    let all: Vec<wire::Snapshot> = match volume_path.kind()? {
         Kind::Custom => {
-            let volume = find::custom(&call, &place)?;
+            let volume = find::custom(&call, &volume_path)?;
             let ready = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
-            ready.map(|snapshot| entry(&place.volume, shown(&volume, snapshot), snapshot.expires_at)).collect()
+            ready
+                .map(|snapshot| list_entry(&volume_path.volume, to_wire(&volume, snapshot), snapshot.expires_at))
+                .collect()
         }
         Kind::Root(kind) => {
-            let instance = find::owner(&call, &place, kind)?;
+            let instance = find::instance_of_root(&call, &volume_path, kind)?;
             let ready = call.view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready());
-            ready.map(|snapshot| entry(&place.volume, of_root(snapshot), snapshot.expires_at)).collect()
+            ready.map(|snapshot| list_entry(&volume_path.volume, root_to_wire(snapshot), snapshot.expires_at)).collect()
         }
         Kind::Image => Vec::new(),
     };
@@ -61,9 +63,9 @@ async fn list(call: HttpCall, place: Place) -> Reply {
     let all = all.into_iter().filter(|snapshot| filter.matches(snapshot));
     match call.recursion() {
         0 => {
-            let suffix = call.project()?.suffix();
-            let short = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
-            reply::sync(all.map(|s| format!("{}/{}{suffix}", call.path, short(&s.name))).collect::<Vec<_>>())
+            let suffix = call.project()?.query_suffix();
+            let short_name = |name: &str| name.rsplit('/').next().unwrap_or_default().to_owned();
+            reply::sync(all.map(|s| format!("{}/{}{suffix}", call.path, short_name(&s.name))).collect::<Vec<_>>())
         }
         _ => reply::sync(all.collect::<Vec<_>>()),
     }

@@ -35,7 +35,7 @@ fn offers_of_other_servers_are_understood() {
     assert_eq!((container.form, container.names.as_slice(), container.has_index()), (0, &["s1".to_owned()][..], true));
     let snapshot = &container.snapshots[0];
     assert_eq!((snapshot.name.as_str(), snapshot.architecture, snapshot.created), ("s1", 2, Some(1_767_225_600)));
-    assert_eq!(snapshot.config, [Pair { key: "user.x".into(), value: "1".into() }]);
+    assert_eq!(snapshot.config, [ConfigEntry { key: "user.x".into(), value: "1".into() }]);
     assert_eq!(snapshot.profiles, ["default"]);
 
     assert_eq!(header(VOLUME).snapshots[0].created, Some(1_798_079_612_614_337_727));
@@ -57,9 +57,9 @@ fn an_answer_holds_only_what_both_can_do() {
     let answer = offer.answer(Form::Files, &["s1".into(), "other".into()], false);
     assert_eq!((&answer.names, &answer.snapshots), (&offer.names, &offer.snapshots));
     assert_eq!(answer.rsync, Some(Features::FILES));
-    answer.check(&offer, Form::Files).unwrap();
-    assert!(answer.check(&offer, Form::Disk).is_err());
-    assert!(Header { names: vec!["s2".into()], ..answer.clone() }.check(&offer, Form::Files).is_err());
+    answer.check_answer(&offer, Form::Files).unwrap();
+    assert!(answer.check_answer(&offer, Form::Disk).is_err());
+    assert!(Header { names: vec!["s2".into()], ..answer.clone() }.check_answer(&offer, Form::Files).is_err());
 
     let refresh = offer.answer(Form::Files, &[], true);
     assert_eq!((refresh.names.len(), refresh.snapshots.len(), refresh.refresh), (0, 0, Some(true)));
@@ -77,7 +77,8 @@ fn files_of_a_running_guest_come_twice() {
 
 #[test]
 fn other_servers_ignore_the_session() {
-    let offer = Offer::new(VolumeId(uuid::Uuid::from_u128(1)), Epoch(3), None, &[SnapshotId(uuid::Uuid::from_u128(2))]);
+    let offer =
+        SessionOffer::new(VolumeId(uuid::Uuid::from_u128(1)), Epoch(3), None, &[SnapshotId(uuid::Uuid::from_u128(2))]);
     let ours = Header { session: Some(offer), ..header(CONTAINER) };
     assert!(ours.session().is_some());
     assert!(ours.encode_to_vec().starts_with(&bytes(CONTAINER)), "it comes after all that they know");
@@ -94,9 +95,9 @@ async fn a_verdict_may_come_in_place_of_a_header() {
     near.send(Message::End).await.unwrap();
     assert_eq!(receive(&mut far).await.unwrap(), header(CONTAINER));
     assert_eq!(receive(&mut far).await.unwrap_err().to_string(), "why");
-    assert_eq!(verdict(&mut far).await.unwrap(), Some(Verdict { success: true, why: None }));
-    assert_eq!(verdict(&mut far).await.unwrap(), Some(Verdict::failed("why")));
-    assert!(verdict(&mut far).await.is_err());
+    assert_eq!(receive_verdict(&mut far).await.unwrap(), Some(Verdict { success: true, why: None }));
+    assert_eq!(receive_verdict(&mut far).await.unwrap(), Some(Verdict::failed("why")));
+    assert!(receive_verdict(&mut far).await.is_err());
     drop(near);
-    assert_eq!(verdict(&mut far).await.unwrap(), None);
+    assert_eq!(receive_verdict(&mut far).await.unwrap(), None);
 }

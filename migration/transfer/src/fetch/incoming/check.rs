@@ -1,7 +1,7 @@
 //! Validates the sender's offer.
 
 use crate::error::Error;
-use crate::frame::bad;
+use crate::frame::invalid_frame_error;
 use crate::request::{Base, Offer, Request};
 
 /// Refuses an offer that does not match the request.
@@ -16,6 +16,6 @@ pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
     if offer.source == request.source && is_known && is_readable && is_complete {
         Ok(())
     } else {
-        Err(bad("contains a different volume from the one requested").into())
+        Err(invalid_frame_error("contains a different volume from the one requested").into())
     }
 }

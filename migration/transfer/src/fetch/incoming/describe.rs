@@ -9,12 +9,12 @@ use tokio::fs::File;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use crate::error::Error;
-use crate::export::keep_checksums;
+use crate::export::store_checksums;
 use crate::pipe::Output;
-use crate::scratch::Scratch;
+use crate::scratch::TemporarySnapshots;
 
 /// Content that the sender needs a description of.
-pub(super) enum Described {
+pub(super) enum ContentToDescribe {
     Nothing,
     /// A state that does not change during the transfer.
     State(State),
@@ -22,23 +22,23 @@ pub(super) enum Described {
     File(File),
 }
 
-impl Described {
-    pub(super) async fn before_it_changes(content: &Attached, scratch: &Scratch) -> Result<Self, Error> {
-        let mut file = scratch.file().await?;
-        let state = State { view: Arc::new(TreeView::of(content)), live: true };
+impl ContentToDescribe {
+    pub(super) async fn describe_to_file(content: &Attached, scratch: &TemporarySnapshots) -> Result<Self, Error> {
+        let mut file = scratch.temporary_file().await?;
+        let state = State { view: Arc::new(TreeView::of(content)), is_live: true };
         // Cache the checksums: if the next session is lost, too, everything would have to be read again.
-        keep_checksums(state.clone()).await;
+        store_checksums(state.clone()).await;
         delta::describe(state, &mut file).await?;
         file.seek(SeekFrom::Start(0)).await?;
-        Ok(Described::File(file))
+        Ok(ContentToDescribe::File(file))
     }
 }
 
-pub(super) async fn describe(described: Described, output: &mut Output) -> Result<(), Error> {
+pub(super) async fn describe(described: ContentToDescribe, output: &mut Output) -> Result<(), Error> {
     match described {
-        Described::Nothing => {}
-        Described::State(state) => delta::describe(state, output).await?,
-        Described::File(mut file) => {
+        ContentToDescribe::Nothing => {}
+        ContentToDescribe::State(state) => delta::describe(state, output).await?,
+        ContentToDescribe::File(mut file) => {
             tokio::io::copy(&mut file, output).await?;
             output.flush().await?;
         }

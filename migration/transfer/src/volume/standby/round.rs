@@ -32,7 +32,7 @@ impl RoundState {
         SnapshotId(Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid())
     }
 
-    pub(super) fn is_marked(state: SnapshotId) -> bool {
+    pub(super) fn is_round_state(state: SnapshotId) -> bool {
         state.0.get_version() == Some(Version::Custom)
     }
 }

@@ -14,25 +14,25 @@ use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabiliti
 /// Runs `work` with this owner's ids and root's ability to override file modes. Restores the thread's identity
 /// afterwards, even after a panic.
 pub(super) fn act_as<T>(uid: u32, gid: u32, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    let me = (geteuid(), getegid());
-    let wanted = (Uid::from_raw(uid), Gid::from_raw(gid));
+    let original_ids = (geteuid(), getegid());
+    let target_ids = (Uid::from_raw(uid), Gid::from_raw(gid));
     // Without root rights, as in a developer's test, files belong to the current user in any case.
-    if me == wanted || (uid == 0 && !me.0.is_root()) {
+    if original_ids == target_ids || (uid == 0 && !original_ids.0.is_root()) {
         return work();
     }
-    let _guard = IdentityGuard::assume(me, wanted.0, wanted.1)?;
+    let _guard = IdentityGuard::assume(original_ids, target_ids.0, target_ids.1)?;
     work()
 }
 
 struct IdentityGuard {
-    me: (Uid, Gid),
+    original_ids: (Uid, Gid),
     saved_capabilities: CapabilitySets,
 }
 
 impl IdentityGuard {
-    fn assume(me: (Uid, Gid), uid: Uid, gid: Gid) -> io::Result<IdentityGuard> {
+    fn assume(original_ids: (Uid, Gid), uid: Uid, gid: Gid) -> io::Result<IdentityGuard> {
         let saved_capabilities = capabilities(None)?;
-        let guard = IdentityGuard { me, saved_capabilities };
+        let guard = IdentityGuard { original_ids, saved_capabilities };
         setfsgid(gid);
         setfsuid(uid);
         // Each call returns the previous id and does not report failure, so a second call checks the first.
@@ -52,14 +52,17 @@ impl IdentityGuard {
 
 impl Drop for IdentityGuard {
     fn drop(&mut self) {
-        setfsuid(self.me.0);
-        setfsgid(self.me.1);
-        let back = set_capabilities(None, self.saved_capabilities);
-        let uid = setfsuid(self.me.0);
-        let gid = setfsgid(self.me.1);
+        setfsuid(self.original_ids.0);
+        setfsgid(self.original_ids.1);
+        let restore_result = set_capabilities(None, self.saved_capabilities);
+        let uid = setfsuid(self.original_ids.0);
+        let gid = setfsgid(self.original_ids.1);
         // Restoring the thread's own ids and permitted capabilities cannot fail. A thread with a wrong identity must
         // not continue.
-        assert!(back.is_ok() && (uid, gid) == self.me, "cannot restore the identity of a thread: {back:?}");
+        assert!(
+            restore_result.is_ok() && (uid, gid) == self.original_ids,
+            "cannot restore the identity of a thread: {restore_result:?}"
+        );
     }
 }
 

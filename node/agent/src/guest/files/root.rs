@@ -13,11 +13,11 @@ use basalt_storage::confined::{Chroot, Directory, Listing, Node, NodeKind};
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
-use super::owner::{Ids, Owners};
+use super::owner::{IdMapping, OwnerMappings};
 
 /// File systems that store files, by their magic numbers in statfs(2). Others are interfaces to a kernel, on which the
 /// host has more rights than the guest: their files are never opened or changed.
-const FILE_SYSTEMS: [u64; 26] = [
+const STORAGE_FILE_SYSTEMS: [u64; 26] = [
     0xEF53,      // ext2, ext3, ext4
     0x5846_5342, // xfs
     0x9123_683E, // btrfs
@@ -50,9 +50,9 @@ const FILE_SYSTEMS: [u64; 26] = [
 #[derive(Debug)]
 pub(super) struct Root {
     chroot: Chroot,
-    owners: Arc<Owners>,
+    owners: Arc<OwnerMappings>,
     /// Whether this is the view of a running guest, which includes kernel file systems.
-    live: bool,
+    is_running_guest: bool,
     /// Keeps a snapshot mounted.
     _view: Option<Arc<TreeView>>,
 }
@@ -65,7 +65,7 @@ enum AccessKind {
 }
 
 /// Opens the directory of a process in `/proc`; `None` if there is no such process.
-pub(super) fn process(pid: u32) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open_process_directory(pid: u32) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match fs::open(format!("/proc/{pid}"), flags, Mode::empty()) {
         Ok(directory) => Ok(Some(directory)),
@@ -78,27 +78,29 @@ impl Root {
     /// Returns the root directory of a running process.
     pub(super) fn of_process(process: &OwnedFd) -> io::Result<Root> {
         // A container has its own mount namespace. A process that shares ours would expose the host's files.
-        if namespace(process.as_fd())? == namespace(fs::open("/proc/self", OFlags::PATH, Mode::empty())?.as_fd())? {
+        if mount_namespace_id(process.as_fd())?
+            == mount_namespace_id(fs::open("/proc/self", OFlags::PATH, Mode::empty())?.as_fd())?
+        {
             return Err(io::Error::other("the guest's process is not in a container"));
         }
-        let owners = Owners { uids: ids(process, "uid_map")?, gids: ids(process, "gid_map")? };
-        Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), live: true, _view: None })
+        let owners = OwnerMappings { uids: read_id_map(process, "uid_map")?, gids: read_id_map(process, "gid_map")? };
+        Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), is_running_guest: true, _view: None })
     }
 
     /// Returns the root directory of a volume on which no guest runs.
-    pub(super) fn of_volume(chroot: Chroot, owners: Owners, view: Option<Arc<TreeView>>) -> Root {
-        Root { chroot, owners: Arc::new(owners), live: false, _view: view }
+    pub(super) fn of_volume(chroot: Chroot, owners: OwnerMappings, view: Option<Arc<TreeView>>) -> Root {
+        Root { chroot, owners: Arc::new(owners), is_running_guest: false, _view: view }
     }
 
-    pub(super) fn owners(&self) -> Arc<Owners> {
+    pub(super) fn owners(&self) -> Arc<OwnerMappings> {
         Arc::clone(&self.owners)
     }
 
     /// Whether a file is on the guest's root file system, rather than on another mount.
-    pub(super) fn has(&self, file: &File) -> bool {
+    pub(super) fn is_on_root_file_system(&self, file: &File) -> bool {
         let device = |node: io::Result<Node>| node.ok().map(|node| node.attributes().identity.0);
-        let own = device(self.node(Path::new("/"), true));
-        own.is_some() && own == device(Node::of_file(file))
+        let root_device = device(self.node(Path::new("/"), true));
+        root_device.is_some() && root_device == device(Node::of_file(file))
     }
 
     /// Returns an entry, for reading its attributes.
@@ -114,28 +116,28 @@ impl Root {
     }
 
     /// Returns the parent directory of `path`, in which its last name may be created, moved or removed.
-    pub(super) fn place(&self, path: &Path) -> io::Result<(Directory, OsString)> {
-        let (directory, name) = self.chroot.place(path)?;
+    pub(super) fn open_writable_parent(&self, path: &Path) -> io::Result<(Directory, OsString)> {
+        let (directory, name) = self.chroot.open_parent(path)?;
         self.check_access(directory.node(), AccessKind::Write)?;
         Ok((directory, name))
     }
 
     /// Opens a regular file, or creates it. If `path` is a dangling link, creates the link's target, as the guest's
     /// kernel would.
-    pub(super) fn open(&self, path: &Path, how: OpenOptions) -> io::Result<File> {
+    pub(super) fn open(&self, path: &Path, options: OpenOptions) -> io::Result<File> {
         let mut path = path.to_owned();
         for _ in 0..MAX_LINKS {
-            match (self.chroot.node(&path, true), how.create) {
-                (Ok(_), Some(_)) if how.exclusive => return Err(Errno::EXIST.into()),
-                (Ok(node), _) => return self.open_node(&node, how),
+            match (self.chroot.node(&path, true), options.create) {
+                (Ok(_), Some(_)) if options.exclusive => return Err(Errno::EXIST.into()),
+                (Ok(node), _) => return self.open_node(&node, options),
                 (Err(error), Some(mode)) if error.kind() == io::ErrorKind::NotFound => {
-                    let (directory, name) = self.place(&path)?;
-                    match directory.create(&name, mode, how.append) {
-                        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !how.exclusive => {}
-                        made => return made,
+                    let (directory, name) = self.open_writable_parent(&path)?;
+                    match directory.create(&name, mode, options.append) {
+                        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !options.exclusive => {}
+                        created => return created,
                     }
                     // The name is a dangling link, or another process created the file first.
-                    match directory.entry(&name).and_then(|node| node.target()) {
+                    match directory.entry(&name).and_then(|node| node.link_target()) {
                         Ok(target) => path = link_destination(&path, &target),
                         Err(_) => continue,
                     }
@@ -146,46 +148,46 @@ impl Root {
         Err(Errno::LOOP.into())
     }
 
-    fn open_node(&self, node: &Node, how: OpenOptions) -> io::Result<File> {
+    fn open_node(&self, node: &Node, options: OpenOptions) -> io::Result<File> {
         if node.attributes().kind == NodeKind::Dir {
             return Err(Errno::ISDIR.into());
         }
-        if how.read || !how.write {
+        if options.read || !options.write {
             self.check_access(node, AccessKind::Read)?;
         }
-        if how.write {
+        if options.write {
             self.check_access(node, AccessKind::Write)?;
         }
-        let file = node.reopen(how.read, how.write, how.append)?;
-        if how.write && how.truncate {
+        let file = node.reopen(options.read, options.write, options.append)?;
+        if options.write && options.truncate {
             file.set_len(0)?;
         }
         Ok(file)
     }
 
     /// Applies the given changes in an order that preserves all of them: a change of owner clears set-uid bits.
-    pub(super) fn set(&self, node: &Node, set: SetAttributes) -> io::Result<()> {
-        if let Some(size) = set.size {
+    pub(super) fn set_attributes(&self, node: &Node, changes: SetAttributes) -> io::Result<()> {
+        if let Some(size) = changes.size {
             self.check_access(node, AccessKind::Write)?;
             if node.attributes().kind == NodeKind::Dir {
                 return Err(Errno::ISDIR.into());
             }
             node.reopen(false, true, false)?.set_len(size)?;
         }
-        if (SetAttributes { size: None, ..set }) == SetAttributes::default() {
+        if (SetAttributes { size: None, ..changes }) == SetAttributes::default() {
             return Ok(());
         }
-        self.owned(node)?;
-        if set.uid.is_some() || set.gid.is_some() {
-            let held = node.attributes();
-            let uid = set.uid.map_or(Ok(held.uid), |uid| self.owners.uids.outside(uid))?;
-            let gid = set.gid.map_or(Ok(held.gid), |gid| self.owners.gids.outside(gid))?;
+        self.check_may_act_as_owner(node)?;
+        if changes.uid.is_some() || changes.gid.is_some() {
+            let current = node.attributes();
+            let uid = changes.uid.map_or(Ok(current.uid), |uid| self.owners.uids.to_host(uid))?;
+            let gid = changes.gid.map_or(Ok(current.gid), |gid| self.owners.gids.to_host(gid))?;
             node.chown(uid, gid)?;
         }
-        if let Some(mode) = set.mode {
+        if let Some(mode) = changes.mode {
             node.chmod(mode)?;
         }
-        if let Some((accessed, modified)) = set.times {
+        if let Some((accessed, modified)) = changes.times {
             node.set_times(accessed, modified)?;
         }
         Ok(())
@@ -193,24 +195,28 @@ impl Root {
 
     /// Checks that the guest's root may act as the file's owner: the owner must be in the guest's ID map, and the file
     /// must not be on a kernel file system.
-    pub(super) fn owned(&self, node: &Node) -> io::Result<()> {
-        let found = node.attributes();
-        if self.owners.know(found.uid, found.gid) { self.check_file_system(node) } else { Err(Errno::PERM.into()) }
+    pub(super) fn check_may_act_as_owner(&self, node: &Node) -> io::Result<()> {
+        let attributes = node.attributes();
+        if self.owners.are_mapped(attributes.uid, attributes.gid) {
+            self.check_file_system(node)
+        } else {
+            Err(Errno::PERM.into())
+        }
     }
 
-    fn check_access(&self, node: &Node, what: AccessKind) -> io::Result<()> {
-        self.check_mode(node, what)?;
+    fn check_access(&self, node: &Node, access: AccessKind) -> io::Result<()> {
+        self.check_mode(node, access)?;
         self.check_file_system(node)
     }
 
     /// The guest's root may override file modes only if the owner is in its id map.
-    fn check_mode(&self, node: &Node, what: AccessKind) -> io::Result<()> {
-        let found = node.attributes();
-        let others = match what {
+    fn check_mode(&self, node: &Node, access: AccessKind) -> io::Result<()> {
+        let attributes = node.attributes();
+        let others_bit = match access {
             AccessKind::Read => 0o4,
             AccessKind::Write => 0o2,
         };
-        if self.owners.know(found.uid, found.gid) || found.mode & others != 0 {
+        if self.owners.are_mapped(attributes.uid, attributes.gid) || attributes.mode & others_bit != 0 {
             Ok(())
         } else {
             Err(Errno::ACCESS.into())
@@ -218,19 +224,23 @@ impl Root {
     }
 
     fn check_file_system(&self, node: &Node) -> io::Result<()> {
-        if !self.live || FILE_SYSTEMS.contains(&node.filesystem()?) { Ok(()) } else { Err(Errno::ACCESS.into()) }
+        if !self.is_running_guest || STORAGE_FILE_SYSTEMS.contains(&node.filesystem()?) {
+            Ok(())
+        } else {
+            Err(Errno::ACCESS.into())
+        }
     }
 }
 
 /// Returns the identity of a process's mount namespace.
-fn namespace(process: BorrowedFd<'_>) -> io::Result<(u64, u64)> {
-    let found = fs::statat(process, "ns/mnt", AtFlags::empty())?;
-    Ok((found.st_dev, found.st_ino))
+fn mount_namespace_id(process: BorrowedFd<'_>) -> io::Result<(u64, u64)> {
+    let stat = fs::statat(process, "ns/mnt", AtFlags::empty())?;
+    Ok((stat.st_dev, stat.st_ino))
 }
 
-fn ids(process: &OwnedFd, map: &str) -> io::Result<Ids> {
+fn read_id_map(process: &OwnedFd, file_name: &str) -> io::Result<IdMapping> {
     let mut text = String::new();
-    let file = fs::openat(process, map, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+    let file = fs::openat(process, file_name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
     File::from(file).read_to_string(&mut text)?;
-    Ids::parse(&text)
+    IdMapping::parse(&text)
 }

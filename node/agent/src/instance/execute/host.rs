@@ -11,16 +11,16 @@ use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
 use basalt_model::reason::{Cause, Problem};
 use basalt_model::volume::{Content, Job, Volume};
 use basalt_model::{Cluster, Generation, InstanceId, PoolName, StateView};
-use basalt_pools::layout::{self, accounting};
+use basalt_pools::layout::{self, root_accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
 use crate::instance::plan::{Actual, Desired, HostStep, Leftover, ended_before_boot};
-use crate::instance::root::new_volume;
+use crate::instance::root::new_volume_spec;
 use crate::instance::spec::{self, Purpose};
 use crate::instance::{memory, observe, requirements, snapshot, templates};
 use crate::volume::execute as volume;
-use crate::volume::plan::{SnapshotRequest, VolumeStep, requests};
+use crate::volume::plan::{SnapshotRequest, VolumeStep, snapshot_requests};
 use crate::{Agent, Context, device};
 
 /// How long a start waits for the lock on each volume, and how long a live update waits for each volume's resize.
@@ -31,33 +31,39 @@ pub(super) async fn perform(
     agent: &Arc<Agent>,
     view: &StateView,
     instance: &Instance,
-    wanted: &Desired,
+    desired: &Desired,
     actual: &Actual,
     step: HostStep,
 ) -> Result<(), StepError> {
     let ctx = &agent.ctx;
     match step {
-        HostStep::Volume(VolumeStep::Create) => ensure_volume(ctx, view, instance, wanted).await,
-        HostStep::Prepare => prepare(agent, view, instance, wanted).await,
-        HostStep::Start => start(agent, view, instance, wanted, actual.guest.as_ref()).await,
-        HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
+        HostStep::Volume(VolumeStep::Create) => ensure_volume(ctx, view, instance, desired).await,
+        HostStep::UpdateRunning => update_running_guest(agent, view, instance, desired).await,
+        HostStep::Start => start(agent, view, instance, desired, actual.guest.as_ref()).await,
+        HostStep::Stop(_) if memory::should_save_on_stop(desired) => {
             // Exclude snapshots: resuming the VM after a snapshot would discard the saved memory.
             let _lock = agent.migration.paused.lock(instance.id).await;
-            memory::suspend(&**driver(ctx, instance)?, view, instance, memory::spare(ctx, view, instance).await?).await
+            memory::suspend(
+                &**require_driver(ctx, instance)?,
+                view,
+                instance,
+                memory::available_bytes(ctx, view, instance).await?,
+            )
+            .await
         }
         HostStep::Stop(mode) => {
-            check_before_stop(agent, view, instance, wanted).await?;
-            let begun = Instant::now();
-            let stopped = driver(ctx, instance)?.stop(wanted.id, mode);
+            check_before_stop(agent, view, instance, desired).await?;
+            let started_at = Instant::now();
+            let stopped = require_driver(ctx, instance)?.stop(desired.id, mode);
             if mode.force {
                 return Ok(stopped.await?);
             }
             // A guest may never react to a request to stop, and a newer request must not wait for it.
             tokio::select! {
                 stopped = stopped => stopped?,
-                () = newer_request(&*ctx.cluster, wanted) => return Err(StepError::Overtaken),
+                () = wait_for_newer_request(&*ctx.cluster, desired) => return Err(StepError::Superseded),
             }
-            downtime::stopped(&ctx.pools, instance, begun.elapsed());
+            downtime::record_stop_time(&ctx.pools, instance, started_at.elapsed());
             // The host may be shut down next.
             if let Err(why) = ctx.pools.flush(view, instance).await {
                 tracing::warn!(instance = %instance.name, %why, "cannot flush its shared volumes");
@@ -65,13 +71,13 @@ pub(super) async fn perform(
             Ok(())
         }
         HostStep::Pause => {
-            spec::report_paused_migration(ctx, view, wanted, instance).await?;
-            Ok(driver(ctx, instance)?.pause(wanted.id).await?)
+            spec::report_paused_migration(ctx, view, desired, instance).await?;
+            Ok(require_driver(ctx, instance)?.pause(desired.id).await?)
         }
         HostStep::Resume => {
-            match driver(ctx, instance)?.resume(wanted.id).await {
+            match require_driver(ctx, instance)?.resume(desired.id).await {
                 // The migration paused the guest, not its user, so retry instead of reporting a failure.
-                Err(why) if agent.migration.downtimes.lasts(wanted.id) => {
+                Err(why) if agent.migration.downtimes.is_down(desired.id) => {
                     return Err(StepError::Busy(why.user_message()));
                 }
                 resumed => resumed?,
@@ -86,27 +92,27 @@ pub(super) async fn perform(
         HostStep::Volume(VolumeStep::RunJob(number)) => {
             volume::run_job(ctx, Volume::root(view, instance), number).await?;
             // Only a warning: the job has succeeded, and the next start deletes the memory too.
-            if let Err(why) = memory::forget_foreign(ctx, view, instance).await {
+            if let Err(why) = memory::delete_unless_resumable(ctx, view, instance).await {
                 tracing::warn!(instance = %instance.name, %why, "cannot delete saved memory that it will not use");
             }
-            spec::renew_generation_id(ctx, wanted).await
+            spec::renew_generation_id(ctx, desired).await
         }
-        HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
+        HostStep::Destroy(leftover) => destroy(ctx, desired.id, Some(instance), leftover).await,
     }
 }
 
 /// Waits until a newer request for the instance arrives, or a request for a snapshot. A request to keep running does
 /// not count: the guest may already have been asked to stop.
-async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
-    let snapshot =
-        |options: &SnapshotRequest| matches!(options, SnapshotRequest::Take(_)) && !wanted.snapshots.contains(options);
-    let overtakes = |run: &Run| {
-        let keeps_running = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == wanted.run.start;
-        run.request > wanted.run.request && !keeps_running
+async fn wait_for_newer_request(cluster: &dyn Cluster, desired: &Desired) {
+    let is_new_snapshot =
+        |request: &SnapshotRequest| matches!(request, SnapshotRequest::Take(_)) && !desired.snapshots.contains(request);
+    let supersedes = |run: &Run| {
+        let keeps_running = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == desired.run.start;
+        run.request > desired.run.request && !keeps_running
     };
     let mut view = cluster.view();
-    while view.instances.get(&wanted.id).is_some_and(|instance| !overtakes(&instance.run))
-        && !requests(&view, wanted.id.into()).iter().any(snapshot)
+    while view.instances.get(&desired.id).is_some_and(|instance| !supersedes(&instance.run))
+        && !snapshot_requests(&view, desired.id.into()).iter().any(is_new_snapshot)
     {
         view = cluster.changed_since(view.version).await;
     }
@@ -118,20 +124,20 @@ async fn check_before_stop(
     agent: &Arc<Agent>,
     view: &StateView,
     instance: &Instance,
-    wanted: &Desired,
+    desired: &Desired,
 ) -> Result<(), StepError> {
-    if let Some(restored) = wanted.job.as_ref().and_then(Job::restores) {
-        return snapshot::check(&agent.ctx, view, instance, restored).await;
+    if let Some(restored) = desired.job.as_ref().and_then(Job::restored_snapshot) {
+        return snapshot::check_exists(&agent.ctx, view, instance, restored).await;
     }
-    if wanted.run.intent != Intent::Running || wanted.job.is_some() {
+    if desired.run.intent != Intent::Running || desired.job.is_some() {
         return Ok(());
     }
     requirements::check(view, instance)?;
-    grow(&agent.ctx, view, instance).await?;
-    let driver = driver(&agent.ctx, instance)?;
-    let found = running(&**driver, wanted.id).await?;
-    let purpose = found.as_ref().map_or(Purpose::Start, Purpose::Restart);
-    let spec = spec::build(agent, view, instance, wanted, purpose).await?;
+    grow_vm_disk(&agent.ctx, view, instance).await?;
+    let driver = require_driver(&agent.ctx, instance)?;
+    let guest_status = inspect_if_running(&**driver, desired.id).await?;
+    let purpose = guest_status.as_ref().map_or(Purpose::Start, Purpose::Restart);
+    let spec = spec::build(agent, view, instance, desired, purpose).await?;
     device::check_sources(view, instance, &spec)?;
     match agent.ctx.drivers.prepare(&spec).await {
         Err(error) if error.prevents_start() => Err(error.into()),
@@ -141,9 +147,9 @@ async fn check_before_stop(
 }
 
 /// Returns the guest's phase after a failed step.
-pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
-    let Some(driver) = ctx.drivers.of(instance) else { return Phase::Failed };
-    match driver.inspect(instance.id).await.map(|found| found.map(|guest| guest.state)) {
+pub(super) async fn inspect_phase(ctx: &Context, instance: &Instance) -> Phase {
+    let Some(driver) = ctx.drivers.for_instance(instance) else { return Phase::Failed };
+    match driver.inspect(instance.id).await.map(|guest_status| guest_status.map(|guest| guest.state)) {
         Ok(Some(State::Running)) => Phase::Running,
         Ok(Some(State::Frozen)) => Phase::Frozen,
         Ok(Some(State::Stopped) | None) | Err(_) => Phase::Failed,
@@ -151,25 +157,30 @@ pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
 }
 
 /// Whether the guest has not run since the host has booted, but did before.
-pub(super) async fn waits_since_boot(ctx: &Context, instance: &Instance) -> bool {
-    let Some(driver) = ctx.drivers.of(instance) else { return false };
+pub(super) async fn is_down_since_host_boot(ctx: &Context, instance: &Instance) -> bool {
+    let Some(driver) = ctx.drivers.for_instance(instance) else { return false };
     matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
 }
 
 /// Returns the guest's status if it is running or frozen. It may stop at any time.
-async fn running(driver: &dyn InstanceDriver, id: InstanceId) -> Result<Option<GuestStatus>, StepError> {
+async fn inspect_if_running(driver: &dyn InstanceDriver, id: InstanceId) -> Result<Option<GuestStatus>, StepError> {
     Ok(driver.inspect(id).await?.filter(|guest| guest.state != State::Stopped))
 }
 
 /// Applies the current configuration to a running guest. New devices are added at once, so their networks must be
 /// ready.
-async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<(), StepError> {
+async fn update_running_guest(
+    agent: &Arc<Agent>,
+    view: &StateView,
+    instance: &Instance,
+    desired: &Desired,
+) -> Result<(), StepError> {
     let ctx = &agent.ctx;
-    let driver = driver(ctx, instance)?;
+    let driver = require_driver(ctx, instance)?;
     // If the guest has stopped since the plan was made, the next pass handles that.
-    let Some(found) = running(&**driver, wanted.id).await? else { return Ok(()) };
+    let Some(guest_status) = inspect_if_running(&**driver, desired.id).await? else { return Ok(()) };
     let mut deferred_error = wait_for_disk_sizes(agent, view, instance).await;
-    let mut spec = spec::build(agent, view, instance, wanted, Purpose::Change(&found)).await?;
+    let mut spec = spec::build(agent, view, instance, desired, Purpose::LiveUpdate(&guest_status)).await?;
     if deferred_error.is_some() {
         // Mark the configuration as not fully applied, so that a later pass repeats this step.
         spec.generation = Generation::default();
@@ -179,13 +190,17 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
         // A change that does not need this network must not fail. One that does fails later and names the device.
         tracing::warn!(instance = %instance.name, %why, "a network of the running guest is not ready");
     }
-    if ctx.host_network {
-        apply_nic_rules(ctx, wanted.id).await?;
+    if ctx.manages_host_network {
+        apply_nic_rules(ctx, desired.id).await?;
     }
-    grow(ctx, view, instance).await?;
-    if !has_size(instance, wanted, Some(&found)) {
-        let size = layout::root(view, instance)?.size;
-        let waits = match agent.root_sizes.settle(instance, size, resize(ctx, view, instance).await) {
+    grow_vm_disk(ctx, view, instance).await?;
+    if !is_root_size_applied(instance, desired, Some(&guest_status)) {
+        let size = layout::root_disk(view, instance)?.size;
+        let resize_deferral = match agent.root_sizes.record_resize_result(
+            instance,
+            size,
+            resize_root_volume(ctx, view, instance).await,
+        ) {
             Ok(()) => None,
             Err(StepError::Refused(_)) if view.is_shared_volume(instance.id) => {
                 let why = "size: a container on shared storage gets a larger root disk at its next start";
@@ -194,16 +209,16 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
             Err(why) if why.is_transient() => Some(why),
             Err(why) => return Err(why),
         };
-        if waits.is_some() {
+        if resize_deferral.is_some() {
             // Apply the rest of the configuration now; a later pass retries the resize.
             spec.generation = Generation::default();
-            deferred_error = waits;
+            deferred_error = resize_deferral;
         }
     }
     let prepared = ctx.drivers.prepare(&spec).await;
     // NAT proxies come last: until now, a proxy process may have listened on a port that the firewall takes over. They
     // are applied even if another device has failed.
-    let proxies_applied = if ctx.host_network { apply_nat_proxies(ctx, wanted.id).await } else { Ok(()) };
+    let proxies_applied = if ctx.manages_host_network { apply_nat_proxies(ctx, desired.id).await } else { Ok(()) };
     prepared?;
     proxies_applied?;
     deferred_error.map_or(Ok(()), Err)
@@ -213,7 +228,9 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
 async fn wait_for_disk_sizes(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
     for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
         let is_disk = volume.content == Content::Block;
-        if is_disk && tokio::time::timeout(VOLUME_TIMEOUT, agent.resized(volume.id, volume.generation)).await.is_err() {
+        if is_disk
+            && tokio::time::timeout(VOLUME_TIMEOUT, agent.wait_for_resize(volume.id, volume.generation)).await.is_err()
+        {
             return Some(StepError::Busy(format!("storage volume {} does not have its new size yet", volume.name)));
         }
     }
@@ -222,34 +239,34 @@ async fn wait_for_disk_sizes(agent: &Agent, view: &StateView, instance: &Instanc
 
 /// Ensures that an instance's networks exist and are configured for it.
 async fn prepare_networks(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
-    if ctx.host_network {
-        ctx.networks.unknown_guests.check(ctx).await?;
-        ctx.networks.ready_for(ctx, view, instance).await?;
+    if ctx.manages_host_network {
+        ctx.networks.unknown_guests.require_none(ctx).await?;
+        ctx.networks.prepare_for_instance(ctx, view, instance).await?;
     }
     if let Some(overlay) = &ctx.overlay {
-        overlay.ready_for(&*ctx.cluster, instance).await?;
+        overlay.wait_for_addresses_and_bind(&*ctx.cluster, instance).await?;
     }
     Ok(())
 }
 
-/// Starts a stopped guest. Only the instance's own task starts it, so its state need not be checked again. `found` is
+/// Starts a stopped guest. Only its own task starts it, so its state need not be checked again. `guest_status` is
 /// the guest's status when the step was planned.
 async fn start(
     agent: &Arc<Agent>,
     view: &StateView,
     instance: &Instance,
-    wanted: &Desired,
-    found: Option<&GuestStatus>,
+    desired: &Desired,
+    guest_status: Option<&GuestStatus>,
 ) -> Result<(), StepError> {
     let ctx = &agent.ctx;
-    let begun = Instant::now();
-    driver(ctx, instance)?;
+    let started_at = Instant::now();
+    require_driver(ctx, instance)?;
     requirements::check(view, instance)?;
     ctx.pools.repair(view, instance).await?;
-    let spec = spec::build(agent, view, instance, wanted, Purpose::Start).await?;
+    let spec = spec::build(agent, view, instance, desired, Purpose::Start).await?;
     device::check_interfaces(ctx, view, instance, &spec)?;
-    if !has_size(instance, wanted, found)
-        && let Err(why) = resize(ctx, view, instance).await
+    if !is_root_size_applied(instance, desired, guest_status)
+        && let Err(why) = resize_root_volume(ctx, view, instance).await
     {
         // With its old, larger size, the volume could use space that the project's quota no longer counts.
         if view.is_shared_volume(instance.id) && matches!(why, StepError::Refused(_)) {
@@ -261,67 +278,71 @@ async fn start(
     ctx.drivers.prepare(&spec).await?;
     // The next steps need values that may just have been generated, such as MAC addresses for DHCP leases.
     let view = &ctx.cluster.view();
-    let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
+    let Some(instance) = view.instances.get(&desired.id) else { return Ok(()) };
     prepare_networks(ctx, view, instance).await?;
-    if ctx.host_network {
-        apply_nic_rules(ctx, wanted.id).await?;
-        apply_nat_proxies(ctx, wanted.id).await?;
+    if ctx.manages_host_network {
+        apply_nic_rules(ctx, desired.id).await?;
+        apply_nat_proxies(ctx, desired.id).await?;
     }
     templates::render(ctx, view, instance, &spec).await?;
     // While this lock is held, no move of the instance can begin: see `volume`.
-    let held = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(wanted.id).read()).await;
-    let _guard = held.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
-    let _volumes = device::volume::hold(ctx, wanted.id, VOLUME_TIMEOUT).await?;
-    let now = ctx.cluster.view();
-    if now.instances.get(&wanted.id).is_some_and(|i| !i.placement.is_supervised()) {
-        return Err(StepError::Overtaken);
+    let lock_result = tokio::time::timeout(VOLUME_TIMEOUT, ctx.pools.lock(desired.id).read()).await;
+    let _guard =
+        lock_result.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
+    let _volumes = device::volume::lock_attached_volumes(ctx, desired.id, VOLUME_TIMEOUT).await?;
+    let latest_view = ctx.cluster.view();
+    if latest_view.instances.get(&desired.id).is_some_and(|i| !i.placement.is_supervised()) {
+        return Err(StepError::Superseded);
     }
-    grow(ctx, view, instance).await?;
-    if let Err(why) = snapshot::of_start(ctx, view, instance).await {
+    grow_vm_disk(ctx, view, instance).await?;
+    if let Err(why) = snapshot::take_scheduled_at_start(ctx, view, instance).await {
         tracing::warn!(instance = %instance.name, %why, "starting it without its scheduled snapshot");
     }
     // This member may have lost ownership during the steps above.
-    let now = ctx.cluster.view();
-    let owner = now.instances.get(&wanted.id).and_then(|instance| instance.placement.owner());
-    if owner != Some((ctx.me, wanted.epoch)) {
-        return Err(StepError::Overtaken);
+    let latest_view = ctx.cluster.view();
+    let owner = latest_view.instances.get(&desired.id).and_then(|instance| instance.placement.owner());
+    if owner != Some((ctx.me, desired.epoch)) {
+        return Err(StepError::Superseded);
     }
-    if !fencing::may_start(&agent.migration, &now, instance) {
+    if !fencing::may_start(&agent.migration, &latest_view, instance) {
         return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
     }
-    let has_memory = match &spec.guest {
-        Guest::Vm(vm) => memory::choose(&ctx.drivers, instance, wanted, found, &vm.state).await?,
+    let resumes_from_memory = match &spec.guest {
+        Guest::Vm(vm) => {
+            memory::keep_or_discard(&ctx.drivers, instance, desired, guest_status, &vm.state_directory).await?
+        }
         Guest::Container(_) => false,
     };
     ctx.drivers.start(&spec).await?;
-    ctx.samples.started(wanted.id);
-    agent.migration.downtimes.end(&agent.migration, instance, Some(begun));
+    ctx.samples.reset_after_start(desired.id);
+    agent.migration.downtimes.end(&agent.migration, instance, Some(started_at));
     if instance.spec.kind == Kind::VirtualMachine
-        && !has_memory
-        && let Err(why) = templates::delivered(ctx, instance).await
+        && !resumes_from_memory
+        && let Err(why) = templates::record_delivery(ctx, instance).await
     {
         tracing::warn!(instance = %instance.name, why, "the guest may receive its first-start files again");
     }
-    if let Err(why) = spec::report_hardware(ctx, wanted, instance, &spec).await {
+    if let Err(why) = spec::report_hardware(ctx, desired, instance, &spec).await {
         tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU and CPU the VM needs");
     }
     if let Some(overlay) = &ctx.overlay {
-        overlay.up(&now, instance).await;
+        overlay.wait_for_ports_up(&latest_view, instance).await;
     }
     Ok(())
 }
 
 /// Whether a container's volume was already resized for the guest's configuration. Always true for a VM, whose disk
-/// only grows: see [`grow`].
-fn has_size(instance: &Instance, wanted: &Desired, found: Option<&GuestStatus>) -> bool {
-    instance.spec.kind == Kind::VirtualMachine || found.is_some_and(|guest| guest.generation == wanted.configuration)
+/// only grows: see [`grow_vm_disk`].
+fn is_root_size_applied(instance: &Instance, desired: &Desired, guest_status: Option<&GuestStatus>) -> bool {
+    instance.spec.kind == Kind::VirtualMachine
+        || guest_status.is_some_and(|guest| guest.generation == desired.combined_generation)
 }
 
 /// Resizes the root volume to the size of the root device. A container's volume can also shrink.
-async fn resize(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
-    let Root { pool, size } = layout::root(view, instance)?;
+async fn resize_root_volume(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    let Root { pool, size } = layout::root_disk(view, instance)?;
     let volumes = ctx.pools.get(&pool)?.volumes;
-    let resized = volumes.resize(instance.id.into(), size, accounting(view, &pool)).await;
+    let resized = volumes.resize(instance.id.into(), size, root_accounting(view, &pool)).await;
     resized.map_err(|error| resize_error(view, instance, error))
 }
 
@@ -336,36 +357,36 @@ fn resize_error(view: &StateView, instance: &Instance, error: basalt_storage::Er
 
 /// Grows a virtual machine's disk to the current size of its root device. A smaller size is refused: it would cut off
 /// files.
-async fn grow(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
-    if instance.spec.kind == Kind::Container || layout::root(view, instance)?.size.is_none() {
+async fn grow_vm_disk(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    if instance.spec.kind == Kind::Container || layout::root_disk(view, instance)?.size.is_none() {
         Ok(())
     } else {
-        resize(ctx, view, instance).await
+        resize_root_volume(ctx, view, instance).await
     }
 }
 
 /// Applies the firewall rules and limits of the instance's interfaces. Uses the latest view, because MAC addresses may
 /// just have been generated.
 async fn apply_nic_rules(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
-    ctx.networks.unknown_guests.check(ctx).await?;
-    let now = ctx.cluster.view();
-    let Some(instance) = now.instances.get(&id) else { return Ok(()) };
-    ctx.networks.admit(ctx, &now, instance).await?;
-    ctx.networks.apply_interface_rules(ctx, &now, instance).await?;
-    Ok(ctx.networks.apply_acls(ctx, &now, instance).await?)
+    ctx.networks.unknown_guests.require_none(ctx).await?;
+    let view = ctx.cluster.view();
+    let Some(instance) = view.instances.get(&id) else { return Ok(()) };
+    ctx.networks.confine_instance(ctx, &view, instance).await?;
+    ctx.networks.apply_interface_rules(ctx, &view, instance).await?;
+    Ok(ctx.networks.apply_acls(ctx, &view, instance).await?)
 }
 
 /// Applies the instance's NAT proxies to the host's firewall.
 async fn apply_nat_proxies(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
-    ctx.networks.unknown_guests.check(ctx).await?;
-    let now = ctx.cluster.view();
-    let Some(instance) = now.instances.get(&id) else { return Ok(()) };
-    ctx.networks.proxies.follow(&now, instance).await
+    ctx.networks.unknown_guests.require_none(ctx).await?;
+    let view = ctx.cluster.view();
+    let Some(instance) = view.instances.get(&id) else { return Ok(()) };
+    ctx.networks.nat_proxies.apply_for_instance(&view, instance).await
 }
 
-fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
+fn require_driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
     let kind = instance.spec.kind;
-    let driver = ctx.drivers.of(instance);
+    let driver = ctx.drivers.for_instance(instance);
     driver.ok_or_else(|| StepError::Missing(format!("this member cannot run instances of type {}", kind.as_str())))
 }
 
@@ -373,26 +394,28 @@ async fn ensure_volume(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
-    wanted: &Desired,
+    desired: &Desired,
 ) -> Result<(), StepError> {
-    let root = layout::root(view, instance)?;
+    let root = layout::root_disk(view, instance)?;
     let store = ctx.pools.get(&root.pool)?;
     let origin = match &instance.spec.origin {
         Origin::Empty => basalt_storage::Origin::Empty,
-        Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, &root.pool, &store, fingerprint).await?,
+        Origin::Image(fingerprint) => {
+            ctx.images.ensure_unpacked(&*ctx.cluster, view, &root.pool, &store, fingerprint).await?
+        }
         Origin::Copy(copy) => {
-            let _guard = ctx.pools.lock(wanted.id).write().await;
-            let to = new_volume(view, instance, wanted, &root);
-            return volume::copy(ctx, Volume::root(view, instance), &copy.as_ref().into(), &to).await;
+            let _guard = ctx.pools.lock(desired.id).write().await;
+            let target = new_volume_spec(view, instance, desired, &root);
+            return volume::copy_volume(ctx, Volume::root(view, instance), &copy.as_ref().into(), &target).await;
         }
         Origin::External => {
-            let _guard = ctx.pools.lock(wanted.id).write().await;
-            let volume = new_volume(view, instance, wanted, &root);
+            let _guard = ctx.pools.lock(desired.id).write().await;
+            let volume = new_volume_spec(view, instance, desired, &root);
             return ctx.incoming_volumes.accept(&store, &volume).await;
         }
     };
-    let _guard = ctx.pools.lock(wanted.id).write().await;
-    let volume = new_volume(view, instance, wanted, &root);
+    let _guard = ctx.pools.lock(desired.id).write().await;
+    let volume = new_volume_spec(view, instance, desired, &root);
     store.volumes.ensure(&volume, origin).await?;
     Ok(())
 }
@@ -405,30 +428,30 @@ pub(crate) async fn destroy(
     leftover: Leftover,
 ) -> Result<(), StepError> {
     let view = ctx.cluster.view();
-    let own = instance.and_then(|instance| view.root_pool(&instance.project, &instance.spec));
-    let mut pools = observe::pools(ctx, instance);
+    let root_disk_pool = instance.and_then(|instance| view.root_pool(&instance.project, &instance.spec));
+    let mut pools = observe::pools_to_search(ctx, instance);
     match leftover {
         Leftover::Guest => destroy_guest(ctx, id).await,
-        Leftover::Volume => destroy_volumes(ctx, id, own, pools).await,
-        Leftover::Strays => {
-            let own = own.ok_or("the instance has no root disk")?;
-            pools.retain(|(name, _)| *name != own);
+        Leftover::Volume => destroy_volumes(ctx, id, root_disk_pool, pools).await,
+        Leftover::StrayVolumes => {
+            let root_disk_pool = root_disk_pool.ok_or("the instance has no root disk")?;
+            pools.retain(|(name, _)| *name != root_disk_pool);
             destroy_volumes(ctx, id, None, pools).await
         }
     }
 }
 
 async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
-    if ctx.host_network {
+    if ctx.manages_host_network {
         // Remove the proxy rules first: once the guest is gone, no later pass would find them.
-        ctx.networks.proxies.release(id).await?;
+        ctx.networks.nat_proxies.remove_for_instance(id).await?;
     }
     ctx.drivers.destroy(id).await?;
     if let Some(overlay) = &ctx.overlay {
-        overlay.follow(&ctx.cluster.view(), None, id, false).await?;
+        overlay.reconcile_ports(&ctx.cluster.view(), None, id, false).await?;
     }
-    if ctx.host_network {
-        ctx.networks.release(id).await?;
+    if ctx.manages_host_network {
+        ctx.networks.remove_interface_rules(id).await?;
     }
     ctx.samples.forget(id);
     downtime::remove(&ctx.pools, id);
@@ -436,26 +459,26 @@ async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
 }
 
 /// Removes an instance's data from these pools. A failure in one does not block the others. A pool that cannot even
-/// list its contents is skipped, unless it is the instance's `own`: a later pass finds anything left there.
+/// list its contents is skipped, unless it is the `root_disk_pool`: a later pass finds anything left there.
 async fn destroy_volumes(
     ctx: &Context,
     id: InstanceId,
-    own: Option<PoolName>,
+    root_disk_pool: Option<PoolName>,
     pools: Vec<(PoolName, Store)>,
 ) -> Result<(), StepError> {
     let _guard = ctx.pools.lock(id).write().await;
     let mut destroyed = Ok(());
     for (pool, store) in pools {
-        let done = match store.volumes.find(id.into()).await {
+        let pool_result = match store.volumes.find(id.into()).await {
             Ok(None) => Ok(()),
             Ok(Some(_)) => store.volumes.destroy(id.into()).await,
-            Err(error) if own.as_ref() == Some(&pool) => Err(error),
+            Err(error) if root_disk_pool.as_ref() == Some(&pool) => Err(error),
             Err(error) => {
                 tracing::warn!(instance = %id, %pool, %error, "cannot scan for volumes to remove");
                 Ok(())
             }
         };
-        destroyed = destroyed.and(done);
+        destroyed = destroyed.and(pool_result);
     }
     Ok(destroyed?)
 }

@@ -34,7 +34,7 @@ fn view(instances: &[&Instance]) -> StateView {
 }
 
 fn options(config: &[(&str, &str)]) -> IdMapOptions {
-    IdMapOptions::of(&map(config), false)
+    IdMapOptions::from_config(&map(config), false)
 }
 
 fn range(base: u32, size: u32) -> IdMap {
@@ -53,7 +53,7 @@ fn ranges_of_different_sizes_do_not_overlap() {
     assert_eq!(choose(&new, &options(&[("security.idmap.size", "3000000")])), range(3_000_000, 3_000_000));
     assert_eq!(choose(&new, &options(&[])), range(3_000_000, WIDE), "its own range, made smaller");
     // Where files would have to change owners, a container keeps the range that it has.
-    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), true)), range(1_000_000, LEGACY_RANGE_SIZE));
+    assert_eq!(choose(&old, &IdMapOptions::from_config(&map(&[]), true)), range(1_000_000, LEGACY_RANGE_SIZE));
     assert_eq!(choose(&old, &options(&[])), range(1_000_000, WIDE), "it grows where it is");
     assert_eq!(choose(&new, &options(&[("raw.idmap", "uid 3000005 7")])), range(2_000_000, WIDE));
 }
@@ -101,7 +101,7 @@ fn numbers_of_running_containers_are_refused() {
 fn files_that_change_owners_need_a_range_above_all_ids() {
     let new = instance("new", &[]);
     let choose = |config: &[(&str, &str)]| {
-        let options = IdMapOptions::of(&map(config), true);
+        let options = IdMapOptions::from_config(&map(config), true);
         IdMaps::default().choose(&view(&[&new]), ME, &new, &options).map_err(|refused| refused.to_string())
     };
     assert_eq!(choose(&[("security.idmap.base", "100000")]), Ok(range(100_000, LEGACY_RANGE_SIZE)));
@@ -119,8 +119,8 @@ fn containers_share_numbers_on_request() {
         IdMaps::default().choose(&view, ME, instance, &options(config)).map_err(|refused| refused.to_string())
     };
     let shares = ("security.idmap.isolated", "false");
-    assert_eq!(choose(&new, &[shares]), Ok(SHARED));
-    assert_eq!(choose(&new, &[shares, ("security.idmap.base", "3000000")]), Ok(SHARED));
+    assert_eq!(choose(&new, &[shares]), Ok(SHARED_RANGE));
+    assert_eq!(choose(&new, &[shares, ("security.idmap.base", "3000000")]), Ok(SHARED_RANGE));
     assert_eq!(choose(&other, &[]), Ok(range(1_000_000, WIDE)), "it no longer shares them");
     for (config, key) in [
         ([shares, ("raw.idmap", "uid 2146000007 7")], "raw.idmap: "),

@@ -11,21 +11,21 @@ use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::{Intent, Phase, Report};
 use basalt_model::reason::Cause;
 
-use super::{Actual, Desired, HostStep, Message, Step, report, start, stopped};
+use super::{Actual, Desired, HostStep, Message, Step, report, start_steps, steps_after_stop};
 
 /// Follows state changes that the guest makes by itself.
 pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let Some(last_report) = &desired.report else { return Vec::new() };
+    let Some(last_report) = &desired.last_report else { return Vec::new() };
     let mut steps = Vec::new();
-    match (last_report.phase, actual.state()) {
-        (Phase::Running | Phase::Frozen, State::Stopped) => return ended(desired, actual),
+    match (last_report.phase, actual.guest_state()) {
+        (Phase::Running | Phase::Frozen, State::Stopped) => return plan_after_exit(desired, actual),
         (Phase::Stopped, State::Stopped) => {
-            return if starts_after_boot(desired, last_report, actual) { start() } else { Vec::new() };
+            return if starts_after_boot(desired, last_report, actual) { start_steps() } else { Vec::new() };
         }
         (Phase::Failed, State::Stopped) => return Vec::new(),
         (Phase::Running, State::Running) => {
             let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
-            let is_reported = last_report.has(Cause::Crashed) || last_report.has(Cause::Unresponsive);
+            let is_reported = last_report.has_cause(Cause::Crashed) || last_report.has_cause(Cause::Unresponsive);
             if failure.is_some() != is_reported {
                 steps.push(Message::Report { phase: Phase::Running, made: true, reason: failure }.into());
             }
@@ -37,9 +37,9 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
             steps.push(Message::Report { phase: Phase::Frozen, made: true, reason }.into());
         }
     }
-    if actual.guest.as_ref().is_some_and(|g| g.generation != desired.configuration) {
+    if actual.guest.as_ref().is_some_and(|g| g.generation != desired.combined_generation) {
         // Limits and devices apply to a running guest at once; other changes wait for its next start.
-        steps.insert(0, HostStep::Prepare.into());
+        steps.insert(0, HostStep::UpdateRunning.into());
         if steps.len() == 1 && (last_report.reason.is_some() || last_report.generation < desired.generation) {
             // If this succeeds, a reported problem is resolved, and the user's change is applied.
             steps.push(report(last_report.phase));
@@ -50,32 +50,35 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
 
 /// Whether a guest that is reported as stopped has to start because the host has booted.
 fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -> bool {
-    let wanted = match last_report.starts_by_itself() {
+    let should_start = match last_report.starts_by_itself() {
         // An earlier autostart failed for a missing dependency, which may be available now.
         true => desired.autostart.unwrap_or(desired.run.intent == Intent::Running),
-        false => desired.boot_is_due && desired.autostart == Some(true),
+        false => desired.may_start_at_boot && desired.autostart == Some(true),
     };
-    wanted && actual.guest.as_ref().is_some_and(ended_before_boot)
+    should_start && actual.guest.as_ref().is_some_and(ended_before_boot)
 }
 
 /// Whether the guest has not run since the host has booted, but did before.
 pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
-    guest.state == State::Stopped && !guest.same_boot && guest.start > 0
+    guest.state == State::Stopped && !guest.started_in_this_boot && guest.start > 0
 }
 
 /// Plans for a guest that has ended without a request to stop.
-fn ended(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let wanted = desired.run.intent == Intent::Running;
-    let again =
-        if actual.ended_with_host() { desired.autostart.unwrap_or(wanted) } else { wanted && desired.autorestart };
+fn plan_after_exit(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    let should_run = desired.run.intent == Intent::Running;
+    let should_restart = if actual.ended_with_host() {
+        desired.autostart.unwrap_or(should_run)
+    } else {
+        should_run && desired.may_autorestart
+    };
     let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
-    match (again, failure) {
-        (true, _) => start(),
-        (false, Some(why)) if !desired.ephemeral => {
+    match (should_restart, failure) {
+        (true, _) => start_steps(),
+        (false, Some(why)) if !desired.is_ephemeral => {
             // Reported as stopped, it starts after the host's next boot: see `starts_after_boot`.
             let phase = if desired.autostart == Some(true) { Phase::Stopped } else { Phase::Failed };
             vec![Message::Report { phase, made: true, reason: Some(why) }.into()]
         }
-        (false, _) => stopped(desired),
+        (false, _) => steps_after_stop(desired),
     }
 }

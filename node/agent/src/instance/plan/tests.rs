@@ -6,11 +6,11 @@ use basalt_model::{Epoch, Generation, InstanceId, SnapshotId, Timestamp};
 
 use super::{
     Actual, Desired, FoundVolume, HostStep, Leftover, Message, SnapshotRequest, Step, VolumeStep, plan, plan_orphan,
-    remove_snapshot, report,
+    remove_snapshot_steps, report,
 };
 
 const ENSURE_VOLUME: Step = Step::Host(HostStep::Volume(VolumeStep::Create));
-const PREPARE: Step = Step::Host(HostStep::Prepare);
+const PREPARE: Step = Step::Host(HostStep::UpdateRunning);
 const START: Step = Step::Host(HostStep::Start);
 const DESTROY_GUEST: Step = Step::Host(HostStep::Destroy(Leftover::Guest));
 const DESTROY_VOLUME: Step = Step::Host(HostStep::Destroy(Leftover::Volume));
@@ -26,22 +26,22 @@ fn wanted(intent: Intent, request: u64, start: u64) -> Desired {
         id: id(),
         epoch: Epoch(1),
         generation: Generation(1),
-        configuration: Generation(1),
+        combined_generation: Generation(1),
         run: Run { intent, request, start, ..Run::stopped() },
-        report: None,
+        last_report: None,
         autostart: None,
-        boot_is_due: true,
-        autorestart: false,
-        ephemeral: false,
-        rebuild: false,
-        kept_volume: None,
+        may_start_at_boot: true,
+        may_autorestart: false,
+        is_ephemeral: false,
+        replaces_root_volume: false,
+        kept_volume_epoch: None,
         job: None,
         snapshots: Vec::new(),
     }
 }
 
 fn reported(mut desired: Desired, phase: Phase, request: u64) -> Desired {
-    desired.report = Some(Report {
+    desired.last_report = Some(Report {
         epoch: Epoch(1),
         generation: Generation(1),
         phase,
@@ -62,7 +62,7 @@ fn guest(state: State, start: u64) -> GuestStatus {
         generation: Generation(1),
         pid: None,
         started_at: None,
-        same_boot: true,
+        started_in_this_boot: true,
         failure: None,
     }
 }
@@ -75,13 +75,13 @@ fn a_crash_is_reported_until_the_guest_has_rebooted() {
     let report_step =
         |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, made: true, reason }.into()] };
     assert_eq!(plan(&desired, &crashed), report_step(why.clone()));
-    desired.report.as_mut().unwrap().reason = why.map(Into::into);
+    desired.last_report.as_mut().unwrap().reason = why.map(Into::into);
     assert_eq!(plan(&desired, &crashed), Vec::<Step>::new());
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report_step(None));
 }
 
 fn host(guest: Option<GuestStatus>) -> Actual {
-    Actual { guest, volume: Some(FoundVolume { epoch: Epoch(1), complete: true }), strays: false }
+    Actual { guest, volume: Some(FoundVolume { epoch: Epoch(1), is_complete: true }), has_stray_volumes: false }
 }
 
 fn last_phase(steps: &[Step]) -> Option<Phase> {
@@ -102,7 +102,11 @@ fn a_new_instance_is_made_then_reported() {
 
 #[test]
 fn a_half_made_volume_is_made_again_but_lost_data_is_not() {
-    let half = Actual { guest: None, volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), strays: false };
+    let half = Actual {
+        guest: None,
+        volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }),
+        has_stray_volumes: false,
+    };
     assert_eq!(plan(&wanted(Intent::Stopped, 0, 0), &half)[0], ENSURE_VOLUME);
     let lost = plan(&reported(wanted(Intent::Stopped, 0, 0), Phase::Stopped, 0), &Actual::default());
     assert_eq!(last_phase(&lost), Some(Phase::Failed));
@@ -111,9 +115,9 @@ fn a_half_made_volume_is_made_again_but_lost_data_is_not() {
 
 #[test]
 fn a_root_that_is_recreated_takes_the_place_of_that_of_an_earlier_epoch() {
-    let volume = |epoch: u64, complete| Some(FoundVolume { epoch: Epoch(epoch), complete });
-    let actual = |guest, volume| Actual { guest, volume, strays: false };
-    let mut desired = Desired { epoch: Epoch(2), rebuild: true, ..wanted(Intent::Stopped, 3, 1) };
+    let volume = |epoch: u64, complete| Some(FoundVolume { epoch: Epoch(epoch), is_complete: complete });
+    let actual = |guest, volume| Actual { guest, volume, has_stray_volumes: false };
+    let mut desired = Desired { epoch: Epoch(2), replaces_root_volume: true, ..wanted(Intent::Stopped, 3, 1) };
     // The old guest is removed first, whatever is left of the volume.
     assert_eq!(plan(&desired, &actual(Some(guest(State::Stopped, 1)), volume(1, true))), [DESTROY_GUEST]);
     for left in [volume(1, true), volume(1, false), volume(2, false), None] {
@@ -136,15 +140,15 @@ fn a_root_that_is_recreated_takes_the_place_of_that_of_an_earlier_epoch() {
         reason: None,
         at: Timestamp(1),
     };
-    desired.report = Some(failed(3));
+    desired.last_report = Some(failed(3));
     assert_eq!(plan(&desired, &actual(None, volume(1, true))), []);
-    desired.report = Some(failed(2));
+    desired.last_report = Some(failed(2));
     assert_eq!(plan(&desired, &actual(None, volume(1, true)))[0], ENSURE_VOLUME);
     // Once the volume was made, a volume of an earlier epoch is no reason to make another one.
-    desired.report = Some(Report { made: true, phase: Phase::Stopped, ..failed(3) });
+    desired.last_report = Some(Report { made: true, phase: Phase::Stopped, ..failed(3) });
     assert_eq!(last_phase(&plan(&desired, &actual(None, volume(1, true)))), Some(Phase::Failed));
     // Unless the cluster knows that the rebuild has failed, and this volume is in use again.
-    desired = Desired { rebuild: false, kept_volume: Some(Epoch(1)), ..desired };
+    desired = Desired { replaces_root_volume: false, kept_volume_epoch: Some(Epoch(1)), ..desired };
     assert_eq!(plan(&desired, &actual(None, volume(1, true))), []);
     assert_eq!(plan(&desired, &actual(None, volume(2, true))), [], "the failure was reported late, after another try");
 }
@@ -176,7 +180,7 @@ fn a_guest_that_ends_by_itself_stays_down_unless_autorestart() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let actual = host(Some(guest(State::Stopped, 1)));
     assert_eq!(last_phase(&plan(&desired, &actual)), Some(Phase::Stopped));
-    desired.autorestart = true;
+    desired.may_autorestart = true;
     assert!(plan(&desired, &actual).contains(&START));
 }
 
@@ -187,7 +191,7 @@ fn an_unresponsive_engine_is_reported_until_it_responds() {
     let hangs = host(Some(GuestStatus { failure: reason.clone(), ..guest(State::Running, 1) }));
     let report = |reason| [Step::from(Message::Report { phase: Phase::Running, made: true, reason })];
     assert_eq!(plan(&desired, &hangs), report(reason.clone()));
-    desired.report.as_mut().unwrap().reason = reason.map(Into::into);
+    desired.last_report.as_mut().unwrap().reason = reason.map(Into::into);
     assert_eq!(plan(&desired, &hangs), []);
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report(None));
 }
@@ -196,7 +200,7 @@ fn an_unresponsive_engine_is_reported_until_it_responds() {
 fn a_host_that_booted_restores_the_last_state() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let mut before = guest(State::Stopped, 1);
-    before.same_boot = false;
+    before.started_in_this_boot = false;
     let actual = host(Some(before));
     assert!(plan(&desired, &actual).contains(&START));
     desired.autostart = Some(false);
@@ -209,24 +213,24 @@ fn a_host_that_booted_restores_the_last_state() {
 
 #[test]
 fn an_ephemeral_guest_whose_record_was_lost_starts_again() {
-    let desired = Desired { ephemeral: true, ..reported(wanted(Intent::Running, 1, 1), Phase::Running, 1) };
-    let actual = host(Some(GuestStatus { same_boot: false, ..guest(State::Stopped, 0) }));
+    let desired = Desired { is_ephemeral: true, ..reported(wanted(Intent::Running, 1, 1), Phase::Running, 1) };
+    let actual = host(Some(GuestStatus { started_in_this_boot: false, ..guest(State::Stopped, 0) }));
     assert!(plan(&desired, &actual).contains(&START));
 }
 
 #[test]
 fn a_stopped_guest_starts_with_its_host_unless_its_user_made_a_request_since() {
-    let before = host(Some(GuestStatus { same_boot: false, ..guest(State::Stopped, 1) }));
+    let before = host(Some(GuestStatus { started_in_this_boot: false, ..guest(State::Stopped, 1) }));
     let stopped = reported(wanted(Intent::Stopped, 2, 1), Phase::Stopped, 2);
     let due = Desired { autostart: Some(true), ..stopped };
     assert!(plan(&due, &before).contains(&START));
-    assert_eq!(plan(&Desired { boot_is_due: false, ..due }, &before), []);
+    assert_eq!(plan(&Desired { may_start_at_boot: false, ..due }, &before), []);
 }
 
 /// The agent reports such a start as stopped, with the reason: see `execute`.
 #[test]
 fn a_start_after_the_boot_is_tried_again_until_the_user_makes_a_request() {
-    let before = host(Some(GuestStatus { same_boot: false, ..guest(State::Stopped, 1) }));
+    let before = host(Some(GuestStatus { started_in_this_boot: false, ..guest(State::Stopped, 1) }));
     for (intent, autostart, again) in [
         (Intent::Running, None, true),
         (Intent::Running, Some(true), true),
@@ -235,9 +239,9 @@ fn a_start_after_the_boot_is_tried_again_until_the_user_makes_a_request() {
         (Intent::Stopped, None, false),
     ] {
         let mut desired = reported(wanted(intent, 1, 1), Phase::Stopped, 1);
-        desired = Desired { autostart, boot_is_due: false, ..desired };
+        desired = Desired { autostart, may_start_at_boot: false, ..desired };
         assert_eq!(plan(&desired, &before), [], "nothing has failed: {intent:?} {autostart:?}");
-        desired.report.as_mut().unwrap().reason = Some("this member has no bridge br0".into());
+        desired.last_report.as_mut().unwrap().reason = Some("this member has no bridge br0".into());
         assert_eq!(plan(&desired, &before).contains(&START), again, "{intent:?} {autostart:?}");
         // The user stops it.
         desired.run = Run { intent: Intent::Stopped, request: 2, ..desired.run };
@@ -246,14 +250,14 @@ fn a_start_after_the_boot_is_tried_again_until_the_user_makes_a_request() {
     }
     // One that ended during this boot waits for the next one.
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Stopped, 1);
-    desired.report.as_mut().unwrap().reason = Some("it was killed".into());
+    desired.last_report.as_mut().unwrap().reason = Some("it was killed".into());
     assert_eq!(plan(&desired, &host(Some(guest(State::Stopped, 1)))), []);
 }
 
 #[test]
 fn a_changed_configuration_reaches_a_running_guest() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
-    desired.configuration = Generation(2);
+    desired.combined_generation = Generation(2);
     assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), [PREPARE]);
     desired.run.intent = Intent::Stopped;
     let desired = reported(desired, Phase::Stopped, 1);
@@ -283,7 +287,7 @@ fn deletion_removes_everything_then_forgets() {
 
 #[test]
 fn an_ephemeral_instance_vanishes_when_it_stops() {
-    let ephemeral = |desired| Desired { ephemeral: true, ..desired };
+    let ephemeral = |desired| Desired { is_ephemeral: true, ..desired };
     let deletes = |desired: &Desired, actual: &Actual| plan(desired, actual).contains(&DELETE_EPHEMERAL);
     let running = host(Some(guest(State::Running, 1)));
     let stopped = host(Some(guest(State::Stopped, 1)));
@@ -311,7 +315,7 @@ fn an_ephemeral_instance_that_is_stopped_stays() {
         wanted(Intent::Stopped, 3, 1),
     ];
     for desired in made_ephemeral {
-        let desired = Desired { ephemeral: true, ..desired };
+        let desired = Desired { is_ephemeral: true, ..desired };
         for actual in [&actual, &none] {
             assert!(!plan(&desired, actual).contains(&DELETE_EPHEMERAL), "{desired:?}");
         }
@@ -346,7 +350,7 @@ fn an_edit_of_a_running_guest_is_confirmed() {
     let running = host(Some(guest(State::Running, 1)));
     let desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     assert_eq!(plan(&desired, &running), []);
-    let profile = Desired { configuration: Generation(2), ..desired };
+    let profile = Desired { combined_generation: Generation(2), ..desired };
     assert_eq!(plan(&profile, &running), [PREPARE]);
     let own = Desired { generation: Generation(2), ..profile };
     assert_eq!(plan(&own, &running), [PREPARE, report(Phase::Running)]);
@@ -356,14 +360,14 @@ fn perform(step: &Step, desired: &mut Desired, actual: &mut Actual) {
     let mut set = |state| actual.guest = Some(guest(state, desired.run.start));
     match step {
         Step::Host(HostStep::Volume(VolumeStep::Create)) => {
-            actual.volume = Some(FoundVolume { epoch: Epoch(1), complete: true })
+            actual.volume = Some(FoundVolume { epoch: Epoch(1), is_complete: true })
         }
         Step::Host(HostStep::Start | HostStep::Resume) => set(State::Running),
         Step::Host(HostStep::Stop(_)) => set(State::Stopped),
         Step::Host(HostStep::Pause) => set(State::Frozen),
         Step::Host(HostStep::Destroy(Leftover::Guest)) => actual.guest = None,
         Step::Host(HostStep::Destroy(Leftover::Volume)) => actual.volume = None,
-        Step::Host(HostStep::Prepare | HostStep::Volume(_) | HostStep::Destroy(Leftover::Strays)) => {}
+        Step::Host(HostStep::UpdateRunning | HostStep::Volume(_) | HostStep::Destroy(Leftover::StrayVolumes)) => {}
         Step::Notify(Message::Report { phase, .. }) => {
             let request = desired.run.request;
             *desired = reported(desired.clone(), *phase, request);
@@ -390,7 +394,7 @@ fn a_snapshot_is_taken_before_a_later_request_and_removed_after_all_else() {
     let desired =
         Desired { snapshots: desired.snapshots, ..reported(wanted(Intent::Stopped, 3, 3), Phase::Stopped, 3) };
     let steps = plan(&desired, &host(None));
-    assert_eq!(steps, remove_snapshot(snapshot()));
+    assert_eq!(steps, remove_snapshot_steps(snapshot()));
 }
 
 #[test]
@@ -403,7 +407,11 @@ fn a_restore_is_settled_before_the_guest_starts_again() {
     // Killed after the stop: the rest is done, and nothing is started.
     assert_eq!(plan(&desired, &host(Some(guest(State::Stopped, 3)))), back);
     // Killed during the restore itself.
-    let half = Actual { guest: None, volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), strays: false };
+    let half = Actual {
+        guest: None,
+        volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }),
+        has_stray_volumes: false,
+    };
     assert_eq!(plan(&desired, &half), back);
     desired.job = None;
     desired = reported(desired, Phase::Stopped, 5);
@@ -428,7 +436,11 @@ fn who_waits_for_a_snapshot_of_a_lost_volume_is_reported() {
     desired.snapshots = vec![SnapshotRequest::Take(snapshot())];
     assert!(matches!(plan(&desired, &Actual::default())[..], [Step::Notify(Message::SnapshotFailed(..))]));
     // The view is older than the host's state: leave the instance alone.
-    let newer = Actual { guest: None, volume: Some(FoundVolume { epoch: Epoch(2), complete: true }), strays: false };
+    let newer = Actual {
+        guest: None,
+        volume: Some(FoundVolume { epoch: Epoch(2), is_complete: true }),
+        has_stray_volumes: false,
+    };
     assert_eq!(plan(&desired, &newer), []);
 }
 
@@ -440,7 +452,7 @@ fn a_failure_of_the_engine_is_reported() {
     assert_eq!(plan(&desired, &failed), [Message::Report { phase: Phase::Failed, made: true, reason }.into()]);
     // Once reported, a failure changes nothing more; an instance with autorestart starts again.
     assert_eq!(plan(&reported(wanted(Intent::Running, 1, 1), Phase::Failed, 1), &failed), []);
-    let again = Desired { autorestart: true, ..desired.clone() };
+    let again = Desired { may_autorestart: true, ..desired.clone() };
     assert_eq!(last_phase(&plan(&again, &failed)), Some(Phase::Running));
     let next_boot = Desired { autostart: Some(true), ..desired };
     assert_eq!(last_phase(&plan(&next_boot, &failed)), Some(Phase::Stopped));

@@ -20,16 +20,16 @@ use crate::Context;
 use crate::guest::metadata::NodeMetadata;
 use crate::volatile::VolatileChanges;
 
-const ID: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
-const SEED: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
+const INSTANCE_ID_KEY: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
+const SEED_KEY: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
 
 /// The CD image, in the directory of the VM's volume.
-const FILE: &str = "cloud-init.iso";
+const ISO_FILE: &str = "cloud-init.iso";
 /// By this label, cloud-init finds the CD.
-const LABEL: &str = "cidata";
+const ISO_LABEL: &str = "cidata";
 /// Used unless the configuration has other data.
-const NO_DATA: &str = "#cloud-config\n{}\n";
-const NETWORK: &str = "\
+const EMPTY_CLOUD_CONFIG: &str = "#cloud-config\n{}\n";
+const DEFAULT_NETWORK_CONFIG: &str = "\
 version: 1
 config:
 - type: physical
@@ -40,40 +40,46 @@ config:
 
 /// Returns the ID for cloud-init. It is a new one if the data or the interfaces have changed. An instance that was last
 /// started by an earlier release keeps its ID until the next change.
-pub(super) fn identify(view: &StateView, config: &Config, volatile_changes: &mut VolatileChanges<'_>) -> String {
+pub(super) fn get_or_renew_instance_id(
+    view: &StateView,
+    config: &Config,
+    volatile_changes: &mut VolatileChanges<'_>,
+) -> String {
     let instance = volatile_changes.instance;
-    let seed = checksum(view, instance, config);
-    let new = || Uuid::new_v4().to_string();
-    let has_changed = instance.spec.config.get(SEED).is_some_and(|before| *before != seed);
-    volatile_changes.set(SEED, seed);
+    let seed = seed_checksum(view, instance, config);
+    let generate_id = || Uuid::new_v4().to_string();
+    let has_changed = instance.spec.config.get(SEED_KEY).is_some_and(|before| *before != seed);
+    volatile_changes.set(SEED_KEY, seed);
     if has_changed {
-        let id = new();
-        volatile_changes.set(ID, id.clone());
+        let id = generate_id();
+        volatile_changes.set(INSTANCE_ID_KEY, id.clone());
         id
     } else {
-        volatile_changes.get_or_generate(ID, new)
+        volatile_changes.get_or_generate(INSTANCE_ID_KEY, generate_id)
     }
 }
 
-fn checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
+fn seed_checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
     let devices = view.expanded_devices(&instance.project, &instance.spec);
     let interfaces = view.interfaces(&instance.project, &instance.spec);
-    let names: BTreeMap<&String, Option<&str>> =
-        interfaces.iter().map(|device| (device, devices.get(device).and_then(|of| nic::NAME.text(of)))).collect();
-    let seed = serde_json::to_vec(&(cloud_init::given(config), names)).unwrap_or_default();
+    let names: BTreeMap<&String, Option<&str>> = interfaces
+        .iter()
+        .map(|device| (device, devices.get(device).and_then(|properties| nic::NAME.text(properties))))
+        .collect();
+    let seed = serde_json::to_vec(&(cloud_init::configured_data(config), names)).unwrap_or_default();
     sha256(&seed).as_str()[..16].to_owned()
 }
 
-/// Creates a VM's CD, if it has a disk for that. `state` is the VM's state directory. A running VM keeps the current CD
+/// Creates a VM's CD beside its `state_directory`, if it has a disk for that. A running VM keeps the current CD
 /// until it restarts, and one that resumes with its memory must find the same CD (`keeps_cd`).
-pub(super) async fn disks(
+pub(super) async fn create_cd_disks(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     config: &Config,
-    id: &str,
+    cloud_init_id: &str,
     keeps_cd: bool,
-    state: &Path,
+    state_directory: &Path,
 ) -> Result<Vec<Disk>, StepError> {
     let is_cd = |device: &Device| matches!(device, Device::Drive(drive) if drive.is_for_cloud_init());
     let devices = view.parsed_devices(&instance.project, &instance.spec).into_iter();
@@ -82,20 +88,21 @@ pub(super) async fn disks(
         return Ok(Vec::new());
     }
     let Data { user, vendor, network } = Data::of(config);
-    let or = |text: Option<String>, default: &str| text.unwrap_or_else(|| default.to_owned());
+    let or_default = |text: Option<String>, default: &str| text.unwrap_or_else(|| default.to_owned());
     let files = [
-        ("meta-data", cloud_init::metadata(config, id, instance.name.as_str())),
-        ("network-config", or(network, NETWORK)),
-        ("user-data", or(user, NO_DATA)),
-        ("vendor-data", or(vendor, NO_DATA)),
+        ("meta-data", cloud_init::metadata(config, cloud_init_id, instance.name.as_str())),
+        ("network-config", or_default(network, DEFAULT_NETWORK_CONFIG)),
+        ("user-data", or_default(user, EMPTY_CLOUD_CONFIG)),
+        ("vendor-data", or_default(vendor, EMPTY_CLOUD_CONFIG)),
     ];
-    let image = iso::image(LABEL, &files);
-    let directory = state.parent().unwrap_or(state).to_owned();
-    let source = directory.join(FILE);
-    let volume = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: Some(directory) };
-    let present = volume.note(instance.id, FILE).await.ok().flatten();
-    if !present.is_some_and(|present| keeps_cd || present == image) {
-        volume.set_note(instance.id, FILE, image).await.map_err(|error| error.to_string())?;
+    let image = iso::build_image(ISO_LABEL, &files);
+    let directory = state_directory.parent().unwrap_or(state_directory).to_owned();
+    let source = directory.join(ISO_FILE);
+    let volume =
+        NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: Some(directory) };
+    let existing_image = volume.read_side_file(instance.id, ISO_FILE).await.ok().flatten();
+    if !existing_image.is_some_and(|existing_image| keeps_cd || existing_image == image) {
+        volume.write_side_file(instance.id, ISO_FILE, image).await.map_err(|error| error.to_string())?;
     }
     let disk = |device| Disk { device, source: source.clone(), readonly: true, medium: Medium::Cd, ..Disk::default() };
     Ok(names.into_iter().map(disk).collect())
@@ -114,12 +121,12 @@ mod tests {
     fn the_id_changes_with_the_data_and_the_interfaces() {
         let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
         let mut instance = testing::instance("c1");
-        instance.spec.config = map(&[(ID, "first")]);
+        instance.spec.config = map(&[(INSTANCE_ID_KEY, "first")]);
         let mut identified = |change: &dyn Fn(&mut Instance)| {
             change(&mut instance);
             let config = instance.spec.config.clone();
             let mut volatile_changes = VolatileChanges::new(&instance);
-            let id = identify(&view, &config, &mut volatile_changes);
+            let id = get_or_renew_instance_id(&view, &config, &mut volatile_changes);
             let changes = volatile_changes.into_changes();
             instance.spec.config.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
             id

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_driver::{Container, GuestStatus, IdMap, LowLevel, RootFs, Syscalls};
+use basalt_driver::{Container, GuestStatus, IdMap, LowLevelSettings, RootFs, Syscalls};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::pool::Pool;
@@ -24,7 +24,7 @@ use crate::{Agent, Context};
 
 /// Rules against the four calls that create a Btrfs subvolume or snapshot. They fail as on any other file system, where
 /// programs make a directory instead. The mask is needed because the kernel ignores the upper half of a request.
-const NO_SUBVOLUMES: &str = "\
+const DENY_SUBVOLUME_RULES: &str = "\
 ioctl errno 25 [1,0x9401,SCMP_CMP_MASKED_EQ,0xffff]
 ioctl errno 25 [1,0x940e,SCMP_CMP_MASKED_EQ,0xffff]
 ioctl errno 25 [1,0x9417,SCMP_CMP_MASKED_EQ,0xffff]
@@ -32,57 +32,59 @@ ioctl errno 25 [1,0x9418,SCMP_CMP_MASKED_EQ,0xffff]
 ";
 
 /// The root file system and ID map chosen for a container.
-pub(super) struct Chosen {
+pub(super) struct RootAndIdMap {
     root: Root,
     /// `None` for a privileged container.
-    ids: Option<IdMap>,
-    runs: bool,
+    id_map: Option<IdMap>,
+    is_running: bool,
 }
 
-/// Chooses the container's ID map, which must be recorded before it is used. `running` is the guest's status, if it
+/// Chooses the container's ID map, which must be recorded before it is used. `running_guest` is its status, if it
 /// runs.
-pub(super) async fn choose(
+pub(super) async fn choose_id_map(
     agent: &Agent,
     view: &StateView,
     config: &Config,
     volatile_changes: &mut VolatileChanges<'_>,
-    running: Option<&GuestStatus>,
-) -> Result<Chosen, StepError> {
+    running_guest: Option<&GuestStatus>,
+) -> Result<RootAndIdMap, StepError> {
     let ctx = &agent.ctx;
     let instance = volatile_changes.instance;
-    let pool = layout::root(view, instance)?.pool;
+    let pool = layout::root_disk(view, instance)?.pool;
     let root = ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await?.ok_or("its root volume is missing")?;
     let root = root.root().ok_or("its root volume contains no file system")?;
     let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
-    let runs = running.is_some();
-    let has_privilege = running.and_then(is_privileged);
+    let is_running = running_guest.is_some();
+    let has_privilege = running_guest.and_then(is_privileged);
     if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
-        may_change_owners(config)?;
+        check_may_change_owners(config)?;
     }
     // A running guest keeps its privilege, and the devices that depend on it.
     if has_privilege.unwrap_or(wants_privilege) {
-        return Ok(Chosen { root, ids: None, runs });
+        return Ok(RootAndIdMap { root, id_map: None, is_running });
     }
     if keys::RAW_IDMAP.of(config).is_some() && !root.idmap_mounts {
         let why = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
         return Err(StepError::Refused(why));
     }
-    let options = IdMapOptions::of(config, !root.idmap_mounts);
+    let options = IdMapOptions::from_config(config, !root.idmap_mounts);
     let mut ids = agent.id_maps.choose(view, ctx.me, instance, &options)?;
-    if runs && let Some(held) = id_map::recorded(instance).filter(|held| *held != ids) {
-        ids = agent.id_maps.keep(instance.id, held);
+    if is_running
+        && let Some(recorded_ids) = id_map::recorded_range(instance).filter(|recorded_ids| *recorded_ids != ids)
+    {
+        ids = agent.id_maps.keep_running_range(instance.id, recorded_ids);
         if !root.idmap_mounts {
-            may_change_owners(config)?;
+            check_may_change_owners(config)?;
         }
     }
     volatile_changes.set(keys::VOLATILE_IDMAP_BASE.name(), ids.base.to_string());
     volatile_changes.set(keys::VOLATILE_IDMAP_SIZE.name(), ids.size.to_string());
-    Ok(Chosen { root, ids: Some(ids), runs })
+    Ok(RootAndIdMap { root, id_map: Some(ids), is_running })
 }
 
 /// Refuses to start a container with keys that its project forbids. If it `keeps_running`, the keys are removed from
 /// `config` instead, so that other changes still apply and a reboot does not activate the keys.
-pub(super) fn confine(
+pub(super) fn reject_or_drop_forbidden_keys(
     view: &StateView,
     instance: &Instance,
     config: &mut Config,
@@ -103,15 +105,15 @@ pub(super) async fn build(
     view: &StateView,
     instance: &Instance,
     config: &Config,
-    chosen: Chosen,
+    chosen: RootAndIdMap,
 ) -> Result<Container, StepError> {
-    let syscalls = syscalls(config, forbids_subvolumes(view, instance, config))?;
+    let syscalls = syscall_filter(config, forbids_subvolumes(view, instance, config))?;
     let (root, id_map) = shift_root_files(ctx, instance, config, chosen).await?;
     let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
     // A running guest keeps its range, so drop `raw.idmap` entries that overlap it: the kernel would refuse the
     // overlapping map when the guest reboots itself.
-    host_ids.retain(|ids| id_map.is_none_or(|own| !id_map::has(own, ids)));
-    let low_level = LowLevel {
+    host_ids.retain(|ids| id_map.is_none_or(|range| !id_map::overlaps_host_ids(range, ids)));
+    let low_level = LowLevelSettings {
         host_ids,
         syscalls,
         // Without effect on other architectures, as in LXD and Incus.
@@ -126,7 +128,7 @@ pub(super) async fn build(
         nesting: keys::SECURITY_NESTING.of(config),
         environment: environment(config),
         low_level,
-        raw: keys::RAW_LXC.of(config),
+        raw_lxc: keys::RAW_LXC.of(config),
     })
 }
 
@@ -139,22 +141,22 @@ fn environment(config: &Config) -> BTreeMap<String, String> {
 /// and an administrator has to allow them.
 fn forbids_subvolumes(view: &StateView, instance: &Instance, config: &Config) -> bool {
     let Some(project) = view.projects.get(&instance.project) else { return false };
-    let has_quota = |pool: &Pool| quota::limits_disks(project, &pool.name) && !quota::hides_pool(project, &pool.name);
-    restriction::restricted(project)
+    let has_quota = |pool: &Pool| quota::has_disk_quota(project, &pool.name) && !quota::hides_pool(project, &pool.name);
+    restriction::is_restricted(project)
         && !keys::SECURITY_NESTING.of(config)
         && view.pools.values().any(|pool| pool.kind.has_guest_subvolumes() && has_quota(pool))
 }
 
-fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {
+fn syscall_filter(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepError> {
     let raw = keys::RAW_SECCOMP;
     let allow = keys::SECURITY_SYSCALLS_ALLOW;
     let deny = keys::SECURITY_SYSCALLS_DENY;
-    let set: Vec<&str> =
+    let configured_keys: Vec<&str> =
         [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
-    if let [one, other, ..] = set[..] {
+    if let [one, other, ..] = configured_keys[..] {
         return Err(StepError::Refused(format!("{one}: conflicts with {other}: unset one of them")));
     }
-    let imposed = if forbids_subvolumes { NO_SUBVOLUMES } else { "" };
+    let imposed_rules = if forbids_subvolumes { DENY_SUBVOLUME_RULES } else { "" };
     Ok(match (raw.of(config), allow.of(config)) {
         (Some(profile), _) => Syscalls::Profile(profile),
         // In libseccomp, a rule that allows all of a call overrides those that deny a part of it.
@@ -165,7 +167,7 @@ fn syscalls(config: &Config, forbids_subvolumes: bool) -> Result<Syscalls, StepE
         (None, Some(rules)) => Syscalls::Allow(rules),
         (None, None) => Syscalls::Deny {
             default: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
-            more: deny.of(config).unwrap_or_default() + imposed,
+            more: deny.of(config).unwrap_or_default() + imposed_rules,
         },
     })
 }
@@ -175,19 +177,19 @@ async fn shift_root_files(
     ctx: &Context,
     instance: &Instance,
     config: &Config,
-    Chosen { root, ids, runs }: Chosen,
+    RootAndIdMap { root, id_map: ids, is_running }: RootAndIdMap,
 ) -> Result<(RootFs, Option<IdMap>), StepError> {
     let path = root.path;
     // An upgrade of the file system may have added id-mapped mounts since the files were shifted.
     let shifted = if root.idmap_mounts { None } else { ids };
-    let held =
-        shift::current(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
-    if held == Some(shifted) {
+    let shift_on_disk =
+        shift::current_map(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
+    if shift_on_disk == Some(shifted) {
         return Ok((RootFs { path, shifted }, ids));
     }
-    may_change_owners(config)?;
-    if runs && let Some(held) = held {
-        return Ok((RootFs { path, shifted: held }, held));
+    check_may_change_owners(config)?;
+    if is_running && let Some(shift_on_disk) = shift_on_disk {
+        return Ok((RootFs { path, shifted: shift_on_disk }, shift_on_disk));
     }
     let _guard = ctx.pools.lock(instance.id).write().await;
     match shifted {
@@ -199,7 +201,7 @@ async fn shift_root_files(
 
 /// Checks that the next start may change the files' owners on disk. Also checked while the guest runs: a restart must
 /// not stop a guest that could not start again.
-fn may_change_owners(config: &Config) -> Result<(), StepError> {
+fn check_may_change_owners(config: &Config) -> Result<(), StepError> {
     if keys::SECURITY_PROTECTION_SHIFT.of(config) {
         Err(StepError::Refused(format!(
             "{}: its files would change ownership on disk",
@@ -212,7 +214,7 @@ fn may_change_owners(config: &Config) -> Result<(), StepError> {
 
 /// Whether a running guest shares the host's user namespace; `None` if the guest has just stopped.
 fn is_privileged(guest: &GuestStatus) -> Option<bool> {
-    let users = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
-    let own = users(&guest.pid?.to_string())?;
-    Some(users("self") == Some(own))
+    let user_namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
+    let guest_namespace = user_namespace(&guest.pid?.to_string())?;
+    Some(user_namespace("self") == Some(guest_namespace))
 }

@@ -25,21 +25,21 @@ pub(super) fn can_throttle() -> bool {
 ///
 /// # Errors
 /// Names a device that does not lie on a disk.
-pub(super) fn by_disk(
+pub(super) fn by_block_device(
     view: &ClusterState,
     instance: &Instance,
     root: &Path,
     disks: &[Disk],
     can_throttle: bool,
 ) -> Result<BTreeMap<(u32, u32), DiskLimits>, StepError> {
-    let mut found: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
+    let mut limits_by_device: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
     for (name, properties) in view.expanded_devices(&instance.project, &instance.spec) {
         let limits = DiskLimits::of(&properties);
         if limits.is_none() {
             continue;
         }
         let parsed = device::parse(&properties).ok();
-        let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
+        let pool = parsed.as_ref().and_then(|device| view.pools.get(pool_of_device(device)?));
         // Only previously stored configurations have such a limit.
         if pool.is_some_and(|pool| !pool.kind.can_limit_container_io()) {
             continue;
@@ -59,7 +59,7 @@ pub(super) fn by_disk(
             None => continue,
         };
         match disks_of(directory) {
-            Ok(disks) => disks.into_iter().for_each(|disk| found.entry(disk).or_default().push(limits)),
+            Ok(disks) => disks.into_iter().for_each(|disk| limits_by_device.entry(disk).or_default().push(limits)),
             // The engine reports the missing source.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
@@ -69,26 +69,26 @@ pub(super) fn by_disk(
             }
         }
     }
-    Ok(found.into_iter().map(|(disk, limits)| (disk, mean(&limits))).collect())
+    Ok(limits_by_device.into_iter().map(|(disk, limits)| (disk, mean_limits(&limits))).collect())
 }
 
 /// Returns the storage pool that a disk lies in.
-fn pool(device: &Device) -> Option<&PoolName> {
+fn pool_of_device(device: &Device) -> Option<&PoolName> {
     let of_root = device.root().map(|root| &root.pool);
     of_root.or_else(|| device.volume().map(|disk| &disk.pool))
 }
 
 /// Returns the mean of several limits, as Incus does. One that is not set does not count.
-fn mean(all: &[DiskLimits]) -> DiskLimits {
-    let of = |limit: fn(&DiskLimits) -> Option<u64>| {
-        let set: Vec<u64> = all.iter().filter_map(limit).collect();
-        set.iter().sum::<u64>().checked_div(set.len() as u64)
+fn mean_limits(all: &[DiskLimits]) -> DiskLimits {
+    let mean_of = |limit: fn(&DiskLimits) -> Option<u64>| {
+        let values: Vec<u64> = all.iter().filter_map(limit).collect();
+        values.iter().sum::<u64>().checked_div(values.len() as u64)
     };
     DiskLimits {
-        read_bytes: of(|limits| limits.read_bytes),
-        reads: of(|limits| limits.reads),
-        written_bytes: of(|limits| limits.written_bytes),
-        writes: of(|limits| limits.writes),
+        read_bytes: mean_of(|limits| limits.read_bytes),
+        reads: mean_of(|limits| limits.reads),
+        written_bytes: mean_of(|limits| limits.written_bytes),
+        writes: mean_of(|limits| limits.writes),
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
         };
         let asked = |kind, source: &str| {
             let (state, instance) = state(kind, source);
-            by_disk(&state, &instance, Path::new("/proc"), &[disk(source)], true)
+            by_block_device(&state, &instance, Path::new("/proc"), &[disk(source)], true)
         };
         let refused = |device: &str| {
             let why = "limits.read: its file system (proc) is not on a disk of its own";
@@ -136,12 +136,12 @@ mod tests {
         assert_eq!(asked(PoolKind::Btrfs, "/no/such"), refused("disk"));
         assert_eq!(asked(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
         let (state, instance) = state(PoolKind::Btrfs, "/no/such");
-        assert_eq!(by_disk(&state, &instance, Path::new("/proc"), &[], false), Ok(BTreeMap::new()));
+        assert_eq!(by_block_device(&state, &instance, Path::new("/proc"), &[], false), Ok(BTreeMap::new()));
     }
 
     #[test]
     fn disks_on_one_of_the_host_share_the_mean() {
         let limits = |read_bytes, reads| DiskLimits { read_bytes, reads, ..DiskLimits::default() };
-        assert_eq!(mean(&[limits(Some(10), None), limits(Some(20), Some(7))]), limits(Some(15), Some(7)));
+        assert_eq!(mean_limits(&[limits(Some(10), None), limits(Some(20), Some(7))]), limits(Some(15), Some(7)));
     }
 }

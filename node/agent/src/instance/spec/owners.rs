@@ -11,20 +11,20 @@ use basalt_storage::{Root, shift};
 
 use crate::Context;
 use crate::device::MissingDevices;
-use crate::device::volume::Files;
+use crate::device::volume::FilesystemVolume;
 use crate::instance::id_map;
 
 /// Assigns the files of these volumes to a guest with `ids`; `None` for one with the host's ids, or a VM. Returns the
 /// devices for which that fails.
-pub(super) async fn own(
+pub(super) async fn shift_volumes_for_guest(
     ctx: &Context,
     view: &StateView,
     instance: &Instance,
     ids: Option<IdMap>,
-    all: Vec<Files>,
+    volumes: Vec<FilesystemVolume>,
 ) -> MissingDevices {
     let mut missing = MissingDevices::new();
-    for Files { device, volume, root } in all {
+    for FilesystemVolume { device, volume, root } in volumes {
         let ids = if root.idmap_mounts { None } else { ids };
         if let Err(error) = shift_volume(ctx, view, instance, ids, volume, &root).await {
             missing.push((device.clone(), error.of_device(&device)));
@@ -41,14 +41,14 @@ async fn shift_volume(
     volume: VolumeId,
     root: &Root,
 ) -> Result<(), StepError> {
-    if current(root).await? == Some(ids) {
+    if read_current_shift(root).await? == Some(ids) {
         return Ok(());
     }
     let _guard = ctx.pools.lock(volume).write().await;
     // Check again under the lock: another task may have shifted the files.
-    match current(root).await? {
-        Some(held) if held == ids => return Ok(()),
-        Some(held) if !root.idmap_mounts => check(view, instance, volume, held)?,
+    match read_current_shift(root).await? {
+        Some(current_shift) if current_shift == ids => return Ok(()),
+        Some(current_shift) if !root.idmap_mounts => check_no_other_user(view, instance, volume, current_shift)?,
         // With new id-mapped mounts, the host has rebooted, so no guest needs the old owners. A partial shift must
         // finish.
         Some(_) | None => {}
@@ -61,20 +61,26 @@ async fn shift_volume(
 }
 
 /// Returns the shift on disk: `Some(None)` if the files are not shifted, and `None` if a shift was interrupted.
-async fn current(root: &Root) -> Result<Option<Option<IdMap>>, StepError> {
-    let map = shift::current(&root.path).await?;
+async fn read_current_shift(root: &Root) -> Result<Option<Option<IdMap>>, StepError> {
+    let map = shift::current_map(&root.path).await?;
     Ok(map.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size })))
 }
 
 /// Refuses to change the owners while another instance that runs, or is about to, needs the current ones.
-fn check(state: &ClusterState, instance: &Instance, volume: VolumeId, held: Option<IdMap>) -> Result<(), StepError> {
+fn check_no_other_user(
+    state: &ClusterState,
+    instance: &Instance,
+    volume: VolumeId,
+    current_shift: Option<IdMap>,
+) -> Result<(), StepError> {
     let volume = state.volumes.get(&volume).ok_or("the storage volume no longer exists")?;
-    let owns = |user: &&Instance| user.id != instance.id && user.may_run() && needs_id_map(state, user, held);
-    match state.instances_with(volume).find(owns) {
-        Some(owner) => Err(StepError::Refused(format!(
+    let needs_current_shift =
+        |user: &&Instance| user.id != instance.id && user.may_run() && needs_id_map(state, user, current_shift);
+    match state.instances_using(volume).find(needs_current_shift) {
+        Some(other_user) => Err(StepError::Refused(format!(
             "the files of storage volume {} belong to the IDs of instance {}, and storage pool {} cannot translate them: \
              stop that instance, or give both {SECURITY_IDMAP_ISOLATED}=false",
-            volume.name, owner.name, volume.pool
+            volume.name, other_user.name, volume.pool
         ))),
         None => Ok(()),
     }
@@ -86,7 +92,7 @@ fn needs_id_map(state: &ClusterState, user: &Instance, ids: Option<IdMap>) -> bo
     let uses_host_ids = user.spec.kind == Kind::VirtualMachine || SECURITY_PRIVILEGED.of(&config);
     match ids {
         None => uses_host_ids,
-        Some(_) => !uses_host_ids && id_map::recorded(user) == ids,
+        Some(_) => !uses_host_ids && id_map::recorded_range(user) == ids,
     }
 }
 
@@ -132,10 +138,10 @@ mod tests {
             (user("c1", &[("security.privileged", "true")], true), None, false),
         ] {
             state.instances.insert(owner.id, owner.clone());
-            let checked = check(&state, &new, id, held);
+            let checked = check_no_other_user(&state, &new, id, held);
             assert_eq!(checked.is_ok(), is_free, "{owner:?}: {checked:?}");
         }
-        let why = check(&state, &new, id, None).unwrap_err().to_string();
+        let why = check_no_other_user(&state, &new, id, None).unwrap_err().to_string();
         assert!(why.contains("the IDs of instance c1"), "{why}");
     }
 }

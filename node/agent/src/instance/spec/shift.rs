@@ -13,20 +13,20 @@ use crate::device::MissingDevices;
 
 /// Removes from `disks` those that cannot be shifted. Each returned error names the directory whose file system lacks
 /// id-mapped mounts.
-pub(super) fn take_refused(disks: &mut Vec<Disk>) -> MissingDevices {
+pub(super) fn remove_unshiftable(disks: &mut Vec<Disk>) -> MissingDevices {
     let refused: MissingDevices =
-        disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
+        disks.iter().filter_map(|disk| Some((disk.device.clone(), check_shiftable(disk).err()?))).collect();
     disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
     refused
 }
 
-fn check(disk: &Disk) -> Result<(), StepError> {
+fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
     if !disk.options.shift {
         return Ok(());
     }
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let device = &disk.device;
-    let hint = match find_unshiftable_mount(disk, &mounts) {
+    let hint = match find_unshiftable_mount(disk, &mountinfo) {
         Ok(None) => return Ok(()),
         Ok(Some(directory)) if directory == disk.source => "use raw.idmap instead".to_owned(),
         Ok(Some(directory)) => format!("exclude {} with {RECURSIVE}=false", directory.display()),
@@ -39,25 +39,27 @@ fn check(disk: &Disk) -> Result<(), StepError> {
 }
 
 /// Finds a directory of the disk whose file system cannot translate owners.
-fn find_unshiftable_mount(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
+fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<PathBuf>> {
     if !idmap_mounts(&disk.source)? {
         return Ok(Some(disk.source.clone()));
     }
-    if disk.options.is_single {
+    if disk.options.is_non_recursive {
         return Ok(None);
     }
     let source = fs::canonicalize(&disk.source)?;
-    let below = below(mounts, &source);
+    let below = mount_points_below(mountinfo, &source);
     Ok(below.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
 }
 
 /// Returns the mount points below a directory.
-fn below(mounts: &str, directory: &Path) -> Vec<PathBuf> {
-    let places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    let places = places.map(|place| {
-        PathBuf::from(place.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\"))
+fn mount_points_below(mountinfo: &str, directory: &Path) -> Vec<PathBuf> {
+    let mount_points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4));
+    let mount_points = mount_points.map(|mount_point| {
+        PathBuf::from(
+            mount_point.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\"),
+        )
     });
-    places.filter(|place| place != directory && place.starts_with(directory)).collect()
+    mount_points.filter(|mount_point| mount_point != directory && mount_point.starts_with(directory)).collect()
 }
 
 #[cfg(test)]
@@ -70,8 +72,8 @@ mod tests {
     fn mounts_below_a_directory_are_found() {
         let mounts = "30 1 8:1 / / rw - ext4 /dev/sda1 rw\n31 30 8:2 / /srv rw - ext4 /dev/sda2 rw\n\
                       32 31 0:50 / /srv/my\\040data rw - nfs4 server:/ rw\n33 30 0:51 / /srv2 rw - tmpfs tmpfs rw\n";
-        assert_eq!(below(mounts, Path::new("/srv")), [Path::new("/srv/my data")]);
-        assert_eq!(below(mounts, Path::new("/")).len(), 3);
+        assert_eq!(mount_points_below(mounts, Path::new("/srv")), [Path::new("/srv/my data")]);
+        assert_eq!(mount_points_below(mounts, Path::new("/")).len(), 3);
     }
 
     #[test]
@@ -85,9 +87,9 @@ mod tests {
         };
         let good = [disk("/proc", false), disk("/no/such", true)];
         let mut disks = good.to_vec();
-        assert_eq!((take_refused(&mut disks), &disks[..]), (MissingDevices::new(), &good[..]));
+        assert_eq!((remove_unshiftable(&mut disks), &disks[..]), (MissingDevices::new(), &good[..]));
         disks = vec![disk("/proc", true)];
-        let refused = take_refused(&mut disks);
+        let refused = remove_unshiftable(&mut disks);
         assert_eq!((disks.len(), refused.len(), refused[0].0.as_str()), (0, 1, "data"));
         let refused = refused[0].1.to_string();
         assert!(refused.starts_with("device data: shift: ") && refused.ends_with("use raw.idmap instead"), "{refused}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_driver::{FirmwareKind, Micro, Vm};
+use basalt_driver::{FirmwareKind, MicroVmSettings, Vm};
 use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
@@ -12,28 +12,28 @@ use basalt_model::{ClusterState, microvm};
 use basalt_step::StepError;
 use uuid::Uuid;
 
-use super::{VmDisk, family};
+use super::{VmDisk, values_in_family};
 use crate::instance::templates;
 
 /// Images look for the CD with the agent by the name of its device.
-const AGENT_CD: &str = "agent";
+const AGENT_CD_DEVICE: &str = "agent";
 
 /// Values that were generated for a VM or derived from its limits.
-pub(super) struct Chosen {
+pub(super) struct DerivedSettings {
     pub(super) processors: u32,
     pub(super) vsock_id: u32,
     pub(super) generation_id: Uuid,
 }
 
-/// Returns the number of vCPUs for `limits.cpu` on a host with `cpus`. Fails if that is too many for this host.
-pub(super) fn processors(limit: Option<&Cpu>, cpus: u32) -> Result<u32, StepError> {
-    let most = max_processors(cpus);
+/// Returns the number of vCPUs for `limits.cpu`. Fails if that is too many for this host.
+pub(super) fn vcpu_count(limit: Option<&Cpu>, host_cpu_count: u32) -> Result<u32, StepError> {
+    let max_vcpus = max_processors(host_cpu_count);
     match limit {
         None => Ok(1),
         Some(Cpu::Set(set)) => Ok(u32::try_from(set.len()).unwrap_or(u32::MAX)),
-        Some(Cpu::Count(count)) if *count <= most => Ok(*count),
+        Some(Cpu::Count(count)) if *count <= max_vcpus => Ok(*count),
         Some(Cpu::Count(count)) => Err(StepError::Refused(format!(
-            "limits.cpu is {count} and this host can start VMs with at most {most} CPUs: lower it, or move the instance \
+            "limits.cpu is {count} and this host can start VMs with at most {max_vcpus} CPUs: lower it, or move the instance \
              to a larger member"
         ))),
     }
@@ -44,26 +44,26 @@ pub(super) fn build(
     view: &ClusterState,
     instance: &Instance,
     config: &Config,
-    Chosen { processors, vsock_id, generation_id }: Chosen,
+    DerivedSettings { processors, vsock_id, generation_id }: DerivedSettings,
     disk: VmDisk,
 ) -> Vm {
     let windows = microvm::is_windows(config);
     Vm {
         uuid: keys::VOLATILE_UUID.of(config).unwrap_or(instance.id.0),
         generation_id,
-        files: templates::directory(&disk.state),
+        rendered_templates: templates::rendered_directory(&disk.state_directory),
         disk_limits: disk_limits(view, instance),
         disk_io: disk_io(view, instance),
         nic_buses: nic_buses(view, instance),
         names_interfaces: keys::AGENT_NIC_CONFIG.of(config),
-        agent_cd: agent_cd(view, instance, config),
+        agent_cd: agent_cd_device_name(view, instance, config),
         passthrough: passthrough(view, instance),
         iommu: keys::SECURITY_IOMMU.of(config),
-        nodes: keys::LIMITS_CPU_NODES.of(config),
-        tpm: tpm(view, instance),
+        numa_nodes: keys::LIMITS_CPU_NODES.of(config),
+        tpm: tpm_device_name(view, instance),
         boot_priorities: boot_priorities(view, instance),
-        disk: disk.disk,
-        state: disk.state,
+        disk: disk.disk_path,
+        state_directory: disk.state_directory,
         firmware: match keys::SECURITY_SECUREBOOT.of(config) {
             _ if keys::SECURITY_CSM.of(config) => FirmwareKind::Bios,
             true => FirmwareKind::SecureUefi,
@@ -79,12 +79,12 @@ pub(super) fn build(
         merges_memory: keys::LIMITS_MEMORY_MERGE.of(config),
         watchdog: keys::HARDWARE_WATCHDOG.of(config),
         ignores_agent: !keys::SECURITY_AGENT_METRICS.of(config),
-        smbios: family(config, &keys::SMBIOS11),
+        smbios: values_in_family(config, &keys::SMBIOS11),
         vsock_id,
         hardware_version: keys::HARDWARE_VERSION.of(config),
-        raw: keys::RAW_QEMU.of(config),
-        micro: microvm::is_chosen(config).then(|| {
-            Box::new(Micro {
+        raw_qemu: keys::RAW_QEMU.of(config),
+        micro: microvm::is_microvm(config).then(|| {
+            Box::new(MicroVmSettings {
                 kernel: keys::VM_KERNEL.of(config).map(Into::into),
                 initrd: keys::VM_INITRD.of(config).map(Into::into),
                 arguments: keys::VM_CMDLINE.of(config).unwrap_or_default(),
@@ -95,59 +95,59 @@ pub(super) fn build(
 
 /// Returns the VM's disk limits, by device. The root disk is keyed as `root`.
 fn disk_limits(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskLimits> {
-    by_device(view, instance, |properties| Some(DiskLimits::of(properties)).filter(|limits| !limits.is_none()))
+    collect_by_device(view, instance, |properties| Some(DiskLimits::of(properties)).filter(|limits| !limits.is_none()))
 }
 
 /// Returns the non-default I/O settings of the VM's disks, by device. The root disk is keyed as `root`.
 fn disk_io(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskIo> {
-    by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
+    collect_by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
 }
 
 /// Returns the bus of each interface that is not virtio, by device.
 fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBus> {
-    by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
+    collect_by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
 }
 
 /// Returns the name of the device that is the guest agent's CD. One is added if the image requires it, unless its name
 /// is taken.
-fn agent_cd(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
+fn agent_cd_device_name(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
-    let given = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
+    let configured = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
     let is_needed = keys::IMAGE.of(config).any(|(name, value)| name == "requirements.cdrom_agent" && is_true(value));
-    let is_free = devices.iter().all(|(name, _)| name != AGENT_CD);
-    given.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD.to_owned()))
+    let is_free = devices.iter().all(|(name, _)| name != AGENT_CD_DEVICE);
+    configured.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD_DEVICE.to_owned()))
 }
 
 /// Returns the host hardware that is passed through to the VM, by device.
 fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Passthrough> {
-    by_device(view, instance, |properties| match device::parse(properties) {
+    collect_by_device(view, instance, |properties| match device::parse(properties) {
         Ok(Device::Passthrough(hardware)) => Some(hardware),
         Ok(_) | Err(_) => None,
     })
 }
 
 /// Returns the name of the TPM device. If profiles define several, the VM still gets only one.
-fn tpm(view: &ClusterState, instance: &Instance) -> Option<String> {
+fn tpm_device_name(view: &ClusterState, instance: &Instance) -> Option<String> {
     let devices = view.parsed_devices(&instance.project, &instance.spec);
     devices.into_iter().find(|(_, device)| *device == Device::Tpm).map(|(name, _)| name)
 }
 
 /// Returns the priorities of the devices to boot from. The root disk counts as `root`.
 fn boot_priorities(view: &ClusterState, instance: &Instance) -> BTreeMap<String, u32> {
-    by_device(view, instance, device::boot_priority)
+    collect_by_device(view, instance, device::boot_priority)
 }
 
-fn by_device<T>(
+fn collect_by_device<T>(
     view: &ClusterState,
     instance: &Instance,
     setting: impl Fn(&BTreeMap<String, String>) -> Option<T>,
 ) -> BTreeMap<String, T> {
     let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
-    let set = devices.filter_map(|(name, properties)| {
+    let settings = devices.filter_map(|(name, properties)| {
         let name = if device::is_root(&properties) { "root".to_owned() } else { name };
         Some((name, setting(&properties)?))
     });
-    set.collect()
+    settings.collect()
 }
 
 #[cfg(test)]
@@ -159,10 +159,10 @@ mod tests {
 
     #[test]
     fn a_host_gives_a_vm_a_few_times_its_own_processors() {
-        assert_eq!(processors(None, 2).unwrap(), 1);
-        assert_eq!(processors(Some(&Cpu::Set(vec![0, 1])), 2).unwrap(), 2);
-        assert_eq!(processors(Some(&Cpu::Count(8)), 2).unwrap(), 8);
-        let refused = processors(Some(&Cpu::Count(500)), 2).unwrap_err().to_string();
+        assert_eq!(vcpu_count(None, 2).unwrap(), 1);
+        assert_eq!(vcpu_count(Some(&Cpu::Set(vec![0, 1])), 2).unwrap(), 2);
+        assert_eq!(vcpu_count(Some(&Cpu::Count(8)), 2).unwrap(), 8);
+        let refused = vcpu_count(Some(&Cpu::Count(500)), 2).unwrap_err().to_string();
         assert!(refused.starts_with("limits.cpu is 500") && refused.contains("at most 8 CPUs: lower it"), "{refused}");
     }
 
@@ -171,12 +171,12 @@ mod tests {
         let state = ClusterState::default();
         let mut instance = testing::instance("v1");
         let needs = map(&[("image.requirements.cdrom_agent", "true")]);
-        assert_eq!(agent_cd(&state, &instance, &map(&[])), None);
-        assert_eq!(agent_cd(&state, &instance, &needs).as_deref(), Some("agent"));
+        assert_eq!(agent_cd_device_name(&state, &instance, &map(&[])), None);
+        assert_eq!(agent_cd_device_name(&state, &instance, &needs).as_deref(), Some("agent"));
         instance.spec.devices.insert("agent".into(), map(&[("type", "none")]));
-        assert_eq!(agent_cd(&state, &instance, &needs), None, "its user wants none");
+        assert_eq!(agent_cd_device_name(&state, &instance, &needs), None, "its user wants none");
         instance.spec.devices.insert("cd".into(), map(&[("type", "disk"), ("source", "agent:config")]));
-        assert_eq!(agent_cd(&state, &instance, &map(&[])).as_deref(), Some("cd"));
+        assert_eq!(agent_cd_device_name(&state, &instance, &map(&[])).as_deref(), Some("cd"));
     }
 
     #[test]
@@ -203,9 +203,9 @@ mod tests {
         assert_eq!(disk_limits(&ClusterState::default(), &instance), wanted.into());
         assert_eq!(boot_priorities(&ClusterState::default(), &instance), [("root".to_owned(), 1)].into());
         assert_eq!(nic_buses(&ClusterState::default(), &instance), [("eth1".to_owned(), NicBus::Usb)].into());
-        assert_eq!(tpm(&ClusterState::default(), &instance), None);
+        assert_eq!(tpm_device_name(&ClusterState::default(), &instance), None);
         instance.spec.devices.insert("secrets".to_owned(), map(&[("type", "tpm")]));
-        assert_eq!(tpm(&ClusterState::default(), &instance).as_deref(), Some("secrets"));
+        assert_eq!(tpm_device_name(&ClusterState::default(), &instance).as_deref(), Some("secrets"));
         let io = DiskIo { bus: DiskBus::Nvme, cache: DiskCache::None };
         assert_eq!(disk_io(&ClusterState::default(), &instance), [("root".to_owned(), io)].into());
     }

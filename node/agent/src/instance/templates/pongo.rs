@@ -87,8 +87,8 @@ pub(super) fn translate(source: &str) -> String {
                 }
                 rest = after;
             }
-            ("{%", _) => output.extend([tag.opening, &statement(tag.content), tag.closing]),
-            _ => output.extend([tag.opening, &expression(tag.content), tag.closing]),
+            ("{%", _) => output.extend([tag.opening, &translate_statement(tag.content), tag.closing]),
+            _ => output.extend([tag.opening, &translate_expression(tag.content), tag.closing]),
         }
     }
     output + rest
@@ -121,7 +121,7 @@ impl<'a> Tag<'a> {
         }
         // A string may contain the end marker.
         while !inside[end..].starts_with(end_marker) {
-            end += token(&inside[end..])?.len();
+            end += leading_token(&inside[end..])?.len();
         }
         let content = inside[..end].trim_suffix('-');
         let (closing, after) = inside[content.len()..].split_at(end - content.len() + end_marker.len());
@@ -139,16 +139,16 @@ fn split_block<'a>(text: &'a str, name: &str) -> Option<(&'a str, &'a str)> {
     })
 }
 
-fn statement(content: &str) -> String {
-    let content = expression(content);
+fn translate_statement(content: &str) -> String {
+    let content = translate_expression(content);
     let trimmed = content.trim();
     let (keyword, arguments) = trimmed.split_once(char::is_whitespace).unwrap_or((trimmed, ""));
     let arguments = arguments.trim_start();
     let translated = match keyword {
-        "for" => for_loop(arguments),
+        "for" => translate_for_loop(arguments),
         "empty" => Some("else".to_owned()),
-        "ifequal" => comparison(arguments, "=="),
-        "ifnotequal" => comparison(arguments, "!="),
+        "ifequal" => translate_comparison(arguments, "=="),
+        "ifnotequal" => translate_comparison(arguments, "!="),
         "endifequal" | "endifnotequal" => Some("endif".to_owned()),
         "autoescape" if arguments == "off" => Some("autoescape false".to_owned()),
         _ => None,
@@ -159,7 +159,7 @@ fn statement(content: &str) -> String {
     }
 }
 
-fn for_loop(arguments: &str) -> Option<String> {
+fn translate_for_loop(arguments: &str) -> Option<String> {
     let (variables, items) = arguments.split_once(" in ")?;
     let has_two_variables = variables.contains(',');
     let sorted = items.ends_with(" sorted");
@@ -171,20 +171,20 @@ fn for_loop(arguments: &str) -> Option<String> {
     Some(format!("for {variables} in ({items})|loop_items({has_two_variables}, {sorted}, {reversed}){condition}"))
 }
 
-fn comparison(arguments: &str, operator: &str) -> Option<String> {
-    let left = operand(arguments)?;
+fn translate_comparison(arguments: &str, operator: &str) -> Option<String> {
+    let left = leading_operand(arguments)?;
     let right = &arguments[left.len()..];
     Some(format!("if {left} {operator} {right}"))
 }
 
-fn expression(content: &str) -> String {
+fn translate_expression(content: &str) -> String {
     let mut output = String::new();
     let mut rest = content;
-    while let Some(next) = token(rest) {
+    while let Some(next) = leading_token(rest) {
         if let Some((operator, replacement)) = OPERATORS.iter().find(|(operator, _)| rest.starts_with(operator)) {
             output.push_str(replacement);
             rest = &rest[operator.len()..];
-        } else if let Some((call, after)) = filter_call(rest) {
+        } else if let Some((call, after)) = translate_filter_call(rest) {
             output.push_str(&call);
             rest = after;
         } else {
@@ -197,23 +197,23 @@ fn expression(content: &str) -> String {
 }
 
 /// Translates `|filter:argument` at the start of `text`. Returns the rest, too.
-fn filter_call(text: &str) -> Option<(String, &str)> {
+fn translate_filter_call(text: &str) -> Option<(String, &str)> {
     let text = text.strip_prefix('|')?.trim_start();
-    let name = token(text)?;
+    let name = leading_token(text)?;
     let text = text[name.len()..].strip_prefix(':')?.trim_start();
-    let argument = operand(text)?;
+    let argument = leading_operand(text)?;
     let variable = LOOP_VARIABLES.iter().find(|(name, _)| *name == argument);
     let value = variable.map_or(argument, |(_, replacement)| replacement);
     Some((format!("|{name}({value})"), &text[argument.len()..]))
 }
 
 /// Returns the literal, variable or function call at the start of `text`.
-fn operand(text: &str) -> Option<&str> {
+fn leading_operand(text: &str) -> Option<&str> {
     let mut end = usize::from(text.starts_with('-'));
-    end += token(&text[end..])?.len();
+    end += leading_token(&text[end..])?.len();
     let mut depth = 0;
     while depth > 0 || text[end..].starts_with(['(', '[', '.']) {
-        let next = token(&text[end..])?;
+        let next = leading_token(&text[end..])?;
         match next {
             "(" | "[" => depth += 1,
             ")" | "]" => depth -= 1,
@@ -225,7 +225,7 @@ fn operand(text: &str) -> Option<&str> {
 }
 
 /// Returns the string literal, the dotted name or number, or else the character at the start of `text`.
-fn token(text: &str) -> Option<&str> {
+fn leading_token(text: &str) -> Option<&str> {
     let is_in_name = |character: char| character.is_alphanumeric() || matches!(character, '_' | '.');
     let first = text.chars().next()?;
     if is_in_name(first) {

@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 
 use super::{Networks, defined_bridges};
 use crate::Context;
-use crate::network::acl::{Policies, Resolved};
+use crate::network::acl::{CachedPolicy, Policies};
 use crate::network::filter::{self, Interface};
 
 #[derive(Debug, Default)]
 pub(super) struct Acls {
     /// Locked from reading the state until the host matches it, so that the latest rules win.
-    loading: tokio::sync::Mutex<()>,
+    load_lock: tokio::sync::Mutex<()>,
     pub(super) applied: Mutex<BTreeMap<NetworkName, Arc<BridgeAcls>>>,
     cache: Mutex<Cache>,
 }
@@ -30,7 +30,7 @@ pub(super) struct Acls {
 #[derive(Debug, Default)]
 struct Cache {
     view: StateView,
-    resolved: BTreeMap<NetworkName, Vec<Resolved>>,
+    resolved: BTreeMap<NetworkName, Vec<CachedPolicy>>,
 }
 
 impl Acls {
@@ -41,13 +41,18 @@ impl Acls {
             cache.resolved.clear();
         }
         let mut policies =
-            Policies::new(view, network).reusing(cache.resolved.remove(&network.name).unwrap_or_default());
+            Policies::new(view, network).with_cache(cache.resolved.remove(&network.name).unwrap_or_default());
         let result = work(&mut policies);
-        cache.resolved.insert(network.name.clone(), policies.into_resolved());
+        cache.resolved.insert(network.name.clone(), policies.into_cache());
         result
     }
 
-    fn wanted(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> Result<BridgeAcls, String> {
+    fn desired_acls(
+        &self,
+        view: &StateView,
+        network: &Network,
+        interfaces: &[Interface<'_>],
+    ) -> Result<BridgeAcls, String> {
         let bridge = IfName::new(network.name.as_str()).map_err(|error| chain(&error))?;
         Ok(self.with_policies(view, network, |policies| BridgeAcls {
             bridge,
@@ -56,36 +61,40 @@ impl Acls {
         }))
     }
 
-    fn are_applied(&self, network: &Network, wanted: &BridgeAcls) -> bool {
-        self.applied.lock().get(&network.name).is_some_and(|applied| **applied == *wanted)
+    fn are_applied(&self, network: &Network, desired: &BridgeAcls) -> bool {
+        self.applied.lock().get(&network.name).is_some_and(|applied| **applied == *desired)
     }
 
     /// Whether the applied ACL rules of these interfaces on a network are up to date.
     fn are_current_for(&self, view: &StateView, network: &Network, interfaces: &[Interface<'_>]) -> bool {
-        let wanted = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
-        let Some(applied) = self.applied.lock().get(&network.name).cloned() else { return wanted.is_empty() };
-        applied.interfaces.iter().filter(|nic| interfaces.iter().any(|own| own.port == nic.port)).eq(&wanted)
+        let desired = self.with_policies(view, network, |policies| policies.of_interfaces(interfaces));
+        let Some(applied) = self.applied.lock().get(&network.name).cloned() else { return desired.is_empty() };
+        applied
+            .interfaces
+            .iter()
+            .filter(|nic| interfaces.iter().any(|interface| interface.port == nic.port))
+            .eq(&desired)
     }
 }
 
 /// Returns the interfaces of the instances on this member, and of those that are moving here.
 pub(super) fn interfaces_here(view: &StateView, me: NodeId) -> Vec<Interface<'_>> {
-    view.concerning(me).flat_map(|instance| filter::interfaces(view, instance)).collect()
+    view.instances_on_or_moving_to(me).flat_map(|instance| filter::managed_bridge_interfaces(view, instance)).collect()
 }
 
 impl Networks {
     /// Makes sure that the ACLs of an instance's interfaces are in effect, including those of their networks.
     pub(crate) async fn apply_acls(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
-        if !ctx.host_network {
+        if !ctx.manages_host_network {
             return Ok(());
         }
-        let interfaces = filter::interfaces(view, instance);
+        let interfaces = filter::managed_bridge_interfaces(view, instance);
         for network in defined_bridges(view) {
-            let is_used = interfaces.iter().any(|interface| interface.network.is(network));
+            let is_used = interfaces.iter().any(|interface| interface.network.is_same_network(network));
             if !is_used || self.acls.are_current_for(view, network, &interfaces) {
                 continue;
             }
-            let _loading = self.acls.loading.lock().await;
+            let _loading = self.acls.load_lock.lock().await;
             // After a profile change, all its instances arrive here at once, and the first loads the rules for all.
             if !self.acls.are_current_for(view, network, &interfaces) {
                 self.load_acls(ctx, network).await.map_err(|why| format!("network {}: {why}", network.name))?;
@@ -96,20 +105,20 @@ impl Networks {
 
     /// Brings the ACLs of a bridge to the latest state, and repairs what other programs have changed.
     pub(super) async fn ensure_acls(&self, ctx: &Context, network: &Network) -> Result<(), String> {
-        let _loading = self.acls.loading.lock().await;
+        let _loading = self.acls.load_lock.lock().await;
         self.load_acls(ctx, network).await
     }
 
     /// Loads the ACLs that differ from those applied last.
-    pub(super) async fn follow_acls(&self, ctx: &Context, view: &StateView, interfaces: &[Interface<'_>]) {
+    pub(super) async fn load_changed_acls(&self, ctx: &Context, view: &StateView, interfaces: &[Interface<'_>]) {
         for network in defined_bridges(view) {
-            let Ok(wanted) = self.acls.wanted(view, network, interfaces) else { continue };
-            if self.acls.are_applied(network, &wanted) {
+            let Ok(desired) = self.acls.desired_acls(view, network, interfaces) else { continue };
+            if self.acls.are_applied(network, &desired) {
                 continue;
             }
-            let _loading = self.acls.loading.lock().await;
+            let _loading = self.acls.load_lock.lock().await;
             // A guest or a pass may have loaded them meanwhile.
-            if !self.acls.are_applied(network, &wanted) {
+            if !self.acls.are_applied(network, &desired) {
                 // A failure is logged, and the next pass tries again.
                 let _ = self.load_acls(ctx, network).await;
             }
@@ -120,14 +129,14 @@ impl Networks {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
         self.acls.cache.lock().resolved.remove(&network.name);
-        let wanted = self.acls.wanted(&view, network, &interfaces_here(&view, ctx.me))?;
-        if let Err(error) = self.host.ensure_acls(&wanted).await {
+        let desired = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.me))?;
+        if let Err(error) = self.host.ensure_acls(&desired).await {
             let why = chain(&error);
             tracing::warn!(network = %network.name, why, "cannot apply the ACLs of the network; trying again");
             self.acls.applied.lock().remove(&network.name);
             return Err(why);
         }
-        self.acls.applied.lock().insert(network.name.clone(), Arc::new(wanted));
+        self.acls.applied.lock().insert(network.name.clone(), Arc::new(desired));
         Ok(())
     }
 }

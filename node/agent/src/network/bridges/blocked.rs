@@ -11,17 +11,19 @@ use super::Networks;
 impl Networks {
     /// Returns the networks that other firewalls on this host block, each with the reason and the remedy; `None` if that
     /// is unknown at the moment.
-    pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, Blockage>> {
+    pub async fn find_blocked_networks(&self) -> Option<BTreeMap<NetworkName, Blockage>> {
         // Bridges are known after the first pass.
-        self.applied.networks(Version(1)).now_or_never()?;
+        self.applied_versions.wait_for_networks(Version(1)).now_or_never()?;
         let bridges: Vec<BridgeSpec> = self.applied_specs.lock().values().map(|(spec, _)| spec.clone()).collect();
         if bridges.is_empty() {
             return Some(BTreeMap::new());
         }
-        match self.host.blocked(bridges).await {
-            Ok(found) => {
-                let named = found.into_iter().map(|(bridge, why)| Some((NetworkName::new(bridge.as_str()).ok()?, why)));
-                Some(named.flatten().collect())
+        match self.host.find_blocked_bridges(bridges).await {
+            Ok(blocked_bridges) => {
+                let by_network = blocked_bridges
+                    .into_iter()
+                    .map(|(bridge, why)| Some((NetworkName::new(bridge.as_str()).ok()?, why)));
+                Some(by_network.flatten().collect())
             }
             Err(error) => {
                 tracing::debug!(error = basalt_runtime::chain(&error), "cannot list the host's firewall rules");

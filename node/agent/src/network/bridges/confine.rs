@@ -1,7 +1,7 @@
 //! Isolates the guests of restricted projects on this host's bridges from members, management networks and other
 //! projects.
 //!
-//! A guest is admitted before it starts, gets a new interface, or arrives by live migration. All other changes, such as
+//! A guest is confined before it starts, gets a new interface, or arrives by live migration. All other changes, such as
 //! new guests of its project on other members, follow in the background.
 
 mod interfaces;
@@ -20,16 +20,16 @@ use basalt_model::level::LEVEL_11;
 use basalt_model::network::Network;
 use basalt_model::restriction::confinement;
 use basalt_model::{NetworkName, StateView};
-use basalt_net::confinement::Check;
+use basalt_net::confinement::CheckScope;
 use basalt_net::{AddressPool, Confiner, ForeignChange, Host, HwAddr, IfName, Resolvers};
 use basalt_runtime::chain;
 use tokio::sync::{Mutex, Notify};
 
 use super::{Networks, defined_bridges};
 use crate::Context;
-use interfaces::{Guest, Ipv4};
+use interfaces::{Guest, Ipv4Assignment};
 use planner::Planner;
-use policy::Reserved;
+use policy::ReservedAddresses;
 
 /// How often the tables are compared with the policy while no other program is seen to change them. Tenants cannot start
 /// meanwhile, and it takes longer with every guest.
@@ -44,7 +44,7 @@ pub(super) struct Enforcement {
     outdated_bridges: BTreeSet<NetworkName>,
     is_applied: bool,
     /// When the tables were last known to be intact.
-    repaired: Option<Instant>,
+    last_repaired_at: Option<Instant>,
 }
 
 /// Background maintenance of confinement, which never delays a guest's start.
@@ -53,7 +53,7 @@ pub(crate) struct Upkeep {
     /// Locked before the enforcement.
     resolvers: Mutex<Resolvers>,
     /// Locked before the enforcement, so that the latest tables are saved last.
-    saving: Mutex<()>,
+    save_lock: Mutex<()>,
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
     is_firewall_watched: AtomicBool,
@@ -64,7 +64,7 @@ impl Upkeep {
     pub(super) fn new(host: &Host) -> Self {
         Upkeep {
             resolvers: Mutex::new(host.resolvers()),
-            saving: Mutex::default(),
+            save_lock: Mutex::default(),
             resolvers_outdated: Notify::new(),
             is_firewall_watched: AtomicBool::new(false),
             firewall_change: parking_lot::Mutex::default(),
@@ -73,19 +73,19 @@ impl Upkeep {
 
     /// Records whether firewall changes by other programs are being monitored.
     pub(crate) fn set_firewall_watched(&self, is_watched: bool) {
-        self.note_firewall_change(ForeignChange::Possible);
+        self.record_firewall_change(ForeignChange::Possible);
         self.is_firewall_watched.store(is_watched, Ordering::SeqCst);
     }
 
-    pub(crate) fn note_firewall_change(&self, change: ForeignChange) {
-        let mut known = self.firewall_change.lock();
-        *known = (*known).max(Some(change));
+    pub(crate) fn record_firewall_change(&self, change: ForeignChange) {
+        let mut pending_change = self.firewall_change.lock();
+        *pending_change = (*pending_change).max(Some(change));
     }
 
     /// Returns what other programs have done to the tables since the last call.
     fn take_firewall_change(&self) -> Option<ForeignChange> {
         if !self.is_firewall_watched.load(Ordering::SeqCst) {
-            self.note_firewall_change(ForeignChange::Possible);
+            self.record_firewall_change(ForeignChange::Possible);
         }
         self.firewall_change.lock().take()
     }
@@ -93,75 +93,80 @@ impl Upkeep {
 
 impl Networks {
     /// Brings the confinement of all guests here to the latest state.
-    pub(crate) async fn confine_all(&self, ctx: &Context, check: Check) {
+    pub(crate) async fn confine_all(&self, ctx: &Context, check: CheckScope) {
         if ctx.cluster.view().feature_level < LEVEL_11 {
             return;
         }
-        if check == Check::Everything {
+        if check == CheckScope::Everything {
             for (rule, packets) in self.host.take_denial_counters().await {
                 ctx.metrics.denied_packets.with_label_values(&[rule.as_str()]).inc_by(packets);
             }
         }
-        let mut enforcement = self.enforcement.lock().await;
+        let mut enforcement = self.confinement.lock().await;
         let mut outcome = enforcement.apply(ctx, check).await;
-        if check == Check::Everything {
+        if check == CheckScope::Everything {
             // Repair even after a failure: running guests need their filters back.
-            outcome = outcome.and(enforcement.repair(self.upkeep.take_firewall_change()).await);
+            outcome = outcome.and(enforcement.repair(self.confinement_upkeep.take_firewall_change()).await);
         }
         if let Err(why) = outcome {
             tracing::warn!(why, "cannot confine the guests of restricted projects; trying again");
         }
         let outdated = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
-        self.serve_reserved(ctx, outdated).await;
-        self.serve_names(ctx, check).await;
+        self.update_dhcp_reservations(ctx, outdated).await;
+        self.update_name_servers(ctx, check).await;
         self.save_confinement().await;
     }
 
     /// Confines an instance, if its project is restricted. After an error, it must not start.
-    pub(crate) async fn admit(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+    pub(crate) async fn confine_instance(
+        &self,
+        ctx: &Context,
+        view: &StateView,
+        instance: &Instance,
+    ) -> Result<(), String> {
         if confinement::of(view, &instance.project).is_none() {
             return Ok(());
         }
-        if interfaces::guest(view, instance, ctx.me).interfaces.is_empty() {
+        if interfaces::describe_guest(view, instance, ctx.me).interfaces.is_empty() {
             return Ok(());
         }
-        let mut enforcement = self.enforcement.lock().await;
+        let mut enforcement = self.confinement.lock().await;
         let has_changed = enforcement.planner.read(&ctx.cluster.view(), ctx.me);
-        if has_changed || !enforcement.is_applied || enforcement.refusal(instance).is_some() {
-            let applied = enforcement.apply(ctx, Check::Changes).await;
+        if has_changed || !enforcement.is_applied || enforcement.refusal_reason(instance).is_some() {
+            let applied = enforcement.apply(ctx, CheckScope::Changes).await;
             applied.map_err(|why| format!("this member cannot confine the guests of restricted projects: {why}"))?;
-            self.upkeep.resolvers_outdated.notify_one();
+            self.confinement_upkeep.resolvers_outdated.notify_one();
         }
-        let refusal = enforcement.refusal(instance);
+        let refusal = enforcement.refusal_reason(instance);
         let outdated = std::mem::take(&mut enforcement.outdated_bridges);
         drop(enforcement);
-        self.serve_reserved(ctx, outdated).await;
+        self.update_dhcp_reservations(ctx, outdated).await;
         refusal.map_or(Ok(()), Err)
     }
 
     /// Keeps the name servers current between two passes, until shutdown. The queries of a guest without one are refused.
-    pub(crate) async fn follow_names(&self, ctx: &Context) {
+    pub(crate) async fn run_name_server_updates(&self, ctx: &Context) {
         loop {
             tokio::select! {
                 () = ctx.supervisor.shutdown().cancelled() => return,
-                () = self.upkeep.resolvers_outdated.notified() => {}
+                () = self.confinement_upkeep.resolvers_outdated.notified() => {}
             }
-            if self.unknown_guests.check(ctx).await.is_ok() {
-                self.serve_names(ctx, Check::Changes).await;
+            if self.unknown_guests.require_none(ctx).await.is_ok() {
+                self.update_name_servers(ctx, CheckScope::Changes).await;
             }
         }
     }
 
     /// Updates the name servers to match the policy, then redirects DNS queries to them in the firewall.
-    async fn serve_names(&self, ctx: &Context, check: Check) {
-        let mut resolvers = self.upkeep.resolvers.lock().await;
-        let policy = self.enforcement.lock().await.planner.policy().clone();
+    async fn update_name_servers(&self, ctx: &Context, check: CheckScope) {
+        let mut resolvers = self.confinement_upkeep.resolvers.lock().await;
+        let policy = self.confinement.lock().await.planner.refresh_policy().clone();
         let served = async {
             let ports = resolvers.ensure(&policy, check).await.map_err(|error| chain(&error))?;
-            let mut enforcement = self.enforcement.lock().await;
+            let mut enforcement = self.confinement.lock().await;
             if enforcement.confiner.set_resolver_ports(ports) {
-                enforcement.apply(ctx, Check::Changes).await
+                enforcement.apply(ctx, CheckScope::Changes).await
             } else {
                 Ok(())
             }
@@ -170,28 +175,28 @@ impl Networks {
             tracing::warn!(why, "cannot serve the names of restricted projects; trying again");
         }
         if resolvers.has_deferred_work() {
-            self.upkeep.resolvers_outdated.notify_one();
+            self.confinement_upkeep.resolvers_outdated.notify_one();
         }
     }
 
     async fn save_confinement(&self) {
-        let _saving = self.upkeep.saving.lock().await;
-        let unsaved = self.enforcement.lock().await.confiner.take_unsaved();
+        let _saving = self.confinement_upkeep.save_lock.lock().await;
+        let unsaved = self.confinement.lock().await.confiner.take_unsaved();
         if let Some(tables) = unsaved
             && let Err(error) = tables.save().await
         {
             tracing::warn!(error = chain(&error), "cannot record the firewall rules of restricted projects");
-            self.enforcement.lock().await.confiner.note_failed_save();
+            self.confinement.lock().await.confiner.record_failed_save();
         }
     }
 
     /// Gives the DHCP servers of these bridges their reserved addresses.
-    async fn serve_reserved(&self, ctx: &Context, bridges: BTreeSet<NetworkName>) {
+    async fn update_dhcp_reservations(&self, ctx: &Context, bridges: BTreeSet<NetworkName>) {
         let view = ctx.cluster.view();
         for network in defined_bridges(&view) {
             if bridges.contains(&network.name) && self.is_usable(&network.name) {
                 // A failure is logged, and the next pass tries again.
-                let _ = self.update(ctx, &view, network).await;
+                let _ = self.update_bridge(ctx, &view, network).await;
             }
         }
     }
@@ -204,29 +209,29 @@ impl Enforcement {
             planner: Planner::default(),
             outdated_bridges: BTreeSet::new(),
             is_applied: false,
-            repaired: None,
+            last_repaired_at: None,
         }
     }
 
     /// Brings the firewall to the latest state.
-    async fn apply(&mut self, ctx: &Context, check: Check) -> Result<(), String> {
+    async fn apply(&mut self, ctx: &Context, check: CheckScope) -> Result<(), String> {
         self.is_applied = false;
         let view = ctx.cluster.view();
         self.planner.read(&view, ctx.me);
         for network in defined_bridges(&view).filter(|network| interfaces::uses_dynamic_leases(network)) {
-            self.reserve(network).await;
+            self.reserve_addresses(network).await;
         }
-        self.confiner.enforce(self.planner.policy(), check).await.map_err(|error| chain(&error))?;
+        self.confiner.enforce(self.planner.refresh_policy(), check).await.map_err(|error| chain(&error))?;
         self.is_applied = true;
         Ok(())
     }
 
-    async fn reserve(&mut self, network: &Network) {
+    async fn reserve_addresses(&mut self, network: &Network) {
         let guests: Vec<&Guest> = self.planner.guests().collect();
         let Some(pool) = address_pool(network, &guests) else { return };
         let Ok(name) = IfName::new(network.name.as_str()) else { return };
-        let requests = requests(network, &guests);
-        match self.confiner.reserve(&name, pool, requests).await {
+        let requests = address_requests(network, &guests);
+        match self.confiner.reserve_addresses(&name, pool, requests).await {
             Ok(reservations) => {
                 if reservations.have_changed {
                     self.outdated_bridges.insert(network.name.clone());
@@ -240,21 +245,21 @@ impl Enforcement {
 
     /// Undoes the changes of other programs, if there may be any.
     async fn repair(&mut self, change: Option<ForeignChange>) -> Result<(), String> {
-        if change.is_none() && self.repaired.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
+        if change.is_none() && self.last_repaired_at.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
             return Ok(());
         }
-        self.repaired = None;
+        self.last_repaired_at = None;
         let was_applied = std::mem::take(&mut self.is_applied);
         self.confiner.repair(change.unwrap_or(ForeignChange::Possible)).await.map_err(|error| chain(&error))?;
-        self.repaired = Some(Instant::now());
+        self.last_repaired_at = Some(Instant::now());
         self.is_applied = was_applied;
         Ok(())
     }
 
     /// Returns why an instance may not run here.
-    fn refusal(&self, instance: &Instance) -> Option<String> {
+    fn refusal_reason(&self, instance: &Instance) -> Option<String> {
         match self.planner.guest(instance.id) {
-            Some(guest) if guest.is_here => refusal(guest, self.planner.reserved()),
+            Some(guest) if guest.is_here => interface_refusal_reason(guest, self.planner.reserved_addresses()),
             Some(_) | None => Some("it is no longer placed on this member".to_owned()),
         }
     }
@@ -273,7 +278,7 @@ fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
     }
     for interface in guests.iter().flat_map(|guest| &guest.interfaces) {
         if interface.bridge == network.name
-            && let Ipv4::Known(address) = interface.ipv4
+            && let Ipv4Assignment::Known(address) = interface.ipv4
         {
             taken.insert(address);
         }
@@ -282,11 +287,11 @@ fn address_pool(network: &Network, guests: &[&Guest]) -> Option<AddressPool> {
 }
 
 /// Returns the local interfaces that need a reserved address on a bridge, each with its requested address, if any.
-fn requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Option<Ipv4Addr>> {
+fn address_requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Option<Ipv4Addr>> {
     let mut requests = BTreeMap::new();
-    for guest in guests.iter().filter(|guest| guest.is_here && !guest.is_down) {
+    for guest in guests.iter().filter(|guest| guest.is_here && !guest.is_stopped) {
         for interface in guest.interfaces.iter().filter(|interface| interface.bridge == network.name) {
-            if let Ipv4::Reserved(request) = interface.ipv4
+            if let Ipv4Assignment::Reserved(request) = interface.ipv4
                 && let Some(mac) = interface.mac
             {
                 requests.insert(mac, request);
@@ -297,16 +302,16 @@ fn requests(network: &Network, guests: &[&Guest]) -> BTreeMap<HwAddr, Option<Ipv
 }
 
 /// Returns why a guest may not run with its interfaces.
-fn refusal(guest: &Guest, reserved: &Reserved) -> Option<String> {
+fn interface_refusal_reason(guest: &Guest, reserved: &ReservedAddresses) -> Option<String> {
     for interface in &guest.interfaces {
         let device = &interface.device;
         let network = &interface.bridge;
-        if let Some(why) = &interface.refusal {
+        if let Some(why) = &interface.refusal_reason {
             return Some(format!("device {device}: {why}"));
         }
-        let Ipv4::Reserved(request) = interface.ipv4 else { continue };
-        let has_address = policy::addresses(interface, reserved).iter().any(|address| address.is_ipv4());
-        if has_address || guest.is_down || interface.mac.is_none() {
+        let Ipv4Assignment::Reserved(request) = interface.ipv4 else { continue };
+        let has_address = policy::known_addresses(interface, reserved).iter().any(|address| address.is_ipv4());
+        if has_address || guest.is_stopped || interface.mac.is_none() {
             continue;
         }
         return Some(match request {

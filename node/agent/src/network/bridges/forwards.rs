@@ -18,42 +18,46 @@ use crate::network::filter::Interface;
 
 /// The settings that were last applied; `None` forces them to be applied again.
 #[derive(Debug, Default)]
-pub(super) struct Applied {
+pub(super) struct AppliedForwarding {
     relay: Option<Relay>,
     hairpins: Option<Vec<Hairpin>>,
 }
 
 impl Networks {
-    /// Like [`Networks::follow_targets`], but also repairs what other programs have changed.
+    /// Like [`Networks::update_relay_and_hairpins`], but also repairs what other programs have changed.
     pub(super) async fn repair_forwards(&self, ctx: &Context) -> Result<(), String> {
         let mut applied = self.forwards.lock().await;
-        *applied = Applied::default();
+        *applied = AppliedForwarding::default();
         let view = ctx.cluster.view();
-        self.follow_targets(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied).await
+        self.update_relay_and_hairpins(&view, ctx.me, &interfaces_here(&view, ctx.me), &mut applied).await
     }
 
     /// Updates the relay and the hairpin ports of forward targets. An error means that forwards cannot reach other
     /// members; the next pass tries again.
-    pub(super) async fn follow_targets(
+    pub(super) async fn update_relay_and_hairpins(
         &self,
         view: &StateView,
         me: NodeId,
         interfaces: &[Interface<'_>],
-        applied: &mut Applied,
+        applied: &mut AppliedForwarding,
     ) -> Result<(), String> {
-        if let Err(error) = self.follow_hairpins(hairpins(view, interfaces), applied).await {
+        if let Err(error) = self.update_hairpins(needed_hairpins(view, interfaces), applied).await {
             tracing::warn!(error = chain(&error), "cannot let guests reach themselves through their forwards");
         }
-        let relay = relay(view, me);
+        let relay = build_relay(view, me);
         if applied.relay.as_ref() == Some(&relay) {
             return Ok(());
         }
-        let done = self.host.ensure_relay(&relay).await.map_err(|error| chain(&error));
+        let result = self.host.ensure_relay(&relay).await.map_err(|error| chain(&error));
         applied.relay = Some(relay);
-        done.inspect_err(|why| tracing::warn!(why, "forwards cannot reach other members; trying again"))
+        result.inspect_err(|why| tracing::warn!(why, "forwards cannot reach other members; trying again"))
     }
 
-    async fn follow_hairpins(&self, hairpins: Vec<Hairpin>, applied: &mut Applied) -> Result<(), basalt_net::Error> {
+    async fn update_hairpins(
+        &self,
+        hairpins: Vec<Hairpin>,
+        applied: &mut AppliedForwarding,
+    ) -> Result<(), basalt_net::Error> {
         if applied.hairpins.as_ref() != Some(&hairpins) {
             self.host.ensure_hairpins(&hairpins).await?;
             applied.hairpins = Some(hairpins.clone());
@@ -64,15 +68,16 @@ impl Networks {
     /// Returns the members that are online, but do not answer through the tunnels of the networks. Fails if this host
     /// cannot send test packets.
     pub async fn unreachable_members(&self, view: &StateView, me: NodeId) -> Result<BTreeSet<NodeId>, String> {
-        let peers = view.members.keys().filter(|id| **id != me && view.online(**id)).map(|id| id.0);
-        let silent = self.host.silent_peers(me.0, peers.collect()).await.map_err(|error| chain(&error))?;
+        let peers = view.members.keys().filter(|id| **id != me && view.is_online(**id)).map(|id| id.0);
+        let silent = self.host.find_unreachable_peers(me.0, peers.collect()).await.map_err(|error| chain(&error))?;
         Ok(silent.into_iter().map(NodeId).collect())
     }
 }
 
-/// Members of release 0.1.0 have no relay, and reach a forward only through its listen address.
-fn relay(view: &StateView, me: NodeId) -> Relay {
-    let networks: Vec<&Network> = defined_bridges(view).filter(|network| network.spans()).collect();
+/// Returns the settings of the relay, which carries forwarded traffic to guests on other members. Members of release
+/// 0.1.0 have no relay, and reach a forward only through its listen address.
+fn build_relay(view: &StateView, me: NodeId) -> Relay {
+    let networks: Vec<&Network> = defined_bridges(view).filter(|network| network.spans_cluster()).collect();
     let Some(mtu) = networks.iter().map(|network| BRIDGE_MTU.of(&network.config)).max() else {
         return Relay::default();
     };
@@ -92,7 +97,7 @@ fn relay(view: &StateView, me: NodeId) -> Relay {
     if targets.is_empty() {
         return relay;
     }
-    for port in port::spanning(view) {
+    for port in port::all_spanning_ports(view) {
         let Some((owner, _)) = port.instance.placement.owner().filter(|(owner, _)| *owner != me) else { continue };
         let (ipv4, ipv6) = port.addresses();
         let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6));
@@ -101,7 +106,7 @@ fn relay(view: &StateView, me: NodeId) -> Relay {
     relay
 }
 
-fn hairpins(view: &StateView, interfaces: &[Interface<'_>]) -> Vec<Hairpin> {
+fn needed_hairpins(view: &StateView, interfaces: &[Interface<'_>]) -> Vec<Hairpin> {
     let forwards = defined_bridges(view).flat_map(|network| network.forwards.values());
     let targets: BTreeSet<IpAddr> = forwards
         .flat_map(|forward| forward.ports.iter().map(|port| port.target_address).chain(forward.default_target()))

@@ -13,7 +13,7 @@ use crate::device::nic;
 
 /// An interface that belongs on a bridge.
 #[derive(Debug, PartialEq, Eq)]
-struct Unplugged {
+struct DetachedInterface {
     /// Its end on the host.
     port: IfName,
     bridge: IfName,
@@ -22,22 +22,24 @@ struct Unplugged {
 
 impl Networks {
     /// Connects running guests to their bridges again.
-    pub(super) async fn reconnect(&self, ctx: &Context, view: &StateView) {
+    pub(super) async fn reconnect_guests(&self, ctx: &Context, view: &StateView) {
         let Ok(links) = self.host.list_links().await else { return };
         // Skip interfaces that are down: the engine is still creating them, and must attach them itself.
-        let loose = links.iter().filter(|link| link.up && link.master.is_none());
-        let lost = unplugged(view, ctx.me, &loose.map(|link| link.name.as_str()).collect());
+        let without_bridge = links.iter().filter(|link| link.up && link.master.is_none());
+        let detached = find_detached_interfaces(view, ctx.me, &without_bridge.map(|link| link.name.as_str()).collect());
         // An unmanaged bridge stays missing until the host's administrator recreates it.
         let exists = |bridge: &IfName| {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
         };
-        for Unplugged { port, bridge, vlans } in lost.into_iter().filter(|lost| exists(&lost.bridge)) {
-            let done = if vlans.is_default() {
+        for DetachedInterface { port, bridge, vlans } in
+            detached.into_iter().filter(|detached| exists(&detached.bridge))
+        {
+            let result = if vlans.is_default() {
                 self.host.ensure_port(&bridge, &port, None).await
             } else {
                 self.host.attach_with_vlans(&bridge, &port, &vlans).await
             };
-            match done {
+            match result {
                 Ok(()) => tracing::warn!(%bridge, interface = %port, "reconnected a guest to its bridge"),
                 Err(error) => {
                     let error = basalt_runtime::chain(&error);
@@ -48,33 +50,33 @@ impl Networks {
     }
 }
 
-/// Returns the interfaces of guests here that are in `loose` but belong on a bridge.
-fn unplugged(view: &StateView, me: NodeId, loose: &BTreeSet<&str>) -> Vec<Unplugged> {
-    if !loose.iter().any(|name| name.starts_with(nic::HOST_PREFIX)) {
+/// Returns the interfaces of guests here that are in `without_bridge` but belong on a bridge.
+fn find_detached_interfaces(view: &StateView, me: NodeId, without_bridge: &BTreeSet<&str>) -> Vec<DetachedInterface> {
+    if !without_bridge.iter().any(|name| name.starts_with(nic::HOST_INTERFACE_PREFIX)) {
         return Vec::new();
     }
-    let mut found = Vec::new();
+    let mut detached = Vec::new();
     for instance in view.undeleted_instances_on(me) {
         for (device, parsed) in view.parsed_devices(&instance.project, &instance.spec) {
-            let port = nic::host_interface(instance.id, &device);
+            let port = nic::host_interface_name(instance.id, &device);
             let Some(nic) = parsed.nic() else { continue };
-            if !loose.contains(port.as_str()) {
+            if !without_bridge.contains(port.as_str()) {
                 continue;
             }
-            let bridge = bridge(view, &instance.project, nic).and_then(|bridge| IfName::new(bridge).ok());
+            let bridge = expected_bridge(view, &instance.project, nic).and_then(|bridge| IfName::new(bridge).ok());
             if let Some((port, bridge)) = IfName::new(port).ok().zip(bridge) {
-                found.push(Unplugged { port, bridge, vlans: nic.vlans.clone() });
+                detached.push(DetachedInterface { port, bridge, vlans: nic.vlans.clone() });
             }
         }
     }
-    found
+    detached
 }
 
 /// Returns the bridge that an interface belongs on: that of a managed network, or one of the host.
-fn bridge<'a>(view: &'a StateView, project: &ProjectName, nic: &'a Nic) -> Option<&'a str> {
+fn expected_bridge<'a>(view: &'a StateView, project: &ProjectName, nic: &'a Nic) -> Option<&'a str> {
     match &nic.parent {
         Parent::Network(name) => {
-            let network = view.network_of(project, name).filter(|network| network.kind == NetworkKind::Bridge);
+            let network = view.find_network(project, name).filter(|network| network.kind == NetworkKind::Bridge);
             network.map(|network| network.name.as_str())
         }
         Parent::Bridge(bridge) => Some(bridge),
@@ -111,14 +113,14 @@ mod tests {
         for (device, properties) in devices {
             guest.spec.devices.insert(device.into(), map(properties));
         }
-        let ports = ["eth0", "eth1", "eth2", "eth3"].map(|device| nic::host_interface(guest.id, device));
+        let ports = ["eth0", "eth1", "eth2", "eth3"].map(|device| nic::host_interface_name(guest.id, device));
         let [first, second, third, alone] = ports.each_ref().map(String::as_str);
         state.instances.insert(guest.id, guest.clone());
         let view = StateView::new(Version(1), Arc::new(state));
-        let found = |me, loose: &[&str]| unplugged(&view, NodeId(me), &loose.iter().copied().collect());
+        let found = |me, loose: &[&str]| find_detached_interfaces(&view, NodeId(me), &loose.iter().copied().collect());
         let lost = |port: &str, bridge: &str, vlans: Vlans| {
             let [port, bridge] = [port, bridge].map(|name| IfName::new(name).unwrap());
-            Unplugged { port, bridge, vlans }
+            DetachedInterface { port, bridge, vlans }
         };
         assert_eq!(found(1, &["lo", "bst0000000000", first]), [lost(first, "lab", Vlans::default())]);
         let vlans = Vlans { untagged: Some(5), tagged: [10].into() };

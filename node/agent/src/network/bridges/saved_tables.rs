@@ -4,7 +4,7 @@
 use basalt_runtime::chain;
 
 use super::Networks;
-use crate::device::nic::HOST_PREFIX;
+use crate::device::nic::HOST_INTERFACE_PREFIX;
 
 impl Networks {
     /// Reloads the tables that another program has removed. Unlike a pass over the networks, it loads the ACLs and
@@ -12,10 +12,10 @@ impl Networks {
     pub(crate) async fn restore_tables(&self) {
         // After a boot there are no guests to protect, and the saved rules may be outdated.
         let links = self.host.list_links().await;
-        if links.is_ok_and(|links| !links.iter().any(|link| link.name.starts_with(HOST_PREFIX))) {
+        if links.is_ok_and(|links| !links.iter().any(|link| link.name.starts_with(HOST_INTERFACE_PREFIX))) {
             return;
         }
-        let _enforcement = self.enforcement.lock().await;
+        let _enforcement = self.confinement.lock().await;
         if let Err(error) = self.host.restore_tables().await {
             tracing::warn!(error = chain(&error), "cannot restore the firewall's tables");
         }

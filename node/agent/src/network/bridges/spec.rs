@@ -16,27 +16,27 @@ use basalt_net::{BridgeSpec, DnsName, ExternalPort, HwAddr, IfName, NatOrder, Sp
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
-use crate::device::nic::{HOST_PREFIX, host_interface};
+use crate::device::nic::{HOST_INTERFACE_PREFIX, host_interface_name};
 use crate::network::acl;
 
 /// MTU of a bridge without `bridge.mtu`.
-const MTU: u32 = 1500;
+const DEFAULT_MTU: u32 = 1500;
 /// Default MTU of a bridge with tunnels, which add their own headers: the value of LXD and Incus.
 const MTU_WITH_TUNNELS: u32 = 1400;
 
 /// Shortest lease in seconds that dnsmasq(8) grants.
-const SHORTEST_LEASE: u64 = 120;
+const MIN_LEASE_SECS: u64 = 120;
 
 /// Returns the complete spec of a network's bridge on this node.
-pub(super) fn wanted(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
-    let mut spec = spec(network, view, me)?;
+pub(super) fn desired_bridge_spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
+    let mut spec = spec_from_config(network, view, me)?;
     // Always set: a bridge would otherwise keep the MTU that was configured before.
-    spec.mtu.get_or_insert(if spec.tunnels.is_empty() { MTU } else { MTU_WITH_TUNNELS });
+    spec.mtu.get_or_insert(if spec.tunnels.is_empty() { DEFAULT_MTU } else { MTU_WITH_TUNNELS });
     Ok(spec)
 }
 
 /// Returns the spec of a network's bridge on this node.
-fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
+fn spec_from_config(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
     let config = &network.config;
     let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::chain(&e))?;
     let mut spec = BridgeSpec::new(name);
@@ -44,15 +44,15 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
     spec.ipv4 = network.subnet4();
     spec.ipv6 = network.subnet6();
-    spec.ipv4_nat = network.nat(true);
-    spec.ipv6_nat = network.nat(false);
+    spec.ipv4_nat = network.has_nat(true);
+    spec.ipv6_nat = network.has_nat(false);
     spec.ipv4_routing = bridge::IPV4_ROUTING.of(config);
     spec.ipv6_routing = bridge::IPV6_ROUTING.of(config);
     spec.ipv4_firewall = bridge::IPV4_FIREWALL.of(config);
     spec.ipv6_firewall = bridge::IPV6_FIREWALL.of(config);
-    spec.ipv4_dhcp = network.dhcp();
+    spec.ipv4_dhcp = network.has_dhcp();
     spec.ipv4_dhcp_gateway = bridge::IPV4_DHCP_GATEWAY.of(config);
-    let routes = bridge::IPV4_DHCP_ROUTES.text(config).and_then(|text| values::routes4(text).ok());
+    let routes = bridge::IPV4_DHCP_ROUTES.text(config).and_then(|text| values::parse_routes4(text).ok());
     spec.ipv4_dhcp_routes = routes.unwrap_or_default();
     spec.ipv4_nat_address = bridge::IPV4_NAT_ADDRESS.of(config);
     spec.ipv6_nat_address = bridge::IPV6_NAT_ADDRESS.of(config);
@@ -61,22 +61,24 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     spec.ipv6_dhcp_ranges = network.ranges(&bridge::IPV6_DHCP_RANGES);
     spec.ipv6_dhcp = bridge::IPV6_DHCP.of(config);
     spec.ipv6_dhcp_stateful = bridge::IPV6_DHCP_STATEFUL.of(config);
-    let reached = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
-    let to_guests = view.undeleted_instances_on(me).flat_map(|instance| view.bridge_routes(instance));
-    let to_guests = to_guests.filter(|route| route.bridge.is(network)).map(|route| route.subnet);
-    let routes: BTreeSet<IpNet> = network.routes().iter().map(IpNet::trunc).chain(to_guests).filter(reached).collect();
+    let has_address_family = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
+    let guest_routes = view.undeleted_instances_on(me).flat_map(|instance| view.bridge_routes(instance));
+    let guest_routes = guest_routes.filter(|route| route.bridge.is_same_network(network)).map(|route| route.subnet);
+    let routes: BTreeSet<IpNet> =
+        network.routes().iter().map(IpNet::trunc).chain(guest_routes).filter(has_address_family).collect();
     spec.routes = routes.into_iter().collect();
-    let external = bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::external(text).ok());
+    let external =
+        bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::parse_external_interfaces(text).ok());
     spec.external = external.unwrap_or_default().iter().filter_map(external_port).collect();
     let tunnels = tunnel::of(network).into_iter();
     spec.tunnels = tunnels.filter_map(|(name, tunnel)| Some((IfName::new(name).ok()?, tunnel))).collect();
-    spec.span = network.spans().then(|| span(network, view, me));
-    spec.dnsmasq = bridge::RAW_DNSMASQ.of(config).unwrap_or_default();
+    spec.span = network.spans_cluster().then(|| build_span(network, view, me));
+    spec.raw_dnsmasq = bridge::RAW_DNSMASQ.of(config).unwrap_or_default();
     spec.ipv4_dhcp_ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
     let expiry = bridge::IPV4_DHCP_EXPIRY.of(config);
-    spec.ipv4_dhcp_expiry = Duration::from_secs(expiry.max(SHORTEST_LEASE));
+    spec.ipv4_dhcp_expiry = Duration::from_secs(expiry.max(MIN_LEASE_SECS));
     let expiry = bridge::IPV6_DHCP_EXPIRY.of(config).unwrap_or(expiry);
-    spec.ipv6_dhcp_expiry = Duration::from_secs(expiry.max(SHORTEST_LEASE));
+    spec.ipv6_dhcp_expiry = Duration::from_secs(expiry.max(MIN_LEASE_SECS));
     spec.dns_domain = Some(DnsName::new(bridge::DNS_DOMAIN.of(config)).map_err(|e| basalt_runtime::chain(&e))?);
     spec.dns_servers = bridge::DNS_NAMESERVERS.of(config).unwrap_or_default();
     let search = bridge::DNS_SEARCH.of(config).unwrap_or_default();
@@ -92,28 +94,29 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
 }
 
 /// Returns the other members as the ends of the tunnel, and the interfaces that must not reach each other through it.
-fn span(network: &Network, view: &StateView, me: NodeId) -> Span {
-    let mut span = Span { id: network.number, guest_prefix: HOST_PREFIX, ..Span::default() };
+fn build_span(network: &Network, view: &StateView, me: NodeId) -> Span {
+    let mut span = Span { vxlan_id: network.number, guest_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
     for member in view.members.values() {
         let address = member.announced.cluster_address.clone();
         if member.id == me {
-            span.own = address;
+            span.own_endpoint = address;
         } else {
             span.peers.insert(address);
         }
     }
-    let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is(network);
+    let is_isolated = |port: &port::Port<'_>| port.filter.isolated && port.network.is_same_network(network);
     let may_be_isolated = |instance: &&Instance| view.has_device_key(instance, &[nic::SECURITY_PORT_ISOLATION.name()]);
-    let here = view
+    let isolated_here = view
         .undeleted_instances_on(me)
         .filter(may_be_isolated)
-        .flat_map(|instance| port::addressed(view, instance))
+        .flat_map(|instance| port::addressed_ports_of(view, instance))
         .filter(is_isolated);
-    span.isolated.0 =
-        here.filter_map(|port| IfName::new(host_interface(port.instance.id, &port.device)).ok()).collect();
+    span.isolated.0 = isolated_here
+        .filter_map(|port| IfName::new(host_interface_name(port.instance.id, &port.device)).ok())
+        .collect();
     if !span.isolated.0.is_empty() {
-        let all = port::spanning(view).into_iter().filter(is_isolated);
-        span.isolated.1 = all.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
+        let isolated_anywhere = port::all_spanning_ports(view).into_iter().filter(is_isolated);
+        span.isolated.1 = isolated_anywhere.filter_map(|port| Some(HwAddr(port.mac?.0))).collect();
     }
     span
 }
@@ -121,7 +124,7 @@ fn span(network: &Network, view: &StateView, me: NodeId) -> Span {
 /// Returns one MAC address for all members if the bridge spans the cluster or is an uplink. A guest caches its
 /// gateway's MAC address across a move, and a logical router caches its next hop's when the gateway member changes.
 fn shared_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
-    if !network.spans() {
+    if !network.spans_cluster() {
         view.networks.values().filter_map(Network::uplink).find(|uplink| uplink.name == network.name)?;
     }
     let digest = Sha256::new().chain_update(view.cluster_id).chain_update(network.name.as_str()).finalize();
@@ -129,9 +132,9 @@ fn shared_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
     Some(HwAddr([0x06, digest[0], digest[1], digest[2], digest[3], digest[4]]))
 }
 
-fn nat_order(word: Option<&str>) -> NatOrder {
-    match word {
-        None => NatOrder::Loaded,
+fn nat_order(config_value: Option<&str>) -> NatOrder {
+    match config_value {
+        None => NatOrder::LoadOrder,
         Some("before") => NatOrder::Before,
         Some(_) => NatOrder::After,
     }
@@ -149,40 +152,41 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
 /// Returns the static addresses and the names of all local interfaces on this network. An interface belongs to it until
 /// its instance is gone, so that a guest that is being removed gets no new lease.
 fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticLease> {
-    let mut names = names::Names::default();
+    let mut names = names::TakenNames::default();
     let mut leases = Vec::new();
     for instance in lease_candidates(network, view, me) {
         // The limits and filters that a project imposes do not matter here, and take time to compute.
         let configured = view.configured_devices(&instance.project, &instance.spec).into_iter();
         let mut devices: Vec<(String, Device)> =
             configured.filter_map(|(name, properties)| Some((name, device::parse(&properties).ok()?))).collect();
-        if network.spans() {
+        if network.spans_cluster() {
             devices
                 .sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
         }
         for (name, device) in devices {
             // Traffic of an interface with its own untagged VLAN does not reach the bridge's DHCP server.
             let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
-            let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
-            if !here {
+            let is_on_this_network =
+                view.network_of_nic(&instance.project, nic).is_some_and(|on| on.is_same_network(network));
+            if !is_on_this_network {
                 continue;
             }
             let Some(mac) = instance.spec.mac(&name, nic.mac) else { continue };
-            let hostname = names.take(instance);
+            let hostname = names.claim(instance);
             let subdomain = names::subdomain(instance);
             let mut lease = StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname, subdomain };
             // Filters and other members know only the address that follows from the MAC address.
             if bridge::IPV6_DHCP_STATEFUL.of(&network.config)
                 && !nic.filter.no_ipv6
-                && (network.spans() || confinement::of(view, &instance.project).is_some())
+                && (network.spans_cluster() || confinement::of(view, &instance.project).is_some())
             {
                 lease.ipv6 = lease.ipv6.or_else(|| eui64(network.subnet6()?, mac));
             }
-            if network.spans() {
-                lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|held| held.ipv4);
+            if network.spans_cluster() {
+                lease.ipv4 = view.addresses.get(&(instance.id, name)).and_then(|assigned| assigned.ipv4);
                 // Omit stopped instances: a dnsmasq reload is quadratic in the number of addresses. IPv6 leases stay,
                 // because only a restart of dnsmasq ends them.
-                if is_down(instance) && lease.ipv6.is_none() {
+                if stays_stopped(instance) && lease.ipv6.is_none() {
                     continue;
                 }
             }
@@ -197,9 +201,10 @@ fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticL
 /// so this avoids parsing the devices of stopped instances that cannot have one.
 fn lease_candidates<'a>(network: &Network, view: &'a StateView, me: NodeId) -> Vec<&'a Instance> {
     let mut instances: Vec<&Instance> = view.assigned_to(me).collect();
-    if network.spans() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
-        let has_no_lease =
-            |instance: &mut &Instance| is_down(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()]);
+    if network.spans_cluster() && !bridge::IPV6_DHCP_STATEFUL.of(&network.config) {
+        let has_no_lease = |instance: &mut &Instance| {
+            stays_stopped(instance) && !view.has_device_key(instance, &[nic::IPV6_ADDRESS.name()])
+        };
         let others: Vec<&Instance> = instances.extract_if(.., has_no_lease).collect();
         let names: BTreeSet<DnsName> = instances.iter().copied().filter_map(names::of_instance).collect();
         let has_same_name = |other: &&Instance| names::of_instance(other).is_some_and(|name| names.contains(&name));
@@ -211,7 +216,7 @@ fn lease_candidates<'a>(network: &Network, view: &'a StateView, me: NodeId) -> V
 }
 
 /// Whether an instance is stopped, and is not about to start.
-pub(super) fn is_down(instance: &Instance) -> bool {
+pub(super) fn stays_stopped(instance: &Instance) -> bool {
     instance.run.intent == Intent::Stopped && !instance.runs()
 }
 
@@ -273,7 +278,7 @@ mod tests {
         let lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
         let lab = Network { config: map(config), ..lab };
         let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
-        wanted(&lab, &view, NodeId(1)).unwrap()
+        desired_bridge_spec(&lab, &view, NodeId(1)).unwrap()
     }
 
     #[test]

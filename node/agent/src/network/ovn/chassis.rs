@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_ovn::vswitch::{Error, Facts};
+use basalt_ovn::vswitch::{Error, SwitchSettings};
 use basalt_runtime::{Backoff, Shutdown, chain};
 
-use super::{DATAPATH, Overlay};
+use super::{DATAPATH_TYPE_KEY, Overlay};
 
 impl Overlay {
     /// Keeps the host's identity in the switch equal to the configuration, and publishes it. Ends at shutdown.
@@ -14,10 +14,10 @@ impl Overlay {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
         let mut watch = self.switch.watch();
         loop {
-            let pause = match self.identify().await {
+            let retry_delay = match self.write_identity_and_read_facts().await {
                 Ok(facts) => {
                     backoff.reset();
-                    self.notify(&facts);
+                    self.publish_chassis_name(&facts);
                     None
                 }
                 Err(error) => {
@@ -28,44 +28,44 @@ impl Overlay {
             };
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = watch.changed(), if pause.is_none() => {}
-                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                () = watch.changed(), if retry_delay.is_none() => {}
+                () = tokio::time::sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
             }
         }
     }
 
-    async fn identify(&self) -> Result<Facts, Error> {
+    async fn write_identity_and_read_facts(&self) -> Result<SwitchSettings, Error> {
         let options = &self.options;
-        let wanted = [
+        let external_ids = [
             ("system-id", options.chassis.clone()),
             ("ovn-encap-type", options.encap_type.clone()),
             ("ovn-encap-ip", options.encap_address.map(|ip| ip.to_string())),
             ("ovn-remote", options.southbound.clone()),
-            (DATAPATH, options.datapath.clone()),
+            (DATAPATH_TYPE_KEY, options.datapath.clone()),
         ];
         // Values that are not configured are not ours to remove.
-        let wanted: BTreeMap<_, _> = wanted
+        let external_ids: BTreeMap<_, _> = external_ids
             .into_iter()
             .filter(|(_, value)| value.is_some())
             .map(|(key, value)| (key.to_owned(), value))
             .collect();
-        self.switch.set_external(&wanted).await?;
+        self.switch.set_external_ids(&external_ids).await?;
         self.switch.facts().await
     }
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
-    fn notify(&self, facts: &Facts) {
+    fn publish_chassis_name(&self, facts: &SwitchSettings) {
         let chassis = if facts.encap_ip.is_some() && facts.remote.is_some() { facts.system_id.clone() } else { None };
-        self.chassis.send_if_modified(|known| {
-            let news = chassis.is_some() && *known != chassis;
-            if news {
+        self.chassis.send_if_modified(|published| {
+            let has_changed = chassis.is_some() && *published != chassis;
+            if has_changed {
                 tracing::info!(
                     chassis = chassis.as_deref().unwrap_or_default(),
                     "this host is ready for logical networks"
                 );
-                known.clone_from(&chassis);
+                published.clone_from(&chassis);
             }
-            news
+            has_changed
         });
     }
 }

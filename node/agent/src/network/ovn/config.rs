@@ -32,61 +32,62 @@ pub struct RawOvn {
 
 /// Validated settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ovn {
+pub struct OvnConfig {
     /// Whether the section exists. Without it, a host that has no switch is not an error.
-    pub asked: bool,
+    pub is_configured: bool,
     /// The socket of the switch's database.
-    pub switch: PathBuf,
+    pub switch_socket: PathBuf,
     pub integration_bridge: String,
     pub chassis: Option<String>,
     pub encap_type: Option<String>,
     pub encap_address: Option<IpAddr>,
     pub southbound: Option<String>,
     pub datapath: Option<String>,
-    pub log: PathBuf,
+    pub controller_log: PathBuf,
 }
 
-impl Ovn {
+impl OvnConfig {
     /// Validates the section and adds every mistake to `mistakes`.
     pub fn resolve(raw: Option<RawOvn>, mistakes: &mut Vec<String>) -> Self {
-        let asked = raw.is_some();
+        let is_configured = raw.is_some();
         let raw = raw.unwrap_or_default();
-        let mut wrong = |key: &str, value: &str, what: &str| mistakes.push(format!("ovn.{key}: {value:?} is {what}"));
+        let mut add_mistake =
+            |key: &str, value: &str, problem: &str| mistakes.push(format!("ovn.{key}: {value:?} is {problem}"));
         let switch = raw.switch.unwrap_or_else(|| "unix:/run/openvswitch/db.sock".into());
         let socket = switch.strip_prefix("unix:").map(PathBuf::from).filter(|path| path.is_absolute());
         if socket.is_none() {
-            wrong("switch", &switch, "not unix: followed by an absolute path");
+            add_mistake("switch", &switch, "not unix: followed by an absolute path");
         }
         let integration_bridge = raw.integration_bridge.unwrap_or_else(|| "br-int".into());
         if !is_interface_name(&integration_bridge) {
-            wrong("integration_bridge", &integration_bridge, "not a valid interface name");
+            add_mistake("integration_bridge", &integration_bridge, "not a valid interface name");
         }
         if let Some(chassis) = raw.chassis.as_ref().filter(|name| !is_chassis_name(name)) {
-            wrong("chassis", chassis, "not a name of letters, digits, '-', '_', '.' and ':'");
+            add_mistake("chassis", chassis, "not a name of letters, digits, '-', '_', '.' and ':'");
         }
         if let Some(kind) = raw.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
-            wrong("encap_type", kind, "neither geneve nor vxlan");
+            add_mistake("encap_type", kind, "neither geneve nor vxlan");
         }
         let encap_address = raw.encap_address.as_ref().and_then(|text| match text.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() && !address.is_multicast() => Some(address),
             Ok(_) | Err(_) => {
-                wrong("encap_address", text, "not an address of this host");
+                add_mistake("encap_address", text, "not an address of this host");
                 None
             }
         });
         if let Some(remotes) = raw.southbound.as_ref().filter(|text| !text.split(',').all(is_remote)) {
-            wrong("southbound", remotes, "not a list of remotes such as tcp:10.0.0.1:6642");
+            add_mistake("southbound", remotes, "not a list of remotes such as tcp:10.0.0.1:6642");
         }
         if let Some(datapath) = raw.datapath.as_ref().filter(|kind| !matches!(kind.as_str(), "system" | "netdev")) {
-            wrong("datapath", datapath, "neither system nor netdev");
+            add_mistake("datapath", datapath, "neither system nor netdev");
         }
         let log = raw.log.map_or_else(|| PathBuf::from("/var/log/ovn/ovn-controller.log"), PathBuf::from);
         if !log.is_absolute() {
-            wrong("log", &log.display().to_string(), "not an absolute path");
+            add_mistake("log", &log.display().to_string(), "not an absolute path");
         }
-        Ovn {
-            asked,
-            switch: socket.unwrap_or_default(),
+        OvnConfig {
+            is_configured,
+            switch_socket: socket.unwrap_or_default(),
             integration_bridge,
             chassis: raw.chassis,
             // A chassis with an address also needs a type.
@@ -94,7 +95,7 @@ impl Ovn {
             encap_address,
             southbound: raw.southbound,
             datapath: raw.datapath,
-            log,
+            controller_log: log,
         }
     }
 }
@@ -104,8 +105,8 @@ fn is_interface_name(name: &str) -> bool {
 }
 
 fn is_chassis_name(name: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
-    !name.is_empty() && name.len() <= 64 && name.chars().all(fits)
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':');
+    !name.is_empty() && name.len() <= 64 && name.chars().all(is_allowed_char)
 }
 
 /// Whether `text` is `tcp:host:port`, `ssl:host:port` or `unix:/path`; IPv6 hosts are in brackets.
@@ -125,18 +126,18 @@ fn is_remote(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn resolve(text: &str) -> Result<Ovn, Vec<String>> {
+    fn resolve(text: &str) -> Result<OvnConfig, Vec<String>> {
         let mut mistakes = Vec::new();
-        let ovn = Ovn::resolve(Some(toml::from_str(text).unwrap()), &mut mistakes);
+        let ovn = OvnConfig::resolve(Some(toml::from_str(text).unwrap()), &mut mistakes);
         if mistakes.is_empty() { Ok(ovn) } else { Err(mistakes) }
     }
 
     #[test]
     fn a_host_without_the_section_asks_for_nothing() {
         let mut mistakes = Vec::new();
-        let ovn = Ovn::resolve(None, &mut mistakes);
-        assert!(mistakes.is_empty() && !ovn.asked && ovn.encap_type.is_none());
-        assert_eq!(ovn.switch, PathBuf::from("/run/openvswitch/db.sock"));
+        let ovn = OvnConfig::resolve(None, &mut mistakes);
+        assert!(mistakes.is_empty() && !ovn.is_configured && ovn.encap_type.is_none());
+        assert_eq!(ovn.switch_socket, PathBuf::from("/run/openvswitch/db.sock"));
         assert_eq!(ovn.integration_bridge, "br-int");
     }
 
@@ -146,7 +147,7 @@ mod tests {
             resolve("encap_address = \"fd00::1\"\nsouthbound = \"tcp:10.0.0.1:6642,ssl:[fd00::2]:6642\"").unwrap();
         assert_eq!(ovn.encap_type.as_deref(), Some("geneve"));
         assert_eq!(ovn.encap_address, "fd00::1".parse().ok());
-        assert!(ovn.asked);
+        assert!(ovn.is_configured);
     }
 
     #[test]

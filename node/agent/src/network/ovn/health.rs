@@ -16,15 +16,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Overlay {
     /// Returns why the switch does not work, with the remedy; `None` if it works or is not needed.
-    pub fn fault(&self) -> watch::Receiver<Option<String>> {
+    pub fn subscribe_to_fault(&self) -> watch::Receiver<Option<String>> {
         self.fault.subscribe()
     }
 
-    /// Keeps [`Overlay::fault`] current until shutdown.
+    /// Keeps [`Overlay::subscribe_to_fault`] current until shutdown.
     pub async fn watch_health(&self, cluster: &dyn Cluster, shutdown: Shutdown) {
         let probing = async {
             loop {
-                self.fault.send_replace(self.probe(cluster).await);
+                self.fault.send_replace(self.probe_for_fault(cluster).await);
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
         };
@@ -34,7 +34,7 @@ impl Overlay {
         }
     }
 
-    async fn probe(&self, cluster: &dyn Cluster) -> Option<String> {
+    async fn probe_for_fault(&self, cluster: &dyn Cluster) -> Option<String> {
         let is_chassis = self.options.encap_address.is_some() || self.chassis.borrow().is_some();
         if !is_chassis || !cluster.view().networks.values().any(|network| network.kind == NetworkKind::Ovn) {
             return None;

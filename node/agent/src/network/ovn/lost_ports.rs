@@ -9,7 +9,7 @@ use basalt_ovn::vswitch::{BoundPort, ports};
 use basalt_runtime::Shutdown;
 use tokio::sync::mpsc;
 
-use super::{Overlay, owner};
+use super::{Overlay, instance_of_port};
 
 /// Part of the switch's database in which losses are detected.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,18 +17,22 @@ struct PortSnapshot {
     /// Bridge and logical port of each interface of an instance.
     ports: BTreeMap<String, (Option<String>, String)>,
     /// Interfaces that are administratively down, with their logical ports.
-    off: BTreeMap<String, String>,
+    down_interfaces: BTreeMap<String, String>,
     bridges: BTreeSet<String>,
 }
 
 impl PortSnapshot {
     fn of(ports: Vec<BoundPort>, bridges: BTreeSet<String>) -> Self {
-        let ours: Vec<BoundPort> = ports.into_iter().filter(|port| owner(&port.iface_id).is_some()).collect();
-        let off = ours.iter().filter(|port| port.off).map(|port| (port.interface.clone(), port.iface_id.clone()));
+        let instance_ports: Vec<BoundPort> =
+            ports.into_iter().filter(|port| instance_of_port(&port.iface_id).is_some()).collect();
+        let off = instance_ports
+            .iter()
+            .filter(|port| port.is_down)
+            .map(|port| (port.interface.clone(), port.iface_id.clone()));
         let off = off.collect();
         PortSnapshot {
-            ports: ours.into_iter().map(|port| (port.interface, (port.bridge, port.iface_id))).collect(),
-            off,
+            ports: instance_ports.into_iter().map(|port| (port.interface, (port.bridge, port.iface_id))).collect(),
+            down_interfaces: off,
             bridges,
         }
     }
@@ -39,10 +43,13 @@ impl PortSnapshot {
     }
 
     /// Returns the instances whose ports have disappeared or changed, or have gone down since.
-    fn lost(&self, now: &PortSnapshot) -> BTreeSet<InstanceId> {
+    fn instances_that_lost_ports(&self, now: &PortSnapshot) -> BTreeSet<InstanceId> {
         let gone = self.ports.iter().filter(|(interface, port)| now.ports.get(*interface) != Some(*port));
-        let off = now.off.iter().filter(|(interface, _)| !self.off.contains_key(*interface));
-        gone.map(|(_, (_, port))| port).chain(off.map(|(_, port)| port)).filter_map(|port| owner(port)).collect()
+        let off = now.down_interfaces.iter().filter(|(interface, _)| !self.down_interfaces.contains_key(*interface));
+        gone.map(|(_, (_, port))| port)
+            .chain(off.map(|(_, port)| port))
+            .filter_map(|port| instance_of_port(port))
+            .collect()
     }
 }
 
@@ -50,22 +57,22 @@ impl Overlay {
     /// Wakes the instances whose ports are lost, until shutdown. A port that is lost with its bridge cannot be bound
     /// until the bridge exists again, so its instance is woken once more at that time. The agent's own changes also
     /// wake instances, which then find nothing to do.
-    pub(crate) async fn watch(&self, wakes: mpsc::Sender<InstanceId>, shutdown: Shutdown) {
+    pub(crate) async fn watch_lost_ports(&self, wake_sender: mpsc::Sender<InstanceId>, shutdown: Shutdown) {
         let mut watch = self.switch.watch();
         let mut before = PortSnapshot::default();
-        let mut lost = BTreeSet::new();
+        let mut awaiting_bridge = BTreeSet::new();
         loop {
             if let Some(tables) = watch.snapshot() {
                 let now = PortSnapshot::read(&tables);
-                let mut woken = before.lost(&now);
-                lost.extend(&woken);
+                let mut to_wake = before.instances_that_lost_ports(&now);
+                awaiting_bridge.extend(&to_wake);
                 if !now.bridges.is_subset(&before.bridges) {
-                    woken.append(&mut lost);
+                    to_wake.append(&mut awaiting_bridge);
                 }
                 before = now;
-                for id in woken {
+                for id in to_wake {
                     tracing::debug!(instance = %id, "an instance port disappeared from the switch");
-                    if wakes.send(id).await.is_err() {
+                    if wake_sender.send(id).await.is_err() {
                         return;
                     }
                 }
@@ -89,7 +96,7 @@ mod tests {
             iface_id: basalt_model::network::port_name(7, id, "eth0"),
             ofport: None,
             error: None,
-            off: false,
+            is_down: false,
             installed: false,
         }
     }
@@ -100,20 +107,26 @@ mod tests {
         let seen = |ports: Vec<BoundPort>| PortSnapshot::of(ports, BTreeSet::new());
         let full = || vec![port("a", id(1), Some("br-int")), port("b", id(2), Some("br-int"))];
         let before = seen(full());
-        assert_eq!(before.lost(&seen(full())), BTreeSet::new());
-        assert_eq!(before.lost(&seen(vec![port("a", id(1), Some("br-int"))])), BTreeSet::from([id(2)]));
-        assert_eq!(before.lost(&seen(vec![port("a", id(1), None)])), BTreeSet::from([id(1), id(2)]));
+        assert_eq!(before.instances_that_lost_ports(&seen(full())), BTreeSet::new());
+        assert_eq!(
+            before.instances_that_lost_ports(&seen(vec![port("a", id(1), Some("br-int"))])),
+            BTreeSet::from([id(2)])
+        );
+        assert_eq!(
+            before.instances_that_lost_ports(&seen(vec![port("a", id(1), None)])),
+            BTreeSet::from([id(1), id(2)])
+        );
         let mut more = full();
         more.push(port("c", id(3), Some("br-int")));
-        assert_eq!(before.lost(&seen(more)), BTreeSet::new(), "what is new is nobody's loss");
+        assert_eq!(before.instances_that_lost_ports(&seen(more)), BTreeSet::new(), "what is new is nobody's loss");
         let off = || {
             let mut all = full();
-            all[1].off = true;
+            all[1].is_down = true;
             seen(all)
         };
-        assert_eq!(before.lost(&off()), BTreeSet::from([id(2)]));
-        assert_eq!(off().lost(&off()), BTreeSet::new(), "it was looked at when it went off");
-        assert_eq!(off().lost(&before), BTreeSet::new());
+        assert_eq!(before.instances_that_lost_ports(&off()), BTreeSet::from([id(2)]));
+        assert_eq!(off().instances_that_lost_ports(&off()), BTreeSet::new(), "it was looked at when it went off");
+        assert_eq!(off().instances_that_lost_ports(&before), BTreeSet::new());
         // Ports of other programs are ignored.
         let foreign = BoundPort { iface_id: "vm1".into(), ..port("f", id(4), None) };
         assert_eq!(seen(vec![foreign]), seen(Vec::new()));

@@ -22,9 +22,9 @@ use sha2::{Digest, Sha256};
 
 use super::{Context, Overlay, datapath};
 
-const BRIDGE: &str = "bsu";
+const BRIDGE_PREFIX: &str = "bsu";
 /// UDP port of the discard service (RFC 863).
-const DISCARD: u16 = 9;
+const DISCARD_PORT: u16 = 9;
 /// How long the switch may take to create a bridge.
 const BRIDGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,17 +32,17 @@ const BRIDGE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Uplink {
     /// An existing bridge of the switch.
-    Switch(String),
+    SwitchBridge(String),
     /// An interface that becomes a port.
-    Port(String),
+    HostInterface(String),
     /// A Linux bridge.
-    Bridge(String),
+    LinuxBridge(String),
 }
 
 impl Overlay {
     /// Creates the uplinks that are needed, and removes others of ours. Errors are returned after everything was tried.
-    pub(super) async fn uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
-        let wanted = wanted(view);
+    pub(super) async fn reconcile_uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
+        let wanted = uplink_networks(view);
         let facts = match self.switch.facts().await {
             Ok(facts) => facts,
             Err(_) if wanted.is_empty() => return Ok(()),
@@ -52,38 +52,40 @@ impl Overlay {
             Some("netdev") => Datapath::Netdev,
             Some(_) | None => Datapath::System,
         };
-        let mut failed = Vec::new();
-        let links = self.links().await?;
-        let bridges = self.bridges().await?;
+        let mut errors = Vec::new();
+        let links = self.list_host_links().await?;
+        let bridges = self.list_switch_bridges().await?;
         for (name, network) in &wanted {
-            let made = match uplink(network, &links, &bridges) {
+            let connect_result = match classify_uplink(network, &links, &bridges) {
                 Ok(uplink) => self.connect_uplink(name, &uplink, datapath_type).await,
                 Err(why) => Err(why),
             };
-            if made.is_ok() && network.kind == NetworkKind::Bridge {
+            if connect_result.is_ok() && network.kind == NetworkKind::Bridge {
                 refresh_next_hop(view, name);
             }
-            failed.extend(made.err().map(|why| format!("network {name}: {why}")));
+            errors.extend(connect_result.err().map(|why| format!("network {name}: {why}")));
         }
-        let kept: BTreeSet<String> = wanted.keys().map(|name| derived_name(BRIDGE, name)).collect();
-        let strays: Vec<&String> = bridges.iter().filter(|b| is_our_bridge(b) && !kept.contains(*b)).collect();
+        let needed_bridges: BTreeSet<String> = wanted.keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
+        let strays: Vec<&String> =
+            bridges.iter().filter(|b| is_our_bridge(b) && !needed_bridges.contains(*b)).collect();
         if !strays.is_empty()
-            && let Ok(fresh) = ctx.cluster.linearizable().await
+            && let Ok(latest_state) = ctx.cluster.linearizable().await
         {
-            let kept: BTreeSet<String> = self::wanted(&fresh).keys().map(|name| derived_name(BRIDGE, name)).collect();
-            for bridge in strays.into_iter().filter(|b| !kept.contains(*b)) {
-                failed.extend(self.remove_uplink_bridge(bridge, &facts.mappings).await.err());
+            let needed_bridges: BTreeSet<String> =
+                uplink_networks(&latest_state).keys().map(|name| derived_name(BRIDGE_PREFIX, name)).collect();
+            for bridge in strays.into_iter().filter(|b| !needed_bridges.contains(*b)) {
+                errors.extend(self.remove_uplink_bridge(bridge, &facts.mappings).await.err());
             }
         }
-        if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
+        if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
     }
 
-    async fn links(&self) -> Result<Vec<Link>, String> {
+    async fn list_host_links(&self) -> Result<Vec<Link>, String> {
         self.host.list_links().await.map_err(|e| chain(&e))
     }
 
-    async fn bridges(&self) -> Result<BTreeSet<String>, String> {
-        let tables = self.switch.watch().loaded(BRIDGE_TIMEOUT).await.map_err(|e| chain(&e))?;
+    async fn list_switch_bridges(&self) -> Result<BTreeSet<String>, String> {
+        let tables = self.switch.watch().wait_until_loaded(BRIDGE_TIMEOUT).await.map_err(|e| chain(&e))?;
         let rows = tables.table("Bridge").values();
         Ok(rows.filter_map(|row| row.get("name").and_then(Datum::as_str).map(str::to_owned)).collect())
     }
@@ -94,39 +96,42 @@ impl Overlay {
         uplink: &Uplink,
         datapath_type: Datapath,
     ) -> Result<(), String> {
-        let made = || async {
+        let ensure_switch_bridge = || async {
             self.switch
-                .ensure_bridge(&derived_name(BRIDGE, network), datapath_type, BRIDGE_TIMEOUT)
+                .ensure_bridge(&derived_name(BRIDGE_PREFIX, network), datapath_type, BRIDGE_TIMEOUT)
                 .await
                 .map_err(|e| chain(&e))
         };
-        let joined = |port: String| async move {
+        let add_port = |port: String| async move {
             let id = format!("basalt-uplink-{network}");
-            self.switch.bind_port(&derived_name(BRIDGE, network), &port, &id).await.map_err(|e| chain(&e))
+            self.switch.bind_port(&derived_name(BRIDGE_PREFIX, network), &port, &id).await.map_err(|e| chain(&e))
         };
-        let bridge = derived_name(BRIDGE, network);
-        let mapped = match uplink {
-            Uplink::Switch(existing) => existing.clone(),
-            Uplink::Port(port) => {
-                made().await?;
-                joined(port.clone()).await?;
-                self.host.ensure_up(&interface(port)?).await.map_err(|e| chain(&e))?;
+        let bridge = derived_name(BRIDGE_PREFIX, network);
+        let mapped_bridge = match uplink {
+            Uplink::SwitchBridge(existing) => existing.clone(),
+            Uplink::HostInterface(port) => {
+                ensure_switch_bridge().await?;
+                add_port(port.clone()).await?;
+                self.host.ensure_up(&parse_interface_name(port)?).await.map_err(|e| chain(&e))?;
                 bridge
             }
-            Uplink::Bridge(existing) => {
-                let a = interface(&derived_name("bsa", network))?;
-                let b = interface(&derived_name("bsb", network))?;
-                self.host.ensure_pair(&a, &b).await.map_err(|e| chain(&e))?;
+            Uplink::LinuxBridge(existing) => {
+                let linux_end = parse_interface_name(&derived_name("bsa", network))?;
+                let switch_end = parse_interface_name(&derived_name("bsb", network))?;
+                self.host.ensure_veth_pair(&linux_end, &switch_end).await.map_err(|e| chain(&e))?;
                 if datapath_type == Datapath::Netdev {
-                    self.disable_offload(&a).await?;
+                    self.disable_offload(&linux_end).await?;
                 }
-                self.host.ensure_port(&interface(existing)?, &a, None).await.map_err(|e| chain(&e))?;
-                made().await?;
-                joined(b.to_string()).await?;
+                self.host
+                    .ensure_port(&parse_interface_name(existing)?, &linux_end, None)
+                    .await
+                    .map_err(|e| chain(&e))?;
+                ensure_switch_bridge().await?;
+                add_port(switch_end.to_string()).await?;
                 bridge
             }
         };
-        self.switch.set_mapping(network.as_str(), Some(&mapped)).await.map_err(|e| chain(&e))
+        self.switch.set_mapping(network.as_str(), Some(&mapped_bridge)).await.map_err(|e| chain(&e))
     }
 
     /// Turns off checksum offload on a link: the switch reads packets of the host's own programs as they were written,
@@ -143,54 +148,57 @@ impl Overlay {
             self.switch.set_mapping(network, None).await.map_err(|e| chain(&e))?;
         }
         self.switch.remove_bridge(bridge).await.map_err(|e| chain(&e))?;
-        let pair = interface(&bridge.replacen(BRIDGE, "bsa", 1))?;
+        let pair = parse_interface_name(&bridge.replacen(BRIDGE_PREFIX, "bsa", 1))?;
         self.host.remove_port(&pair).await.map_err(|e| chain(&e))
     }
 }
 
 /// Returns the physical networks, and the bridges that are uplinks of other networks.
-fn wanted(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
+fn uplink_networks(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
     let used: BTreeSet<NetworkName> =
         view.networks.values().filter_map(Network::uplink).map(|uplink| uplink.name).collect();
-    let leads = |n: &&Network| match n.kind {
+    let is_uplink = |n: &&Network| match n.kind {
         NetworkKind::Physical => true,
         NetworkKind::Bridge => used.contains(&n.name),
         NetworkKind::Ovn => false,
     };
-    view.networks.values().filter(leads).map(|n| (n.name.clone(), n.clone())).collect()
+    view.networks.values().filter(is_uplink).map(|n| (n.name.clone(), n.clone())).collect()
 }
 
 /// Makes the kernel resolve the routers behind a bridge, so that they learn the bridge's MAC address from the request.
 /// OVN never expires a learned address, such as another member's from before an upgrade.
 fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
-    let behind = view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
-    for router in behind.map(|network| &network.router) {
+    let logical_networks =
+        view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
+    for router in logical_networks.map(|network| &network.router) {
         let v4 = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
         let v6 = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
-        for (any, address) in v4.into_iter().chain(v6) {
-            if let Err(error) = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD))) {
+        for (bind_address, address) in v4.into_iter().chain(v6) {
+            if let Err(error) =
+                UdpSocket::bind((bind_address, 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD_PORT)))
+            {
                 tracing::debug!(%bridge, %address, %error, "cannot resolve a router");
             }
         }
     }
 }
 
-fn uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>) -> Result<Uplink, String> {
+fn classify_uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>) -> Result<Uplink, String> {
     let parent = match network.kind {
-        NetworkKind::Bridge | NetworkKind::Ovn => return Ok(Uplink::Bridge(network.name.to_string())),
-        NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).ok_or("parent: is not set")?,
+        NetworkKind::Bridge | NetworkKind::Ovn => return Ok(Uplink::LinuxBridge(network.name.to_string())),
+        NetworkKind::Physical => network.config_value(keys::uplink::PARENT.name()).ok_or("parent: is not set")?,
     };
     if bridges.contains(parent) {
-        return Ok(Uplink::Switch(parent.to_owned()));
+        return Ok(Uplink::SwitchBridge(parent.to_owned()));
     }
     let link = links.iter().find(|l| l.name == parent).ok_or_else(|| format!("parent: this host has no {parent}"))?;
     if link.kind.as_deref() == Some("bridge") {
-        return Ok(Uplink::Bridge(parent.to_owned()));
+        return Ok(Uplink::LinuxBridge(parent.to_owned()));
     }
     let address = link.addresses.iter().find(|a| a.scope == Scope::Global);
     match address {
         Some(address) => Err(format!("parent: {parent} has the address {}, and would lose its traffic", address.ip)),
-        None => Ok(Uplink::Port(parent.to_owned())),
+        None => Ok(Uplink::HostInterface(parent.to_owned())),
     }
 }
 
@@ -202,9 +210,9 @@ fn derived_name(prefix: &str, network: &NetworkName) -> String {
 }
 
 fn is_our_bridge(bridge: &str) -> bool {
-    bridge.strip_prefix(BRIDGE).is_some_and(|hex| hex.len() == 10 && hex.bytes().all(|b| b.is_ascii_hexdigit()))
+    bridge.strip_prefix(BRIDGE_PREFIX).is_some_and(|hex| hex.len() == 10 && hex.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
-fn interface(name: &str) -> Result<IfName, String> {
+fn parse_interface_name(name: &str) -> Result<IfName, String> {
     IfName::new(name).map_err(|e| chain(&e))
 }

@@ -7,12 +7,12 @@ use basalt_runtime::fs;
 use crate::DiskUsage;
 
 /// Statistics by `MAJOR:MINOR`.
-pub(super) type ByNumber = BTreeMap<String, DiskUsage>;
+pub(super) type UsageByDevice = BTreeMap<String, DiskUsage>;
 
 /// Parses version 2's `io.stat`: `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`. A line may consist of a number
 /// only.
-pub(super) fn parse_io_stat(text: &str) -> ByNumber {
-    let mut found = ByNumber::new();
+pub(super) fn parse_io_stat(text: &str) -> UsageByDevice {
+    let mut found = UsageByDevice::new();
     for line in text.lines() {
         let mut words = line.split_whitespace();
         let Some(number) = words.next() else { continue };
@@ -39,8 +39,8 @@ pub(super) fn parse_io_stat(text: &str) -> ByNumber {
 }
 
 /// Parses version 1's bytes and requests: lines like `8:0 Read 1` and `8:0 Write 2`, and a `Total` over all devices.
-pub(super) fn parse_throttle(bytes: &str, requests: &str) -> ByNumber {
-    let mut found = ByNumber::new();
+pub(super) fn parse_throttle(bytes: &str, requests: &str) -> UsageByDevice {
+    let mut found = UsageByDevice::new();
     for (text, in_bytes) in [(bytes, true), (requests, false)] {
         for line in text.lines() {
             let mut words = line.split_whitespace();

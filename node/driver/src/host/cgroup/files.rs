@@ -60,7 +60,7 @@ impl<'a> Group<'a> {
     }
 
     /// Path of the control file that a setting is for.
-    pub fn file_of(&self, setting: &Setting) -> Option<PathBuf> {
+    pub fn setting_path(&self, setting: &Setting) -> Option<PathBuf> {
         if setting.is_weight() {
             Some(self.layout.mount(setting.controller)?.join(&self.path).join(setting.file))
         } else {
@@ -97,15 +97,18 @@ impl<'a> Group<'a> {
 
     /// Writes one limit, unless it is already set. Returns the previous value.
     fn apply(&self, setting: &Setting) -> io::Result<Option<Setting>> {
-        let Some(path) = self.file_of(setting) else { return Ok(None) };
-        let failed = |error: io::Error| io::Error::new(error.kind(), setting.refusal(&error));
+        let Some(path) = self.setting_path(setting) else { return Ok(None) };
+        let failed = |error: io::Error| io::Error::new(error.kind(), setting.refusal_message(&error));
         let old = match fs::read_to_string(&path) {
             // A kernel without swap has no swap limit file, and some kernels have no I/O weights.
             Err(error) if error.kind() == io::ErrorKind::NotFound && setting.is_optional() => return Ok(None),
             read => read.map_err(failed)?.trim().to_owned(),
         };
-        let changes =
-            if setting.empties_cpu_set() && !old.is_empty() { vec![self.all_cpus()] } else { setting.changes(&old) };
+        let changes = if setting.empties_cpu_set() && !old.is_empty() {
+            vec![self.all_cpus()]
+        } else {
+            setting.lines_to_write(&old)
+        };
         for change in &changes {
             fs::write(&path, format!("{change}\n")).map_err(failed)?;
         }
@@ -130,7 +133,7 @@ impl<'a> Group<'a> {
     }
 
     /// Whether the guest is frozen or freezing.
-    pub fn frozen(&self) -> bool {
+    pub fn is_frozen(&self) -> bool {
         let Some((version, path)) = self.freezer() else { return false };
         let file = match version {
             Version::V1 => "freezer.state",
@@ -141,7 +144,7 @@ impl<'a> Group<'a> {
     }
 
     /// Freezes or thaws the guest, and waits until that is done.
-    pub async fn freeze(&self, freeze: bool) -> io::Result<()> {
+    pub async fn set_frozen(&self, freeze: bool) -> io::Result<()> {
         let (version, path) = self.freezer().ok_or_else(|| io::Error::other("this host has no freezer cgroup"))?;
         let (file, value) = match (version, freeze) {
             (Version::V1, true) => ("freezer.state", "FROZEN"),
@@ -155,7 +158,7 @@ impl<'a> Group<'a> {
             fs::write(path.join(file), value)?;
             let done = match version {
                 Version::V1 => fs::read_to_string(path.join(file))?.trim() == value,
-                Version::V2 => flat_value(&fs::read_to_string(path.join("cgroup.events"))?, "frozen")
+                Version::V2 => keyed_value(&fs::read_to_string(path.join("cgroup.events"))?, "frozen")
                     .is_some_and(|frozen| (frozen == 1) == freeze),
             };
             if done {
@@ -203,7 +206,7 @@ impl<'a> Group<'a> {
 const CONTROLLERS: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 
 /// Value of a key in a file with lines of `key value`.
-pub(super) fn flat_value(text: &str, key: &str) -> Option<u64> {
+pub(super) fn keyed_value(text: &str, key: &str) -> Option<u64> {
     let value = |line: &str| Some(line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok());
     text.lines().find_map(value).flatten()
 }
@@ -211,10 +214,10 @@ pub(super) fn flat_value(text: &str, key: &str) -> Option<u64> {
 /// Enables the available controllers for the groups below `path`. If the kernel refuses one, setting a limit on it
 /// fails later.
 fn enable_controllers(path: &Path) -> io::Result<()> {
-    let has = fs::read_to_string(path.join("cgroup.controllers"))?;
-    let given = fs::read_to_string(path.join("cgroup.subtree_control"))?;
-    let missing = |name: &&str| CONTROLLERS.contains(name) && !given.split_whitespace().any(|other| other == *name);
-    for name in has.split_whitespace().filter(missing) {
+    let available = fs::read_to_string(path.join("cgroup.controllers"))?;
+    let enabled = fs::read_to_string(path.join("cgroup.subtree_control"))?;
+    let missing = |name: &&str| CONTROLLERS.contains(name) && !enabled.split_whitespace().any(|other| other == *name);
+    for name in available.split_whitespace().filter(missing) {
         if let Err(error) = fs::write(path.join("cgroup.subtree_control"), format!("+{name}")) {
             tracing::warn!(group = %path.display(), controller = name, %error, "cannot enable a cgroup controller");
         }
@@ -271,7 +274,7 @@ fn kill_tree(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::super::samples::unified;
-    use super::super::settings;
+    use super::super::start_settings;
     use super::*;
     use crate::Limits;
 
@@ -280,7 +283,8 @@ mod tests {
         let layout = unified();
         let limits = Limits { cpu_share_percent: Some(50), processes: Some(9), ..Limits::default() };
         let group = Group::new(&layout, "basalt/n1", "c1");
-        let files: Vec<_> = settings(&limits, &layout).unwrap().iter().filter_map(|one| group.file_of(one)).collect();
+        let files: Vec<_> =
+            start_settings(&limits, &layout).unwrap().iter().filter_map(|one| group.setting_path(one)).collect();
         let wanted = ["cpu.weight", "payload/pids.max"];
         assert_eq!(files, wanted.map(|file| Path::new("/sys/fs/cgroup/basalt/n1/c1").join(file)));
     }
@@ -304,7 +308,7 @@ mod tests {
             processes: Some(9),
             ..Limits::default()
         };
-        let settings = settings(&limits, &layout).unwrap();
+        let settings = start_settings(&limits, &layout).unwrap();
         let refused = Group::new(&layout, "n1", "c1").apply_each(&settings);
         let [(limit, why)] = &refused[..] else { panic!("{refused:?}") };
         assert_eq!((limit.len(), limit[0].file), (1, "cpu.max"));
@@ -316,8 +320,8 @@ mod tests {
     #[test]
     fn flat_files() {
         let text = "low 0\noom 3\noom_kill 2\n";
-        assert_eq!(flat_value(text, "oom_kill"), Some(2));
-        assert_eq!(flat_value(text, "oom"), Some(3));
-        assert_eq!(flat_value(text, "max"), None);
+        assert_eq!(keyed_value(text, "oom_kill"), Some(2));
+        assert_eq!(keyed_value(text, "oom"), Some(3));
+        assert_eq!(keyed_value(text, "max"), None);
     }
 }

@@ -36,7 +36,7 @@ impl Setting {
     }
 
     /// Returns what must be written to the control file while it has the content `old`.
-    pub(super) fn changes(&self, old: &str) -> Vec<String> {
+    pub(super) fn lines_to_write(&self, old: &str) -> Vec<String> {
         match () {
             () if old == self.value => Vec::new(),
             () if self.file == throttle::FILE => throttle::changes(old, &self.value),
@@ -45,7 +45,7 @@ impl Setting {
     }
 
     /// Explains why the kernel rejects the value.
-    pub(super) fn refusal(&self, error: &io::Error) -> String {
+    pub(super) fn refusal_message(&self, error: &io::Error) -> String {
         // Version 2 never refuses this: the kernel kills processes of the guest instead.
         if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
             format!("{}: the instance uses more than that at the moment", MEMORY.key)
@@ -128,7 +128,7 @@ const DEFAULT_PERIOD: u64 = 100_000;
 const DEFAULT_SWAPPINESS: &str = "60";
 
 /// Settings for the start of a guest: only what is limited.
-pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoController> {
+pub fn start_settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoController> {
     let disks = Limit { key: throttle::key(&limits.disks), ..DISKS };
     if !limits.disks.is_empty() && !layout.is_unified() {
         // LXC sets no limits on version 2 while version 1 is mounted, too.
@@ -156,7 +156,7 @@ pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoCont
         let limit = if limits.memory_soft { &MEMORY_SOFT } else { &MEMORY };
         add(limit, bytes.to_string(), bytes.to_string())?;
     }
-    if let Some(bytes) = swap(limits, layout) {
+    if let Some(bytes) = swap_limit(limits, layout) {
         add(&SWAP, "0".into(), bytes.to_string())?;
     }
     if let Some(processes) = limits.processes {
@@ -179,7 +179,7 @@ pub fn settings(limits: &Limits, layout: &Layout) -> Result<Vec<Setting>, NoCont
 
 /// Settings for a running guest, including the removal of limits. `all_cpus` is the host's set.
 pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result<Vec<Setting>, NoController> {
-    let mut out = settings(limits, layout)?;
+    let mut out = start_settings(limits, layout)?;
     if limits.disk_priority.is_none() {
         out.extend(disk_weights(DEFAULT_DISK_PRIORITY, layout));
     }
@@ -195,7 +195,7 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
     reset(limits.cpu_share_percent.is_some() || limits.cpu_priority.is_some(), &CPU_SHARES, "1024", "100");
     reset(limits.memory.is_some() && !limits.memory_soft, &MEMORY, "-1", "max");
     reset(limits.memory.is_some() && limits.memory_soft, &MEMORY_SOFT, "-1", "max");
-    reset(swap(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
+    reset(swap_limit(limits, layout).is_some(), &SWAP, DEFAULT_SWAPPINESS, "max");
     reset(limits.processes.is_some(), &PROCESSES, "max", "max");
     reset(!limits.disks.is_empty(), &DISKS, "", "");
     for (_, limit) in HUGEPAGES.iter().filter(|(size, _)| layout.hugepages.contains(size)) {
@@ -205,10 +205,10 @@ pub fn live_settings(limits: &Limits, layout: &Layout, all_cpus: &str) -> Result
 }
 
 /// Returns how much swap a guest may use. Without a limit, a guest that exceeds its memory would fill the host's swap.
-fn swap(limits: &Limits, layout: &Layout) -> Option<u64> {
+fn swap_limit(limits: &Limits, layout: &Layout) -> Option<u64> {
     if limits.no_swap {
         Some(0)
-    } else if layout.limits_swap && !limits.memory_soft {
+    } else if layout.can_limit_swap && !limits.memory_soft {
         limits.memory
     } else {
         None
@@ -272,9 +272,13 @@ mod tests {
         let version = Version::V1;
         let file = MEMORY.v1;
         let setting = Setting { controller, version, file, value: "1048576".into() };
-        let busy = setting.refusal(&io::ErrorKind::ResourceBusy.into());
+        let busy = setting.refusal_message(&io::ErrorKind::ResourceBusy.into());
         assert_eq!(busy, "limits.memory: the instance uses more than that at the moment");
-        assert!(setting.refusal(&io::ErrorKind::InvalidInput.into()).starts_with("memory.limit_in_bytes = 1048576: "));
+        assert!(
+            setting
+                .refusal_message(&io::ErrorKind::InvalidInput.into())
+                .starts_with("memory.limit_in_bytes = 1048576: ")
+        );
     }
 
     #[test]
@@ -287,7 +291,7 @@ mod tests {
             "memory.limit_in_bytes = 1073741824",
             "pids.max = 64",
         ];
-        assert_eq!(text(settings(&all(), &hybrid()).unwrap()), v1);
+        assert_eq!(text(start_settings(&all(), &hybrid()).unwrap()), v1);
         let v2 = [
             "cpuset.cpus = 0,2",
             "cpu.max = 20000 100000",
@@ -295,13 +299,13 @@ mod tests {
             "memory.max = 1073741824",
             "pids.max = 64",
         ];
-        assert_eq!(text(settings(&all(), &unified()).unwrap()), v2);
+        assert_eq!(text(start_settings(&all(), &unified()).unwrap()), v2);
     }
 
     #[test]
     fn removed_limits_are_reset_on_running_guests() {
         let none = Limits::default();
-        assert!(settings(&none, &hybrid()).unwrap().is_empty());
+        assert!(start_settings(&none, &hybrid()).unwrap().is_empty());
         let v1 = [
             "cpuset.cpus = 0-1",
             "cpu.cfs_quota_us = -1",
@@ -325,7 +329,7 @@ mod tests {
             "io.max = ",
         ];
         assert_eq!(text(live_settings(&none, &unified(), "0-1").unwrap()), v2);
-        let mut whole = text(settings(&all(), &unified()).unwrap());
+        let mut whole = text(start_settings(&all(), &unified()).unwrap());
         let reset = [
             "io.bfq.weight = default 100",
             "io.weight = default 100",
@@ -347,19 +351,19 @@ mod tests {
             ..Limits::default()
         };
         let v1 = ["cpu.shares = 1017", "memory.soft_limit_in_bytes = 1048576", "memory.swappiness = 0"];
-        assert_eq!(text(settings(&limits, &hybrid()).unwrap()), v1);
+        assert_eq!(text(start_settings(&limits, &hybrid()).unwrap()), v1);
         let v2 = ["cpu.weight = 93", "memory.high = 1048576", "memory.swap.max = 0"];
-        assert_eq!(text(settings(&limits, &unified()).unwrap()), v2);
+        assert_eq!(text(start_settings(&limits, &unified()).unwrap()), v2);
         let below = Limits { cpu_priority: Some(0), cpu_share_percent: Some(5), ..Limits::default() };
-        assert_eq!(text(settings(&below, &unified()).unwrap()), ["cpu.weight = 1"]);
+        assert_eq!(text(start_settings(&below, &unified()).unwrap()), ["cpu.weight = 1"]);
         let disks = Limits { disk_priority: Some(8), ..Limits::default() };
         let weights = ["io.bfq.weight = default 160", "io.weight = default 160"];
-        assert_eq!(text(settings(&disks, &unified()).unwrap()), weights);
+        assert_eq!(text(start_settings(&disks, &unified()).unwrap()), weights);
     }
 
     #[test]
     fn a_hard_limit_on_memory_bounds_swap() {
-        let layout = Layout { limits_swap: true, ..unified() };
+        let layout = Layout { can_limit_swap: true, ..unified() };
         for (memory_soft, no_swap, expected) in [(false, false, "4096"), (true, false, "max"), (false, true, "0")] {
             let limits = Limits { memory: Some(4096), memory_soft, no_swap, ..Limits::default() };
             let mut all = text(live_settings(&limits, &layout, "0-1").unwrap());
@@ -373,9 +377,9 @@ mod tests {
         let slow = DiskLimits { read_bytes: Some(5), ..DiskLimits::default() };
         let limits = Limits { disks: [((8, 0), slow)].into(), ..Limits::default() };
         let wanted = "io.max = 8:0 rbps=5 wbps=max riops=max wiops=max";
-        assert_eq!(text(settings(&limits, &unified()).unwrap()), [wanted]);
+        assert_eq!(text(start_settings(&limits, &unified()).unwrap()), [wanted]);
         assert!(text(live_settings(&limits, &unified(), "0-1").unwrap()).contains(&wanted.to_owned()));
-        let refused = settings(&limits, &hybrid()).unwrap_err().to_string();
+        let refused = start_settings(&limits, &hybrid()).unwrap_err().to_string();
         assert!(refused.starts_with("limits.read needs ") && refused.contains("version 2 of cgroups"), "{refused}");
     }
 
@@ -388,14 +392,18 @@ mod tests {
         }
         let keys = [instance::LIMITS_HUGEPAGES_2MB.name(), instance::LIMITS_HUGEPAGES_64KB.name()];
         let limits = Limits { hugepages: keys.map(|key| (key, 4 << 20)).into(), ..Limits::default() };
-        assert_eq!(text(settings(&limits, &layout).unwrap()), ["hugetlb.2MB.max = 4194304"], "the host has no others");
+        assert_eq!(
+            text(start_settings(&limits, &layout).unwrap()),
+            ["hugetlb.2MB.max = 4194304"],
+            "the host has no others"
+        );
         let live = text(live_settings(&limits, &layout, "0-1").unwrap());
         assert_eq!(live.last().map(String::as_str), Some("hugetlb.1GB.max = max"));
     }
 
     #[test]
     fn a_missing_controller_is_named() {
-        let error = settings(&all(), &Layout::default()).unwrap_err().to_string();
+        let error = start_settings(&all(), &Layout::default()).unwrap_err().to_string();
         assert!(error.starts_with("limits.cpu needs the cgroup controller cpuset"), "{error}");
     }
 }

@@ -35,13 +35,13 @@ pub(super) fn key(disks: &BTreeMap<(u32, u32), DiskLimits>) -> &'static str {
 /// Returns the lines that turn one content into another. The kernel takes only one at a time, and keeps the limits of
 /// disks that no line names.
 pub(super) fn changes(old: &str, new: &str) -> Vec<String> {
-    let has_disk = |line: &str| new.lines().any(|other| number(other) == number(line));
-    let gone = old.lines().filter(|line| !has_disk(line)).map(|line| format!("{} {NO_LIMITS}", number(line)));
+    let has_disk = |line: &str| new.lines().any(|other| device_number(other) == device_number(line));
+    let gone = old.lines().filter(|line| !has_disk(line)).map(|line| format!("{} {NO_LIMITS}", device_number(line)));
     let changed = new.lines().filter(|line| !old.lines().any(|other| other == *line)).map(str::to_owned);
     gone.chain(changed).collect()
 }
 
-fn number(line: &str) -> &str {
+fn device_number(line: &str) -> &str {
     line.split(' ').next().unwrap_or_default()
 }
 

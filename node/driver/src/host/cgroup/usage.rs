@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use basalt_runtime::fs;
 
-use super::files::{Group, flat_value};
+use super::files::{Group, keyed_value};
 use super::{Version, disk};
-use crate::host::memory;
+use crate::host::total_memory_bytes;
 use crate::{DiskUsage, Usage};
 
 impl Group<'_> {
@@ -14,7 +14,7 @@ impl Group<'_> {
         fs::read_to_string(self.file(controller, file)?).ok()
     }
 
-    fn number(&self, controller: &str, file: &str) -> Option<u64> {
+    fn read_number(&self, controller: &str, file: &str) -> Option<u64> {
         self.read(controller, file)?.trim().parse().ok()
     }
 
@@ -25,18 +25,18 @@ impl Group<'_> {
             Some(Version::V2) => self.memory_v2(),
             None => Usage::default(),
         };
-        let host = memory();
+        let host = total_memory_bytes();
         usage.memory_total = if usage.memory_total == 0 { host } else { usage.memory_total.min(host) };
-        usage.processes = self.number("pids", "pids.current").unwrap_or(0);
-        usage.cpus = self.cpus();
-        usage.disks = self.disks();
-        self.cpu(&mut usage);
+        usage.processes = self.read_number("pids", "pids.current").unwrap_or(0);
+        usage.cpus = self.cpu_count();
+        usage.disks = self.disk_usage();
+        self.add_cpu_times(&mut usage);
         usage
     }
 
     /// Disk traffic, as far as it is counted. Version 1 counts only what its throttle sees: on a host where no limit
     /// was ever set, its files list no devices.
-    fn disks(&self) -> BTreeMap<String, DiskUsage> {
+    fn disk_usage(&self) -> BTreeMap<String, DiskUsage> {
         let read = |controller, file| self.read(controller, file).unwrap_or_default();
         let by_number = match (self.layout.version("blkio"), self.layout.version("io")) {
             (Some(_), _) => disk::parse_throttle(
@@ -50,7 +50,7 @@ impl Group<'_> {
     }
 
     /// Number of CPUs that the guest may use.
-    fn cpus(&self) -> u32 {
+    fn cpu_count(&self) -> u32 {
         let file = match self.layout.version("cpuset") {
             Some(Version::V1) => "cpuset.effective_cpus",
             Some(Version::V2) => "cpuset.cpus.effective",
@@ -59,39 +59,39 @@ impl Group<'_> {
         self.read("cpuset", file).map_or(0, |text| count_cpus(&text))
     }
 
-    fn cpu(&self, usage: &mut Usage) {
+    fn add_cpu_times(&self, usage: &mut Usage) {
         if self.layout.version("cpuacct") == Some(Version::V1) {
-            let ns = |file| self.number("cpuacct", file).unwrap_or(0);
+            let ns = |file| self.read_number("cpuacct", file).unwrap_or(0);
             usage.cpu_ns = ns("cpuacct.usage");
             usage.cpu_user_ns = ns("cpuacct.usage_user");
             usage.cpu_system_ns = ns("cpuacct.usage_sys");
             return;
         }
         let stat = self.read("cpu", "cpu.stat").unwrap_or_default();
-        let ns = |key| flat_value(&stat, key).unwrap_or(0).saturating_mul(1000);
+        let ns = |key| keyed_value(&stat, key).unwrap_or(0).saturating_mul(1000);
         usage.cpu_ns = ns("usage_usec");
         usage.cpu_user_ns = ns("user_usec");
         usage.cpu_system_ns = ns("system_usec");
     }
 
     fn memory_v1(&self) -> Usage {
-        let number = |file| self.number("memory", file).unwrap_or(0);
+        let number = |file| self.read_number("memory", file).unwrap_or(0);
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         let oom = self.read("memory", "memory.oom_control").unwrap_or_default();
         Usage {
             memory: number("memory.usage_in_bytes"),
             memory_peak: number("memory.max_usage_in_bytes"),
             memory_total: number("memory.limit_in_bytes"),
-            swap: flat_value(&stat, "swap").unwrap_or(0),
+            swap: keyed_value(&stat, "swap").unwrap_or(0),
             memory_parts: memory_parts(&stat, &MEMORY_STAT_V1),
-            oom_kills: flat_value(&oom, "oom_kill").unwrap_or(0),
+            oom_kills: keyed_value(&oom, "oom_kill").unwrap_or(0),
             ..Usage::default()
         }
     }
 
     fn memory_v2(&self) -> Usage {
         // Counted as 0: the limit `max`, and the peak, which old kernels do not report.
-        let number = |file| self.number("memory", file).unwrap_or(0);
+        let number = |file| self.read_number("memory", file).unwrap_or(0);
         let events = self.read("memory", "memory.events").unwrap_or_default();
         let stat = self.read("memory", "memory.stat").unwrap_or_default();
         Usage {
@@ -99,7 +99,7 @@ impl Group<'_> {
             memory_peak: number("memory.peak"),
             memory_total: number("memory.max"),
             swap: number("memory.swap.current"),
-            oom_kills: flat_value(&events, "oom_kill").unwrap_or(0),
+            oom_kills: keyed_value(&events, "oom_kill").unwrap_or(0),
             memory_parts: memory_parts(&stat, &MEMORY_STAT_V2),
             ..Usage::default()
         }
@@ -134,7 +134,7 @@ const MEMORY_STAT_V1: [(&str, &str); 10] = [
 ];
 
 fn memory_parts(stat: &str, names: &[(&str, &str)]) -> BTreeMap<String, u64> {
-    names.iter().filter_map(|(name, key)| Some(((*name).to_owned(), flat_value(stat, key)?))).collect()
+    names.iter().filter_map(|(name, key)| Some(((*name).to_owned(), keyed_value(stat, key)?))).collect()
 }
 
 /// Number of CPUs in a list like `0-2,5`.

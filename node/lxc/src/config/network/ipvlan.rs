@@ -10,19 +10,19 @@ pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, St
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
     let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.link.clone())];
     for ip in addresses {
-        let (family, length, subnet, gateway) = match ip {
+        let (family, prefix_length, subnet_prefix_length, gateway) = match ip {
             IpAddr::V4(_) => (4, 32, 24, ipvlan.ipv4_gateway),
             IpAddr::V6(_) => (6, 128, 64, ipvlan.ipv6_gateway),
         };
-        let length = if ipvlan.is_routed { length } else { subnet };
-        lines.push((format!("ipv{family}.address"), format!("{ip}/{length}")));
+        let prefix_length = if ipvlan.is_routed { prefix_length } else { subnet_prefix_length };
+        lines.push((format!("ipv{family}.address"), format!("{ip}/{prefix_length}")));
         match gateway {
             Gateway::None => {}
             Gateway::Member => lines.push((format!("ipv{family}.gateway"), "dev".into())),
             Gateway::Address(ip) => lines.push((format!("ipv{family}.gateway"), ip.to_string())),
         }
     }
-    if let Some(release) = release(ipvlan, addresses) {
+    if let Some(release) = cleanup_command(ipvlan, addresses) {
         lines.extend([("l2proxy".into(), "1".into()), ("script.down".into(), release)]);
     }
     lines
@@ -30,18 +30,18 @@ pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, St
 
 /// Returns a command that removes the host's routes and proxy entries for the addresses. LXC 5.0 fails to remove them,
 /// and then cannot start the guest again.
-pub(super) fn release(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Option<String> {
+pub(super) fn cleanup_command(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Option<String> {
     if !ipvlan.is_routed {
         return None;
     }
-    let of = |ip: &IpAddr| {
+    let commands_for_address = |ip: &IpAddr| {
         let family = if ip.is_ipv4() { 4 } else { 6 };
         let link = &ipvlan.link;
         format!("/sbin/ip -{family} route del {ip} dev lo; /sbin/ip -{family} neigh del proxy {ip} dev {link}; ")
     };
-    let all: String = addresses.iter().map(of).collect();
+    let commands: String = addresses.iter().map(commands_for_address).collect();
     // `#` hides the arguments that LXC appends.
-    (!all.is_empty()).then(|| format!("/bin/sh -c '{all}:' #"))
+    (!commands.is_empty()).then(|| format!("/bin/sh -c '{commands}:' #"))
 }
 
 #[cfg(test)]

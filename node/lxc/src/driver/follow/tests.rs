@@ -3,8 +3,8 @@
 use parking_lot::Mutex;
 
 use super::*;
-use crate::config::PROXY;
-use crate::device::Parts;
+use crate::config::PROXY_KEY_PREFIX;
+use crate::device::ConfigParts;
 use crate::proxy::{Proxy, settings_of};
 
 /// Notes what it gains (`+`) and loses (`-`).
@@ -28,7 +28,7 @@ impl Fake {
                 let settings: basalt_model::device::Proxy = serde_json::from_str(&proxy.settings).unwrap();
                 format!("{change}{}", settings.listen)
             }
-            Device::Rule(_) => panic!("there are none"),
+            Device::CgroupRule(_) => panic!("there are none"),
         };
         let refuses = self.refuses.contains(&change.as_str());
         self.log.lock().push(change);
@@ -71,20 +71,20 @@ fn proxy(port: &str) -> String {
     let listen = format!("tcp:127.0.0.1:{port}");
     let settings = settings_of(&[("bind", "instance"), ("listen", &*listen), ("connect", "tcp:127.0.0.1:80")]);
     let proxy = Proxy::new(&basalt_driver::Proxy { device: "web".into(), settings }).unwrap();
-    format!("{PROXY}web = {}\n", proxy.settings)
+    format!("{PROXY_KEY_PREFIX}web = {}\n", proxy.settings)
 }
 
-fn follower<'a>(guest: &'a Fake, previous: &[String], wanted: &[String]) -> Follower<'a> {
-    let [previous, wanted] = [previous, wanted].map(|config| Parts::of(&config.concat()).devices);
+fn follower<'a>(guest: &'a Fake, previous: &[String], wanted: &[String]) -> DeviceReconciler<'a> {
+    let [previous, wanted] = [previous, wanted].map(|config| ConfigParts::parse(&config.concat()).devices);
     let failures = Failures::new();
     let spoiled = Vec::new();
-    Follower { guest, has: previous.clone(), previous, wanted, failures, spoiled }
+    DeviceReconciler { guest, current: previous.clone(), previous, desired: wanted, failures, no_retry: spoiled }
 }
 
 /// The names of those that fail, with the beginning of the reason.
-fn failed<'a>(follower: &'a Follower<'_>) -> Vec<(&'a str, &'a str)> {
+fn failed<'a>(follower: &'a DeviceReconciler<'_>) -> Vec<(&'a str, &'a str)> {
     let reason = |failure: &'a Failure| match failure {
-        Failure::Waits(why) | Failure::Failed(why) | Failure::Refused(why) => why.split(':').next().unwrap(),
+        Failure::NeedsRestart(why) | Failure::Failed(why) | Failure::Refused(why) => why.split(':').next().unwrap(),
     };
     follower.failures.iter().map(|(name, failure)| (name.as_str(), reason(failure))).collect()
 }
@@ -102,7 +102,7 @@ async fn a_device_that_fails_costs_the_guest_no_other() {
         disk("late", "/etc", "late"),
     ];
     let mut follower = follower(&fake, &previous, &wanted);
-    let devices = follower.follow().await;
+    let devices = follower.reconcile().await;
     assert_eq!(fake.log(), ["+b eth1", "+/usr /good", "+/etc /late", "-/usr /gone"]);
     let names: Vec<_> = devices.iter().map(|entry| entry.id().into_owned()).collect();
     assert_eq!(names, ["b", "a", "good", "kept"]);
@@ -110,14 +110,14 @@ async fn a_device_that_fails_costs_the_guest_no_other() {
     assert_eq!(failed(&follower), [("a", bridge), ("c", "name"), ("kept", "source"), ("late", "no")]);
     assert!(matches!(&follower.failures["c"], Failure::Failed(_)), "a restart frees the name");
     assert!(matches!(&follower.failures["a"], Failure::Refused(_)), "a restart would fail");
-    assert!(follower.spoiled.is_empty(), "the next attempt costs nothing");
+    assert!(follower.no_retry.is_empty(), "the next attempt costs nothing");
 }
 
 #[tokio::test]
 async fn only_a_bridge_has_ports() {
     let fake = Fake::default();
     let mut follower = follower(&fake, &[], &[nic("a", "eth0", "link = lo")]);
-    follower.follow().await;
+    follower.reconcile().await;
     assert_eq!((fake.log(), failed(&follower)), (Vec::new(), vec![("a", "lo is not a bridge")]));
 }
 
@@ -127,20 +127,21 @@ async fn what_a_device_replaces_comes_back_once() {
     let previous = [disk("data", "/usr", "data")];
     let wanted = [disk("data", "/etc", "data")];
     let mut first = follower(&fake, &previous, &wanted);
-    let devices = first.follow().await;
+    let devices = first.reconcile().await;
     assert_eq!(fake.log(), ["-/usr /data", "+/etc /data", "+/usr /data"]);
     assert_eq!(devices, first.previous);
     assert_eq!(failed(&first), [("data", "no; until its next start, the instance keeps the previous configuration")]);
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
-    second.follow().await;
+    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    second.reconcile().await;
     assert_eq!((fake.log(), &second.failures), (Vec::new(), &first.failures), "nothing is touched again");
-    let mut other = Follower { spoiled: second.spoiled, ..follower(&fake, &previous, &[disk("data", "/", "data")]) };
-    other.follow().await;
-    assert_eq!((fake.log().len(), other.failures.len(), other.spoiled.len()), (2, 0, 0), "another change");
+    let mut other =
+        DeviceReconciler { no_retry: second.no_retry, ..follower(&fake, &previous, &[disk("data", "/", "data")]) };
+    other.reconcile().await;
+    assert_eq!((fake.log().len(), other.failures.len(), other.no_retry.len()), (2, 0, 0), "another change");
 
     let fake = Fake::refusing(&["+/etc /data", "+/usr /data"]);
     assert_eq!(
-        follower(&fake, &previous, &wanted).follow().await,
+        follower(&fake, &previous, &wanted).reconcile().await,
         [],
         "a reboot must not fail for what cannot come back"
     );
@@ -152,11 +153,11 @@ async fn a_proxy_that_cannot_listen_in_the_guest_is_tried_once() {
     let previous = [proxy("80")];
     let wanted = [proxy("81")];
     let mut first = follower(&fake, &previous, &wanted);
-    assert_eq!(first.follow().await, first.previous);
+    assert_eq!(first.reconcile().await, first.previous);
     assert_eq!(fake.log(), ["-tcp:127.0.0.1:80", "+tcp:127.0.0.1:81", "+tcp:127.0.0.1:80"]);
     assert!(matches!(&first.failures["web"], Failure::Failed(_)), "the port may be free after a restart");
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
-    second.follow().await;
+    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    second.reconcile().await;
     assert!(fake.log().is_empty(), "the guest keeps the other one");
 }
 
@@ -165,10 +166,10 @@ async fn devices_take_the_places_of_others() {
     // A device is gone, and another one has its path.
     let fake = Fake::default();
     let mut one = follower(&fake, &[disk("a", "/usr", "mnt")], &[disk("b", "/etc", "mnt")]);
-    one.follow().await;
+    one.reconcile().await;
     assert_eq!((fake.log(), one.failures.len()), (vec!["-/usr /mnt".into(), "+/etc /mnt".into()], 0));
     let mut missing = follower(&fake, &[disk("a", "/usr", "mnt")], &[disk("b", "/no/such", "mnt")]);
-    assert_eq!(missing.follow().await, [], "the user has removed the first one");
+    assert_eq!(missing.reconcile().await, [], "the user has removed the first one");
     assert_eq!((fake.log(), failed(&missing)), (vec!["-/usr /mnt".into()], vec![("b", "source")]));
 
     // Two exchange their names, and one cannot.
@@ -176,7 +177,7 @@ async fn devices_take_the_places_of_others() {
     let wanted = [nic("a", "eth1", "mtu = 1400"), nic("b", "eth0", "mtu = 1400")];
     let fake = Fake::refusing(&["+a eth1"]);
     let mut exchange = follower(&fake, &previous, &wanted);
-    assert_eq!(exchange.follow().await, exchange.previous);
+    assert_eq!(exchange.reconcile().await, exchange.previous);
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+a eth1", "+a eth0", "+b eth1"]);
     assert_eq!(failed(&exchange)[1], ("b", "device a is still in its place"));
     let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
@@ -187,10 +188,10 @@ async fn devices_take_the_places_of_others() {
     let [a, b] = wanted;
     let wanted = [b, a];
     let mut first = follower(&fake, &previous, &wanted);
-    assert_eq!(first.follow().await, first.previous);
+    assert_eq!(first.reconcile().await, first.previous);
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+b eth0", "+a eth1", "-b eth0", "+a eth0", "+b eth1"]);
-    let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &previous, &wanted) };
-    second.follow().await;
+    let mut second = DeviceReconciler { no_retry: first.no_retry.clone(), ..follower(&fake, &previous, &wanted) };
+    second.reconcile().await;
     assert_eq!((fake.log(), second.failures), (Vec::new(), first.failures));
 }
 
@@ -198,7 +199,7 @@ async fn devices_take_the_places_of_others() {
 async fn disks_on_others_are_mounted_again() {
     let fake = Fake::default();
     let previous = [disk("a", "/usr", "a"), disk("b", "/usr", "a/b")];
-    follower(&fake, &previous, &[disk("a", "/etc", "a"), disk("b", "/usr", "a/b")]).follow().await;
+    follower(&fake, &previous, &[disk("a", "/etc", "a"), disk("b", "/usr", "a/b")]).reconcile().await;
     assert_eq!(fake.log(), ["-/usr /a/b", "-/usr /a", "+/etc /a", "+/usr /a/b"]);
 }
 
@@ -208,11 +209,14 @@ async fn what_only_a_start_can_change_waits_alone() {
     let previous = [nic("a", "eth0", "ipv4.address = 192.0.2.5/32")];
     let wanted = [nic("b", "eth0", "mtu = 1400"), nic("c", "eth2", "veth.vlan.id = 5"), nic("d", "eth3", "mtu = 1400")];
     let mut follower = follower(&fake, &previous, &wanted);
-    follower.follow().await;
+    follower.reconcile().await;
     assert_eq!(fake.log(), ["+d eth3"]);
     assert_eq!(follower.failures.keys().collect::<Vec<_>>(), ["a", "b", "c"]);
     for (name, failure) in follower.failures {
-        assert!(matches!(&failure, Failure::Waits(why) if why.ends_with("at its next start")), "{name}: {failure:?}");
+        assert!(
+            matches!(&failure, Failure::NeedsRestart(why) if why.ends_with("at its next start")),
+            "{name}: {failure:?}"
+        );
     }
 }
 
@@ -220,6 +224,6 @@ async fn what_only_a_start_can_change_waits_alone() {
 async fn a_device_that_cannot_go_stays() {
     let fake = Fake::refusing(&["-a eth0"]);
     let mut follower = follower(&fake, &[nic("a", "eth0", "mtu = 1400"), nic("b", "eth1", "mtu = 1400")], &[]);
-    assert_eq!(follower.follow().await, follower.previous[..1]);
+    assert_eq!(follower.reconcile().await, follower.previous[..1]);
     assert_eq!((fake.log(), failed(&follower)), (vec!["-a eth0".into(), "-b eth1".into()], vec![("a", "no")]));
 }

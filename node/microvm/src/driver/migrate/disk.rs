@@ -22,117 +22,120 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::DiskConnection;
-use crate::driver::host::blocking;
+use crate::driver::host::run_blocking;
 use crate::monitor::Monitor;
 
 /// Maximum payload of a frame in bytes.
 const MAX_FRAME_SIZE: usize = 1 << 20;
 /// Granularity of zero detection, and the maximum length of a hole that is skipped in one step.
 const ZERO_BLOCK_SIZE: usize = 64 << 10;
-const MAX_SKIP: u64 = 1 << 30;
+const MAX_HOLE_SKIP_BYTES: u64 = 1 << 30;
 static ZEROS: [u8; ZERO_BLOCK_SIZE] = [0; ZERO_BLOCK_SIZE];
 
 /// Sends the changes of one disk. This is a separate task: the monitor reports each change only once, so a round must
 /// not end when its caller stops waiting.
 #[derive(Debug)]
-pub(super) struct Sender {
-    rounds: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
+pub(super) struct DiskSender {
+    round_requests: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
     /// Rate limit in bytes per second, set by the latest caller.
-    rate: watch::Sender<Option<u64>>,
+    rate_limit: watch::Sender<Option<u64>>,
     _task: Task<()>,
 }
 
-impl Sender {
-    pub(super) fn new(monitor: Monitor, (name, file, mut line): DiskConnection) -> Self {
-        let (rounds, mut asked) = mpsc::channel::<oneshot::Sender<_>>(1);
-        let (rate, mut rates) = watch::channel(None);
+impl DiskSender {
+    pub(super) fn new(monitor: Monitor, (name, file, mut connection): DiskConnection) -> Self {
+        let (rounds, mut requests) = mpsc::channel::<oneshot::Sender<_>>(1);
+        let (rate, mut rate_receiver) = watch::channel(None);
         let send = async move {
             let file = Arc::new(file);
             let mut outcome = Ok(());
-            while let Some(caller) = asked.recv().await {
+            while let Some(reply_sender) = requests.recv().await {
                 // A failed round has lost changes, so all later rounds fail too.
                 if outcome.is_ok() {
-                    outcome =
-                        round(&monitor, &name, &file, &mut *line, &mut rates).await.map_err(|error| error.to_string());
+                    outcome = send_round(&monitor, &name, &file, &mut *connection, &mut rate_receiver)
+                        .await
+                        .map_err(|error| error.to_string());
                 }
-                let _ = caller.send(outcome.clone());
+                let _ = reply_sender.send(outcome.clone());
             }
         };
-        Sender { rounds, rate, _task: spawn("disk of a microVM", send) }
+        DiskSender { round_requests: rounds, rate_limit: rate, _task: spawn("disk of a microVM", send) }
     }
 
     /// Copies what has changed until now.
-    pub(super) async fn copy(&self, rate: Option<u64>) -> io::Result<()> {
-        self.rate.send_replace(rate);
-        let (caller, outcome) = oneshot::channel();
-        self.rounds.send(caller).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+    pub(super) async fn copy_changes(&self, rate: Option<u64>) -> io::Result<()> {
+        self.rate_limit.send_replace(rate);
+        let (reply_sender, outcome) = oneshot::channel();
+        self.round_requests.send(reply_sender).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
         outcome.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 }
 
-async fn round(
+async fn send_round(
     monitor: &Monitor,
     name: &str,
     file: &Arc<File>,
-    line: &mut dyn ByteStream,
+    connection: &mut dyn ByteStream,
     rate: &mut watch::Receiver<Option<u64>>,
 ) -> io::Result<()> {
     let mut from = 0;
     loop {
-        let asked = monitor.ask("query what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
-        let ranges: Vec<(u64, u64)> = asked.map_err(|error| io::Error::other(error.user_message()))?;
+        let response =
+            monitor.request("query what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
+        let ranges: Vec<(u64, u64)> = response.map_err(|error| io::Error::other(error.user_message()))?;
         if ranges.is_empty() {
-            return if from == 0 { Ok(()) } else { end_round(line).await };
+            return if from == 0 { Ok(()) } else { end_round(connection).await };
         }
         for (start, length) in ranges {
             let end = start.checked_add(length).filter(|end| start >= from && *end > start);
             from = end.ok_or_else(|| io::Error::other("its monitor reported an invalid range"))?;
             let mut rest = start..from;
             while !rest.is_empty() {
-                let sent = send_next(file, &mut rest, line).await?;
+                let sent = send_next(file, &mut rest, connection).await?;
                 let limit = *rate.borrow_and_update();
                 if let Some(limit) = limit {
                     // A caller that removes the rate limit ends the wait.
-                    let hurried = async { drop(rate.wait_for(Option::is_none).await) };
-                    let _ = tokio::time::timeout(Duration::from_secs_f64(sent as f64 / limit as f64), hurried).await;
+                    let limit_removed = async { drop(rate.wait_for(Option::is_none).await) };
+                    let _ =
+                        tokio::time::timeout(Duration::from_secs_f64(sent as f64 / limit as f64), limit_removed).await;
                 }
             }
         }
     }
 }
 
-fn header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
+fn frame_header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
     [&offset.to_be_bytes()[..], &(length as u32).to_be_bytes(), &[is_zero.into()]].concat()
 }
 
 /// Sends the beginning of the `rest`, and removes it from that range. Returns how many bytes it has sent.
-async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, line: &mut dyn ByteStream) -> io::Result<usize> {
+async fn send_next(file: &Arc<File>, rest: &mut Range<u64>, connection: &mut dyn ByteStream) -> io::Result<usize> {
     let file = Arc::clone(file);
     let range = rest.clone();
-    let (frames, end) = blocking(move || read_frames(&file, range)).await?;
+    let (frames, end) = run_blocking(move || read_frames(&file, range)).await?;
     rest.start = end;
-    line.write_all(&frames).await.map(|()| frames.len())
+    connection.write_all(&frames).await.map(|()| frames.len())
 }
 
 /// Returns the frames for the beginning of a range, and the offset at which they end.
 fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io::Result<(Vec<u8>, u64)> {
     let mut bytes = vec![0; MAX_FRAME_SIZE.min((end - offset) as usize)];
     file.read_exact_at(&mut bytes, offset)?;
-    let zeros: Vec<bool> = bytes.chunks(ZERO_BLOCK_SIZE).map(|grain| grain == &ZEROS[..grain.len()]).collect();
+    let is_zero_block: Vec<bool> = bytes.chunks(ZERO_BLOCK_SIZE).map(|block| block == &ZEROS[..block.len()]).collect();
     let mut frames = Vec::new();
     let mut unsent = &bytes[..];
-    for run in zeros.chunk_by(bool::eq) {
+    for run in is_zero_block.chunk_by(bool::eq) {
         let (data, after) = unsent.split_at(unsent.len().min(run.len() * ZERO_BLOCK_SIZE));
-        frames.extend(header(offset, data.len(), run[0]));
+        frames.extend(frame_header(offset, data.len(), run[0]));
         frames.extend_from_slice(if run[0] { &[] } else { data });
         (offset, unsent) = (offset + data.len() as u64, after);
     }
     // Look for a hole only after a block of zeros: some file systems flush the file before they report its holes.
-    if offset < end && !zeros.contains(&false) {
-        let hole_end = next_data(file, offset)?.min(end).min(offset + MAX_SKIP);
+    if offset < end && !is_zero_block.contains(&false) {
+        let hole_end = next_data_offset(file, offset)?.min(end).min(offset + MAX_HOLE_SKIP_BYTES);
         while offset < hole_end {
             let length = MAX_FRAME_SIZE.min((hole_end - offset) as usize);
-            frames.extend(header(offset, length, true));
+            frames.extend(frame_header(offset, length, true));
             offset += length as u64;
         }
     }
@@ -140,7 +143,7 @@ fn read_frames(file: &File, Range { start: mut offset, end }: Range<u64>) -> io:
 }
 
 /// Returns where the hole at `offset` ends; `offset` itself if there is none.
-fn next_data(file: &File, offset: u64) -> io::Result<u64> {
+fn next_data_offset(file: &File, offset: u64) -> io::Result<u64> {
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
         Err(Errno::NXIO) => Ok(file.metadata()?.len()),
         // A block device does not report holes.
@@ -148,32 +151,32 @@ fn next_data(file: &File, offset: u64) -> io::Result<u64> {
     }
 }
 
-async fn end_round(line: &mut dyn ByteStream) -> io::Result<()> {
-    line.write_all(&header(0, 0, false)).await?;
-    line.flush().await?;
-    line.read_u8().await.map(drop)
+async fn end_round(connection: &mut dyn ByteStream) -> io::Result<()> {
+    connection.write_all(&frame_header(0, 0, false)).await?;
+    connection.flush().await?;
+    connection.read_u8().await.map(drop)
 }
 
 /// Writes changes to a disk until the connection ends.
-pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io::Result<()> {
+pub(super) async fn receive(mut file: File, mut connection: Box<dyn ByteStream>) -> io::Result<()> {
     let size = block_in_place(|| file.seek(SeekFrom::End(0)))?;
     let file = Arc::new(file);
     // An early end needs no error here: the memory connection ends early too.
-    while let Ok(offset) = line.read_u64().await {
-        let length = line.read_u32().await?;
-        let is_zero = line.read_u8().await? != 0;
+    while let Ok(offset) = connection.read_u64().await {
+        let length = connection.read_u32().await?;
+        let is_zero = connection.read_u8().await? != 0;
         let file = Arc::clone(&file);
         if length == 0 {
-            blocking(move || file.sync_data()).await?;
-            line.write_u8(1).await?;
-            line.flush().await?;
+            run_blocking(move || file.sync_data()).await?;
+            connection.write_u8(1).await?;
+            connection.flush().await?;
             continue;
         }
         if length as usize > MAX_FRAME_SIZE || offset.saturating_add(length.into()) > size {
             return Err(io::Error::other("a change is outside of the disk, which may have grown in the meantime"));
         }
         let mut bytes = vec![0; if is_zero { 0 } else { length as usize }];
-        line.read_exact(&mut bytes).await?;
+        connection.read_exact(&mut bytes).await?;
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let write = move || {
             if is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
@@ -183,7 +186,7 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
                 file.write_all_at(&bytes, offset)
             }
         };
-        blocking(write).await?;
+        run_blocking(write).await?;
     }
     Ok(())
 }

@@ -6,17 +6,17 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, Sending};
 use basalt_runtime::{Task, chain};
 use basalt_vmm::protocol::{Request, Round};
 use tokio::sync::watch;
 
 use super::DiskConnection;
-use super::disk::Sender;
+use super::disk::DiskSender;
 use crate::monitor::Monitor;
 
-const SEND: &str = "send its memory";
+const SEND_STEP: &str = "send its memory";
 /// The guest is paused once its remaining memory can be sent within this time.
 const TARGET_DOWNTIME: Duration = Duration::from_millis(10);
 /// Maximum number of rounds, and of rounds that hardly reduce the remaining memory.
@@ -27,92 +27,99 @@ const THROTTLE_THRESHOLD: Duration = Duration::from_millis(300);
 /// A throttled guest runs for `THROTTLE_RUN_TIME`, and is then halted for one of these times in milliseconds:
 /// 50 % to 99 % of its time.
 const THROTTLE_RUN_TIME: Duration = Duration::from_millis(5);
-const STALLS: [u16; 5] = [5, 15, 45, 145, 495];
+const THROTTLE_PAUSES_MS: [u16; 5] = [5, 15, 45, 145, 495];
 
 /// Progress of the memory transfer.
 #[derive(Debug, Default)]
 struct Progress {
     rounds: u32,
     stalled_rounds: u32,
-    /// Throttling level: 0 for none, else one more than the index into [`STALLS`].
-    steps: usize,
-    /// Bytes sent so far; `took` is the time that they took.
-    sent: u64,
-    took: Duration,
+    /// Throttling level: 0 for none, else one more than the index into [`THROTTLE_PAUSES_MS`].
+    throttle_level: usize,
+    /// Bytes sent so far; `elapsed` is the time that they took.
+    sent_bytes: u64,
+    elapsed: Duration,
 }
 
 impl Progress {
     /// Records a round. Returns the expected downtime, or `None` if another round is worthwhile. Increases throttling
-    /// if the downtime would exceed `pause` and the round did not halve the remaining memory.
-    fn add(&mut self, round: Round, took: Duration, pause: Duration) -> Option<Duration> {
+    /// if the downtime would exceed `max_downtime` and the round did not halve the remaining memory.
+    fn record_round(&mut self, round: Round, took: Duration, max_downtime: Duration) -> Option<Duration> {
         self.rounds += 1;
-        (self.sent, self.took) = (self.sent.saturating_add(round.sent), self.took + took);
-        let rest = self.took.as_secs_f64() * round.left as f64 / self.sent.max(1) as f64;
-        let rest = Duration::try_from_secs_f64(rest).unwrap_or(Duration::MAX);
-        if rest > pause && round.left > round.sent / 2 && self.steps < STALLS.len() {
-            self.steps += 1;
+        (self.sent_bytes, self.elapsed) = (self.sent_bytes.saturating_add(round.sent), self.elapsed + took);
+        let expected_downtime = self.elapsed.as_secs_f64() * round.left as f64 / self.sent_bytes.max(1) as f64;
+        let expected_downtime = Duration::try_from_secs_f64(expected_downtime).unwrap_or(Duration::MAX);
+        if expected_downtime > max_downtime
+            && round.left > round.sent / 2
+            && self.throttle_level < THROTTLE_PAUSES_MS.len()
+        {
+            self.throttle_level += 1;
         } else {
             self.stalled_rounds += u32::from(round.left >= round.sent / 10 * 9);
         }
-        let is_enough = if self.steps > 0 { pause.max(TARGET_DOWNTIME) } else { TARGET_DOWNTIME };
-        (rest <= is_enough || self.rounds >= MAX_ROUNDS || self.stalled_rounds >= MAX_STALLED_ROUNDS).then_some(rest)
+        let target_downtime = if self.throttle_level > 0 { max_downtime.max(TARGET_DOWNTIME) } else { TARGET_DOWNTIME };
+        (expected_downtime <= target_downtime || self.rounds >= MAX_ROUNDS || self.stalled_rounds >= MAX_STALLED_ROUNDS)
+            .then_some(expected_downtime)
     }
 
     /// For how many milliseconds the guest is halted at a time, if it is throttled.
-    fn stall(&self) -> Option<u16> {
-        Some(STALLS[self.steps.checked_sub(1)?])
+    fn throttle_pause_ms(&self) -> Option<u16> {
+        Some(THROTTLE_PAUSES_MS[self.throttle_level.checked_sub(1)?])
     }
 }
 
 /// A VM that is being sent. Dropping this closes its connections.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingMigration {
     monitor: Monitor,
     /// The monitor's end of the memory connection.
-    memory: (UnixStream, Task<()>),
-    disks: Vec<Sender>,
+    memory_connection: (UnixStream, Task<()>),
+    disks: Vec<DiskSender>,
     /// The user's downtime limit, if any.
-    allowed: Option<Duration>,
+    max_downtime: Option<Duration>,
 }
 
-impl Outgoing {
+impl OutgoingMigration {
     pub(super) fn new(
         monitor: Monitor,
         memory: (UnixStream, Task<()>),
         disks: Vec<DiskConnection>,
-        allowed: Option<Duration>,
+        max_downtime: Option<Duration>,
     ) -> Self {
-        let disks = disks.into_iter().map(|disk| Sender::new(monitor.clone(), disk)).collect();
-        Outgoing { monitor, memory, disks, allowed }
+        let disks = disks.into_iter().map(|disk| DiskSender::new(monitor.clone(), disk)).collect();
+        OutgoingMigration { monitor, memory_connection: memory, disks, max_downtime }
     }
 
     /// Sends memory until another round is not worthwhile. Returns the expected downtime.
     async fn send_rounds(
         &self,
-        report: &(dyn Fn(u64, u64) + Sync),
-        stall: &watch::Sender<Option<u16>>,
+        report_progress: &(dyn Fn(u64, u64) + Sync),
+        throttle_sender: &watch::Sender<Option<u16>>,
     ) -> Result<Duration, Error> {
         let mut progress = Progress::default();
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let request = Request::SendMemory { all: progress.rounds == 0 };
-            let round = self.monitor.request_with_file(SEND, request, Some(self.memory.0.as_fd())).await?;
-            if let Some(rest) = progress.add(round, begun.elapsed(), self.allowed.unwrap_or(THROTTLE_THRESHOLD)) {
-                return Ok(rest);
+            let round =
+                self.monitor.request_with_file(SEND_STEP, request, Some(self.memory_connection.0.as_fd())).await?;
+            if let Some(expected_downtime) =
+                progress.record_round(round, started_at.elapsed(), self.max_downtime.unwrap_or(THROTTLE_THRESHOLD))
+            {
+                return Ok(expected_downtime);
             }
-            if stall.send_replace(progress.stall()) != progress.stall() {
-                tracing::info!(instance = %self.monitor.id, step = progress.steps, "throttling the guest for its migration");
+            if throttle_sender.send_replace(progress.throttle_pause_ms()) != progress.throttle_pause_ms() {
+                tracing::info!(instance = %self.monitor.id, step = progress.throttle_level, "throttling the guest for its migration");
             }
-            report(progress.sent, round.left);
+            report_progress(progress.sent_bytes, round.left);
         }
     }
 
     /// Throttles the guest until this future is dropped. The monitor keeps no throttling state, so a killed agent
     /// leaves no slow guest.
-    async fn throttle(&self, mut stall: watch::Receiver<Option<u16>>) -> Infallible {
-        while let Ok(Some(milliseconds)) = stall.wait_for(Option::is_some).await.map(|stall| *stall) {
+    async fn throttle(&self, mut pause_ms: watch::Receiver<Option<u16>>) -> Infallible {
+        while let Ok(Some(milliseconds)) = pause_ms.wait_for(Option::is_some).await.map(|pause_ms| *pause_ms) {
             // Without throttling, the migration can still succeed, with a longer pause.
-            if let Err(error) = self.monitor.notify(SEND, Request::Stall { milliseconds }).await {
+            if let Err(error) = self.monitor.execute(SEND_STEP, Request::Stall { milliseconds }).await {
                 tracing::warn!(instance = %self.monitor.id, error = chain(&error), "cannot throttle the guest");
                 break;
             }
@@ -123,12 +130,12 @@ impl Outgoing {
 }
 
 #[async_trait]
-impl Sending for Outgoing {
+impl Sending for OutgoingMigration {
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
         // Divide the rate among all disks: a cancelled round may still be copying any of them.
         let rate = rate.map(|rate| (rate / self.disks.len() as u64).max(1));
-        let copied = futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy(rate))).await;
-        copied.map(drop).map_err(step(self.monitor.id, "send the changes of its disk"))
+        let copied = futures_util::future::try_join_all(self.disks.iter().map(|disk| disk.copy_changes(rate))).await;
+        copied.map(drop).map_err(step_error(self.monitor.id, "send the changes of its disk"))
     }
 
     /// Does nothing: [`Self::paused`] sends the memory.
@@ -136,26 +143,28 @@ impl Sending for Outgoing {
         Ok(())
     }
 
-    async fn paused(&self, report: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
-        let (stall, stalls) = watch::channel(None);
-        let rest = tokio::select! {
-            rest = self.send_rounds(report, &stall) => rest?,
-            never = self.throttle(stalls) => match never {},
+    async fn wait_until_paused(&self, report_progress: &(dyn Fn(u64, u64) + Sync)) -> Result<(), Error> {
+        let (throttle_sender, throttle_receiver) = watch::channel(None);
+        let expected_downtime = tokio::select! {
+            expected_downtime = self.send_rounds(report_progress, &throttle_sender) => expected_downtime?,
+            never = self.throttle(throttle_receiver) => match never {},
         };
-        if let Some(allowed) = self.allowed.filter(|allowed| rest > TARGET_DOWNTIME.max(*allowed)) {
+        if let Some(max_downtime) =
+            self.max_downtime.filter(|max_downtime| expected_downtime > TARGET_DOWNTIME.max(*max_downtime))
+        {
             return Err(Error::Unsupported(format!(
                 "it dirties memory so fast that downtime would be {} ms, and the limit is {} ms: allow more, or \
                  move it when it is less busy",
-                rest.as_millis(),
-                allowed.as_millis()
+                expected_downtime.as_millis(),
+                max_downtime.as_millis()
             )));
         }
-        self.monitor.notify(SEND, Request::PauseToSend).await
+        self.monitor.execute(SEND_STEP, Request::PauseToSend).await
     }
 
     async fn finish(&self) -> Result<(), Error> {
         self.monitor
-            .request_with_file("send the rest of its memory", Request::SendRest, Some(self.memory.0.as_fd()))
+            .request_with_file("send the rest of its memory", Request::SendRest, Some(self.memory_connection.0.as_fd()))
             .await
     }
 }
@@ -171,12 +180,17 @@ mod tests {
         let mut progress = Progress::default();
         let mut sent = ALL;
         loop {
-            let speed = THROTTLE_RUN_TIME
-                .div_duration_f64(THROTTLE_RUN_TIME + Duration::from_millis(progress.stall().unwrap_or(0).into()));
+            let speed = THROTTLE_RUN_TIME.div_duration_f64(
+                THROTTLE_RUN_TIME + Duration::from_millis(progress.throttle_pause_ms().unwrap_or(0).into()),
+            );
             let left = ALL.min((sent as f64 * share * speed) as u64);
-            match progress.add(Round { sent, left }, Duration::from_nanos(sent), pause) {
+            match progress.record_round(Round { sent, left }, Duration::from_nanos(sent), pause) {
                 Some(rest) => {
-                    return (progress.rounds, (rest + Duration::from_micros(500)).as_millis(), progress.stall());
+                    return (
+                        progress.rounds,
+                        (rest + Duration::from_micros(500)).as_millis(),
+                        progress.throttle_pause_ms(),
+                    );
                 }
                 None => sent = left,
             }

@@ -1,12 +1,12 @@
 use super::*;
 use crate::{HwAddr, IfName};
 
-fn terms(sources: &[&str], destinations: &[&str], protocol: Protocol) -> Terms {
+fn terms(sources: &[&str], destinations: &[&str], protocol: Protocol) -> ParsedRule {
     let subject = |text: &&str| match text.split_once("..") {
         Some((first, last)) => Subject::Range(first.parse().unwrap(), last.parse().unwrap()),
         None => Subject::Net(text.parse().unwrap()),
     };
-    Terms {
+    ParsedRule {
         sources: sources.iter().map(subject).collect(),
         destinations: destinations.iter().map(subject).collect(),
         protocol,
@@ -14,12 +14,13 @@ fn terms(sources: &[&str], destinations: &[&str], protocol: Protocol) -> Terms {
 }
 
 fn plain(action: Action) -> Verdict {
-    Verdict { action, logged: None }
+    Verdict { action, log_prefix: None }
 }
 
 #[test]
 fn each_match_has_one_address_family() {
-    let of = |sources: &[&str], destinations: &[&str], protocol| matches(&terms(sources, destinations, protocol));
+    let of =
+        |sources: &[&str], destinations: &[&str], protocol| match_expressions(&terms(sources, destinations, protocol));
     assert_eq!(of(&[], &[], Protocol::Any), [""]);
     assert_eq!(of(&[], &[], Protocol::Tcp(vec![], vec![])), ["meta l4proto tcp "]);
     assert_eq!(of(&[], &[], Protocol::Icmp4(None, None)), ["meta l4proto icmp "]);
@@ -41,8 +42,8 @@ fn each_match_has_one_address_family() {
     );
     assert_eq!(of(&["0.0.0.0/0", "10.0.0.1/32"], &[], Protocol::Any), ["ip saddr 0.0.0.0-255.255.255.255 "]);
     assert_eq!(of(&["10.0.0.0/8"], &[], Protocol::Icmp6(None, None)), Vec::<String>::new());
-    let lists = Terms { sources: vec![Subject::Internal], destinations: vec![], protocol: Protocol::Any };
-    assert_eq!(matches(&lists), Vec::<String>::new(), "subjects other than addresses match nothing");
+    let lists = ParsedRule { sources: vec![Subject::Internal], destinations: vec![], protocol: Protocol::Any };
+    assert_eq!(match_expressions(&lists), Vec::<String>::new(), "subjects other than addresses match nothing");
 }
 
 #[test]
@@ -60,11 +61,11 @@ fn deny_rules_come_before_allow_rules() {
             rule(Action::Drop, 4),
             AclRule { direction: Direction::Egress, ..rule(Action::Drop, 5) },
         ],
-        ingress: Verdict { action: Action::Drop, logged: Some("web \"in\"\n".into()) },
-        egress: plain(Action::Allow),
+        ingress_default: Verdict { action: Action::Drop, log_prefix: Some("web \"in\"\n".into()) },
+        egress_default: plain(Action::Allow),
     };
     assert_eq!(
-        rules(&policy, Direction::Ingress, &policy.ingress)[2..],
+        rules(&policy, Direction::Ingress, &policy.ingress_default)[2..],
         [
             "tcp dport 4 drop",
             "tcp dport 3 goto refuse",
@@ -75,7 +76,7 @@ fn deny_rules_come_before_allow_rules() {
         ]
     );
     assert_eq!(
-        rules(&policy, Direction::Egress, &policy.egress)[2..],
+        rules(&policy, Direction::Egress, &policy.egress_default)[2..],
         ["tcp dport 5 drop", "ct mark set ct mark or 0x04000000 accept"]
     );
 }
@@ -96,7 +97,11 @@ fn interfaces_with_the_same_policy_share_its_chains() {
             mac: HwAddr([2, 0, 0, 0, 0, number]),
             addresses: vec![[10, 0, 0, number].into()],
             routes: Vec::new(),
-            policy: Arc::new(AclPolicy { rules: (1..=100).map(rule).collect(), ingress, egress: plain(Action::Allow) }),
+            policy: Arc::new(AclPolicy {
+                rules: (1..=100).map(rule).collect(),
+                ingress_default: ingress,
+                egress_default: plain(Action::Allow),
+            }),
         });
     }
     let text = chains(&acls).concat().concat();

@@ -30,7 +30,7 @@ pub(super) struct Batch(Vec<u8>);
 
 impl Batch {
     /// Builds a batch that adds the elements; `None` if one has a field that only nft can encode.
-    pub(super) fn adding(elements: &BTreeSet<&Element>) -> Option<Self> {
+    pub(super) fn add_elements(elements: &BTreeSet<&Element>) -> Option<Self> {
         let mut batch = Batch(Vec::new());
         batch.push_boundary(libc::NFNL_MSG_BATCH_BEGIN);
         for (position, element) in elements.iter().enumerate() {
@@ -41,7 +41,7 @@ impl Batch {
             // Errors are reported in any case, and before this acknowledgement.
             let acknowledge = if position + 1 == elements.len() { libc::NLM_F_ACK } else { 0 };
             let mut payload = vec![family as u8, 0, 0, 0];
-            payload.extend(attributes(element)?);
+            payload.extend(encode_element(element)?);
             batch.push(NEW_ELEMENT, libc::NLM_F_CREATE | acknowledge, &payload);
         }
         batch.push_boundary(libc::NFNL_MSG_BATCH_END);
@@ -78,34 +78,34 @@ impl Batch {
     }
 }
 
-fn attributes(element: &Element) -> Option<Vec<u8>> {
-    let mut entry = attribute(NESTED | ELEMENT_KEY, &attribute(DATA_VALUE, &key(&element.key)?));
+fn encode_element(element: &Element) -> Option<Vec<u8>> {
+    let mut entry = encode_attribute(NESTED | ELEMENT_KEY, &encode_attribute(DATA_VALUE, &encode_key(&element.key)?));
     if let Some(value) = &element.value {
-        entry.extend(attribute(NESTED | ELEMENT_DATA, &attribute(DATA_VALUE, &bytes(value)?)));
+        entry.extend(encode_attribute(NESTED | ELEMENT_DATA, &encode_attribute(DATA_VALUE, &encode_field(value)?)));
     }
-    let table = attribute(LIST_TABLE, format!("{TABLE}\0").as_bytes());
-    let set = attribute(LIST_SET, format!("{}\0", element.set).as_bytes());
-    let list = attribute(NESTED | LIST_ELEMENTS, &attribute(NESTED | LIST_ENTRY, &entry));
+    let table = encode_attribute(LIST_TABLE, format!("{TABLE}\0").as_bytes());
+    let set = encode_attribute(LIST_SET, format!("{}\0", element.set).as_bytes());
+    let list = encode_attribute(NESTED | LIST_ELEMENTS, &encode_attribute(NESTED | LIST_ENTRY, &entry));
     Some([table, set, list].concat())
 }
 
-fn attribute(kind: u16, content: &[u8]) -> Vec<u8> {
+fn encode_attribute(kind: u16, content: &[u8]) -> Vec<u8> {
     let length = (ALIGNMENT + content.len()) as u16;
-    aligned([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), content].concat())
+    pad_to_alignment([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), content].concat())
 }
 
-fn key(fields: &[Field]) -> Option<Vec<u8>> {
+fn encode_key(fields: &[Field]) -> Option<Vec<u8>> {
     if let [only] = fields {
-        return bytes(only);
+        return encode_field(only);
     }
     let mut key = Vec::new();
     for field in fields {
-        key.extend(aligned(bytes(field)?));
+        key.extend(pad_to_alignment(encode_field(field)?));
     }
     Some(key)
 }
 
-fn bytes(field: &Field) -> Option<Vec<u8>> {
+fn encode_field(field: &Field) -> Option<Vec<u8>> {
     match field {
         Field::Interface(name) => {
             let mut bytes = name.as_str().as_bytes().to_vec();
@@ -122,7 +122,7 @@ fn bytes(field: &Field) -> Option<Vec<u8>> {
     }
 }
 
-fn aligned(mut bytes: Vec<u8>) -> Vec<u8> {
+fn pad_to_alignment(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
     bytes
 }

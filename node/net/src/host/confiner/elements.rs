@@ -123,31 +123,32 @@ fn set_for(address: IpAddr, ipv4: &'static str, ipv6: &'static str) -> &'static 
     if address.is_ipv4() { ipv4 } else { ipv6 }
 }
 
-fn mark(number: u32) -> Field {
-    Field::Mark(FIRST_MARK + number)
+fn group_mark(group_number: u32) -> Field {
+    Field::Mark(FIRST_MARK + group_number)
 }
 
 /// Returns the elements of an interface in the group with this number.
-pub(super) fn of_port(port: &Port, number: u32, is_enclosed: bool) -> Vec<Element> {
-    let named = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
-    let mut elements = vec![named("groups").with_value(mark(number))];
+pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -> Vec<Element> {
+    let interface_element = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
+    let mut elements = vec![interface_element("groups").with_value(group_mark(group_number))];
     if is_enclosed {
-        elements.push(named("enclosed"));
+        elements.push(interface_element("enclosed"));
     }
     if let Some(sources) = &port.sources {
-        elements.push(named("filtered"));
-        elements.extend(of_sources(&port.name, sources, number));
+        elements.push(interface_element("filtered"));
+        elements.extend(source_elements(&port.name, sources, group_number));
     }
     elements
 }
 
-fn of_sources(port: &IfName, sources: &Sources, number: u32) -> Vec<Element> {
+fn source_elements(port: &IfName, sources: &Sources, group_number: u32) -> Vec<Element> {
     let Some(mac) = sources.mac else { return Vec::new() };
     let element = |set, field| Element::bridge(set, vec![Field::Interface(port.clone()), field]);
     let mut elements = vec![element("macs", Field::Mac(mac)), element("dhcp_clients", Field::Raw(mac.0.to_vec()))];
     for &address in &sources.addresses {
         let key = vec![Field::Interface(port.clone()), Field::Mac(mac), Field::Address(address)];
-        elements.push(Element::bridge(set_for(address, "senders4", "senders6"), key).with_value(mark(number)));
+        elements
+            .push(Element::bridge(set_for(address, "senders4", "senders6"), key).with_value(group_mark(group_number)));
     }
     let link_local = eui64(LINK_LOCAL6, Mac(mac.0)).map(IpAddr::V6);
     for address in sources.addresses.iter().copied().chain(link_local) {
@@ -168,8 +169,8 @@ fn of_sources(port: &IfName, sources: &Sources, number: u32) -> Vec<Element> {
 }
 
 /// Returns the elements that say what a group may reach. `resolver` is the port of its name server.
-pub(super) fn of_group(id: &GroupId, group: &Group, number: u32, resolver: Option<u16>) -> Vec<Element> {
-    let key = |field| vec![mark(number), field];
+pub(super) fn group_elements(id: &GroupId, group: &Group, group_number: u32, resolver: Option<u16>) -> Vec<Element> {
+    let key = |field| vec![group_mark(group_number), field];
     let mut elements = Vec::new();
     for &peer in &group.peers {
         elements.push(Element::bridge("peers", key(Field::Mac(peer))));
@@ -181,7 +182,7 @@ pub(super) fn of_group(id: &GroupId, group: &Group, number: u32, resolver: Optio
         elements.push(Element::inet(set_for(subnet.addr(), "opened4", "opened6"), key(Field::text(subnet))));
     }
     if let Some(port) = resolver {
-        for &client in &group.clients {
+        for &client in &group.dns_clients {
             let key = vec![Field::Interface(id.bridge.clone()), Field::Mac(client)];
             elements.push(Element::inet("resolvers", key).with_value(Field::Port(port)));
         }
@@ -190,7 +191,7 @@ pub(super) fn of_group(id: &GroupId, group: &Group, number: u32, resolver: Optio
 }
 
 /// Returns the elements that apply to all groups. `hosts` are the subnets in which members are.
-pub(super) fn of_cluster(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Element> {
+pub(super) fn cluster_elements(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Element> {
     let mut elements = BTreeSet::new();
     let mut add = |set, key| elements.insert(Element::inet(set, key));
     for (name, bridge) in &policy.bridges {
@@ -214,7 +215,7 @@ pub(super) fn of_cluster(policy: &Policy, hosts: &[IpNet]) -> BTreeSet<Element> 
     for subnet in IpNet::aggregate(&[hosts, &[LINK_LOCAL4]].concat()) {
         add(set_for(subnet.addr(), "hosts4", "hosts6"), vec![Field::text(subnet)]);
     }
-    for subnet in IpNet::aggregate(&[hosts, policy.protected.as_slice()].concat()) {
+    for subnet in IpNet::aggregate(&[hosts, policy.protected_subnets.as_slice()].concat()) {
         add(set_for(subnet.addr(), "protected4", "protected6"), vec![Field::text(subnet)]);
     }
     for service in &policy.services {

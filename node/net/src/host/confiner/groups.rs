@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::elements;
 use super::records::Record;
-use super::tables::Part;
+use super::tables::ElementSet;
 use crate::IfName;
 use crate::confinement::{Group, GroupId, Policy, ResolverPorts};
 
@@ -15,20 +15,20 @@ pub(super) const NO_GROUP: u32 = 0;
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     /// In the order of the policy, so that both can be compared without a search.
-    translated: Vec<Translated>,
+    current: Vec<GroupElements>,
     /// The interfaces that were confined, and that no group has now.
-    former: BTreeMap<IfName, Record>,
+    ungrouped_ports: BTreeMap<IfName, Record>,
     /// The records that differ from their files.
     unsaved: BTreeMap<IfName, Option<Record>>,
 }
 
 /// A group with its elements.
 #[derive(Debug)]
-struct Translated {
+struct GroupElements {
     id: GroupId,
     inputs: Inputs,
     number: u32,
-    elements: Part,
+    elements: ElementSet,
 }
 
 /// The inputs from which the elements of a group are computed. An unchanged group is compared by pointer.
@@ -49,16 +49,16 @@ impl Inputs {
 impl Groups {
     /// `recorded` are the interfaces that the previous agent has confined.
     pub(super) fn new(recorded: BTreeMap<IfName, Record>) -> Self {
-        Groups { former: recorded, ..Groups::default() }
+        Groups { ungrouped_ports: recorded, ..Groups::default() }
     }
 
     pub(super) fn update(&mut self, policy: &Policy, resolvers: &ResolverPorts) {
-        let mut before = std::mem::take(&mut self.translated).into_iter().peekable();
+        let mut before = std::mem::take(&mut self.current).into_iter().peekable();
         let mut resolvers = resolvers.iter().peekable();
         let mut changed = Vec::new();
         for (id, group) in &policy.groups {
             while let Some(removed) = before.next_if(|known| known.id < *id) {
-                self.former.extend(removed.inputs.records());
+                self.ungrouped_ports.extend(removed.inputs.records());
             }
             while resolvers.next_if(|(owner, _)| *owner < id).is_some() {}
             let inputs = Inputs {
@@ -67,58 +67,58 @@ impl Groups {
                 resolver: resolvers.next_if(|(owner, _)| *owner == id).map(|(_, port)| *port),
             };
             match before.next_if(|known| known.id == *id) {
-                Some(known) if known.inputs == inputs => self.translated.push(Translated { inputs, ..known }),
+                Some(known) if known.inputs == inputs => self.current.push(GroupElements { inputs, ..known }),
                 Some(known) => {
-                    self.former.extend(known.inputs.records());
+                    self.ungrouped_ports.extend(known.inputs.records());
                     changed.push((id, inputs, Some(known.number)));
                 }
                 None => changed.push((id, inputs, None)),
             }
         }
         for removed in before {
-            self.former.extend(removed.inputs.records());
+            self.ungrouped_ports.extend(removed.inputs.records());
         }
         // A new group gets the lowest free number. The others keep theirs, and so their elements.
         let kept = changed.iter().filter_map(|(_, _, number)| *number);
-        let used: BTreeSet<u32> = self.translated.iter().map(|known| known.number).chain(kept).collect();
+        let used: BTreeSet<u32> = self.current.iter().map(|known| known.number).chain(kept).collect();
         let mut free = (1..u32::MAX).filter(|number| !used.contains(number));
         for (id, inputs, number) in changed {
             let number = number.or_else(|| free.next()).unwrap_or(NO_GROUP);
-            self.translate(id, inputs, number);
+            self.compute_elements(id, inputs, number);
         }
     }
 
-    fn translate(&mut self, id: &GroupId, inputs: Inputs, number: u32) {
-        let mut all = elements::of_group(id, &inputs.group, number, inputs.resolver);
+    fn compute_elements(&mut self, id: &GroupId, inputs: Inputs, number: u32) {
+        let mut all = elements::group_elements(id, &inputs.group, number, inputs.resolver);
         for (name, record) in inputs.records() {
-            all.extend(elements::of_port(&record.port, number, record.is_enclosed));
-            if self.former.remove(&name).as_ref() != Some(&record) {
+            all.extend(elements::port_elements(&record.port, number, record.is_enclosed));
+            if self.ungrouped_ports.remove(&name).as_ref() != Some(&record) {
                 self.unsaved.insert(name, Some(record));
             }
         }
         let elements = Arc::new(all.into_iter().collect());
-        let position = self.translated.partition_point(|known| known.id < *id);
-        self.translated.insert(position, Translated { id: id.clone(), inputs, number, elements });
+        let position = self.current.partition_point(|known| known.id < *id);
+        self.current.insert(position, GroupElements { id: id.clone(), inputs, number, elements });
     }
 
     pub(super) fn former_ports(&self) -> Vec<IfName> {
-        self.former.keys().cloned().collect()
+        self.ungrouped_ports.keys().cloned().collect()
     }
 
     /// Removes the rules of the former interfaces that are not `kept`.
     pub(super) fn retain_former_ports(&mut self, kept: &BTreeSet<IfName>) {
-        for (name, _) in self.former.extract_if(.., |name, _| !kept.contains(name)) {
+        for (name, _) in self.ungrouped_ports.extract_if(.., |name, _| !kept.contains(name)) {
             self.unsaved.insert(name, None);
         }
     }
 
     /// Returns all elements. A former interface keeps its addresses, but leaves its group, whose number may go to another
     /// project.
-    pub(super) fn parts(&self) -> Vec<Part> {
-        let of_former = |record: &Record| elements::of_port(&record.port, NO_GROUP, record.is_enclosed);
-        let mut parts: Vec<Part> = self.translated.iter().map(|known| Arc::clone(&known.elements)).collect();
-        if !self.former.is_empty() {
-            parts.push(Arc::new(self.former.values().flat_map(of_former).collect()));
+    pub(super) fn element_sets(&self) -> Vec<ElementSet> {
+        let of_former = |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed);
+        let mut parts: Vec<ElementSet> = self.current.iter().map(|known| Arc::clone(&known.elements)).collect();
+        if !self.ungrouped_ports.is_empty() {
+            parts.push(Arc::new(self.ungrouped_ports.values().flat_map(of_former).collect()));
         }
         parts
     }

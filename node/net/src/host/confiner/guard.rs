@@ -14,9 +14,9 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
 use crate::Error;
-use crate::confinement::Check;
+use crate::confinement::CheckScope;
 use crate::process::{same_namespace, words};
-use crate::table::MARKER;
+use crate::table::MARKER_TABLE;
 
 const RULES: &str = include_str!("guard.nft");
 const TABLE: &str = "basalt__guard";
@@ -40,15 +40,16 @@ pub(super) enum Guard {
 
 impl Guard {
     /// Starts the owner unless one runs. Load the tables that mark the frames first.
-    pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, check: Check) -> Result<(), Error> {
-        if *self == Guard::Loaded && check == Check::Changes {
+    pub(super) async fn ensure(&mut self, runner: &dyn CommandRunner, check: CheckScope) -> Result<(), Error> {
+        if *self == Guard::Loaded && check == CheckScope::Changes {
             return Ok(());
         }
         *self = Guard::Unknown;
-        if observe(runner).await? == Guard::Absent {
+        if read_guard_state(runner).await? == Guard::Absent {
             // An owner whose rules were refused would stay forever.
             kill_owners()?;
-            let shell = Invocation::new("sh").args(["-c", START_SCRIPT, "sh"]).arg(command()).args(OWNER_ARGUMENTS);
+            let shell =
+                Invocation::new("sh").args(["-c", START_SCRIPT, "sh"]).arg(rules_as_one_line()).args(OWNER_ARGUMENTS);
             runner.run(shell.directory("/")).await.map_err(|source| Error::Firewall { source })?;
             wait_for(runner, Guard::Loaded).await?;
         }
@@ -62,7 +63,7 @@ impl Guard {
             return Ok(());
         }
         *self = Guard::Unknown;
-        if observe(runner).await? == Guard::Loaded {
+        if read_guard_state(runner).await? == Guard::Loaded {
             kill_owners()?;
             wait_for(runner, Guard::Absent).await?;
         }
@@ -72,12 +73,12 @@ impl Guard {
 }
 
 /// Returns the rules in one line, which nft loads in one transaction.
-fn command() -> String {
+fn rules_as_one_line() -> String {
     let lines: Vec<&str> = RULES.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
-    format!("{} table inet {MARKER}; delete table inet {MARKER}", lines.join(" "))
+    format!("{} table inet {MARKER_TABLE}; delete table inet {MARKER_TABLE}", lines.join(" "))
 }
 
-async fn observe(runner: &dyn CommandRunner) -> Result<Guard, Error> {
+async fn read_guard_state(runner: &dyn CommandRunner) -> Result<Guard, Error> {
     let nft = Invocation::new("nft").args(["list", "tables", "bridge"]);
     let listing = runner.run(nft).await.map_err(|source| Error::Firewall { source })?.text();
     let is_listed = listing.split_whitespace().any(|word| word == TABLE);
@@ -86,7 +87,7 @@ async fn observe(runner: &dyn CommandRunner) -> Result<Guard, Error> {
 
 async fn wait_for(runner: &dyn CommandRunner, wanted: Guard) -> Result<(), Error> {
     let deadline = Instant::now() + TIMEOUT;
-    while observe(runner).await? != wanted {
+    while read_guard_state(runner).await? != wanted {
         if Instant::now() >= deadline {
             return Err(Error::Guard { source: io::ErrorKind::TimedOut.into() });
         }

@@ -7,16 +7,16 @@ use super::elements::{self, Element, TABLE};
 use super::groups::NO_GROUP;
 use super::records::{self, Record};
 use super::tables::RULES;
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::{Error, IfName};
 
 /// If `script` is that of the confinement tables, adds the recorded interfaces that it lacks. Other scripts are
 /// returned unchanged.
-pub(super) async fn complete(interfaces: &State, script: String) -> Result<String, Error> {
+pub(super) async fn complete_script(interfaces: &StateDirectory, script: String) -> Result<String, Error> {
     if !script.contains(&format!("table inet {TABLE} {{")) {
         return Ok(script);
     }
-    Ok(with_interfaces(script, &interfaces.in_background(records::read).await?))
+    Ok(with_interfaces(script, &interfaces.run_blocking(records::read).await?))
 }
 
 /// The added interfaces reach only the internet.
@@ -24,7 +24,7 @@ fn with_interfaces(mut script: String, records: &BTreeMap<IfName, Record>) -> St
     let quoted: BTreeSet<&str> = script.split('"').collect();
     let missing = records.values().filter(|record| !quoted.contains(record.port.name.as_str()));
     let added: Vec<Element> =
-        missing.flat_map(|record| elements::of_port(&record.port, NO_GROUP, record.is_enclosed)).collect();
+        missing.flat_map(|record| elements::port_elements(&record.port, NO_GROUP, record.is_enclosed)).collect();
     if added.is_empty() {
         return script;
     }

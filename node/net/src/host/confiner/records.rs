@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::confinement::{Port, Sources};
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::{Error, HwAddr, IfName};
 
 const ENCLOSED: &str = "enclosed";
@@ -46,7 +46,7 @@ impl Record {
     }
 }
 
-pub(super) fn read(state: &State) -> Result<BTreeMap<IfName, Record>, Error> {
+pub(super) fn read(state: &StateDirectory) -> Result<BTreeMap<IfName, Record>, Error> {
     let mut records = BTreeMap::new();
     for file in state.files()? {
         if let Ok(name) = IfName::new(file.as_str())
@@ -59,12 +59,12 @@ pub(super) fn read(state: &State) -> Result<BTreeMap<IfName, Record>, Error> {
 }
 
 /// Writes these records, and removes those that are `None`.
-pub(super) fn write(state: &State, changes: &BTreeMap<IfName, Option<Record>>) -> Result<(), Error> {
+pub(super) fn write(state: &StateDirectory, changes: &BTreeMap<IfName, Option<Record>>) -> Result<(), Error> {
     state.create()?;
     for (name, record) in changes {
         match record {
             Some(record) => state.write(name.as_str(), &record.text())?,
-            None => state.forget(name.as_str())?,
+            None => state.remove_file(name.as_str())?,
         }
     }
     Ok(())

@@ -7,19 +7,19 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place};
 
 use super::batch::Batch;
 use super::elements::{self, Element, Family, TABLE};
-use crate::table::MARKER;
+use crate::table::MARKER_TABLE;
 use crate::{Error, ForeignChange};
 
 pub(super) const RULES: &str = include_str!("rules.nft");
 
 /// Elements that change together. No element is in two parts, and an unchanged part keeps its pointer.
-pub(super) type Part = Arc<BTreeSet<Element>>;
+pub(super) type ElementSet = Arc<BTreeSet<Element>>;
 
 /// What this process knows about the tables in the kernel.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
     /// `None` if they are unknown.
-    loaded: Option<Vec<Part>>,
+    loaded: Option<Vec<ElementSet>>,
     /// nft's listing of the tables with these elements. Listing gets slower with every guest, so starting a guest only
     /// clears this field.
     listing: Option<String>,
@@ -29,15 +29,17 @@ pub(super) struct Tables {
 
 impl Tables {
     /// Makes the sets contain exactly these elements. A table without elements is removed.
-    pub(super) async fn update(&mut self, runner: &dyn CommandRunner, wanted: Vec<Part>) -> Result<(), Error> {
+    pub(super) async fn update(&mut self, runner: &dyn CommandRunner, wanted: Vec<ElementSet>) -> Result<(), Error> {
         // Taken, so that a failure or a cancellation leaves the content unknown.
         let is_updated = match self.loaded.take() {
-            Some(loaded) if families(&loaded) == families(&wanted) => self.change(runner, &loaded, &wanted).await,
+            Some(loaded) if needed_families(&loaded) == needed_families(&wanted) => {
+                self.apply_difference(runner, &loaded, &wanted).await
+            }
             Some(_) | None => false,
         };
         if !is_updated {
-            self.note_change();
-            load(runner, replacement(&wanted) + &marker()).await?;
+            self.record_change();
+            load(runner, replacement_script(&wanted) + &marker_commands()).await?;
         }
         self.loaded = Some(wanted);
         Ok(())
@@ -45,29 +47,34 @@ impl Tables {
 
     /// Applies the difference between `before` and `after`. Returns `false` on failure, as when another program has
     /// removed a table or an element.
-    async fn change(&mut self, runner: &dyn CommandRunner, before: &[Part], after: &[Part]) -> bool {
-        let old = in_other_parts(before, after);
-        let new = in_other_parts(after, before);
+    async fn apply_difference(
+        &mut self,
+        runner: &dyn CommandRunner,
+        before: &[ElementSet],
+        after: &[ElementSet],
+    ) -> bool {
+        let old = elements_only_in(before, after);
+        let new = elements_only_in(after, before);
         let removed = &old - &new;
         let added = &new - &old;
         if removed.is_empty() && added.is_empty() {
             return true;
         }
-        self.note_change();
+        self.record_change();
         if removed.is_empty()
-            && let Some(batch) = Batch::adding(&added)
+            && let Some(batch) = Batch::add_elements(&added)
             && block_in_place(|| batch.commit()).is_ok()
         {
             return true;
         }
         let mut script = elements::commands("delete", &removed) + &elements::commands("add", &added);
         if !removed.is_empty() {
-            script += &marker();
+            script += &marker_commands();
         }
         load(runner, script).await.is_ok()
     }
 
-    fn note_change(&mut self) {
+    fn record_change(&mut self) {
         self.listing = None;
         self.is_saved = false;
     }
@@ -83,7 +90,7 @@ impl Tables {
             return Ok(());
         }
         self.loaded = None;
-        let families = families(&wanted);
+        let families = needed_families(&wanted);
         self.update(runner, wanted).await?;
         let listing = list(runner).await?;
         if families.iter().all(|family| listing.contains(&format!("table {} {TABLE} ", family.as_str()))) {
@@ -93,12 +100,12 @@ impl Tables {
     }
 
     /// Makes [`Tables::take_unsaved`] return the elements again.
-    pub(super) fn note_failed_save(&mut self) {
+    pub(super) fn record_failed_save(&mut self) {
         self.is_saved = false;
     }
 
     /// Returns the loaded elements, once after each change.
-    pub(super) fn take_unsaved(&mut self) -> Option<Vec<Part>> {
+    pub(super) fn take_unsaved(&mut self) -> Option<Vec<ElementSet>> {
         if self.is_saved {
             return None;
         }
@@ -108,20 +115,20 @@ impl Tables {
 }
 
 /// Returns the elements of those `parts` that are not among the `others`.
-fn in_other_parts<'a>(parts: &'a [Part], others: &[Part]) -> BTreeSet<&'a Element> {
+fn elements_only_in<'a>(parts: &'a [ElementSet], others: &[ElementSet]) -> BTreeSet<&'a Element> {
     let others: HashSet<_> = others.iter().map(Arc::as_ptr).collect();
     parts.iter().filter(|part| !others.contains(&Arc::as_ptr(part))).flat_map(|part| part.iter()).collect()
 }
 
 /// Returns whether any interface is confined.
-pub(super) fn has_interfaces(parts: &[Part]) -> bool {
+pub(super) fn has_interfaces(parts: &[ElementSet]) -> bool {
     // The elements of the bridge family are sorted first.
     parts.iter().any(|part| part.first().is_some_and(|element| element.family == Family::Bridge))
 }
 
 /// Returns the families that need a table. Every table costs time for each packet, so a host without confined
 /// interfaces has none in the bridge family.
-fn families(parts: &[Part]) -> &'static [Family] {
+fn needed_families(parts: &[ElementSet]) -> &'static [Family] {
     if has_interfaces(parts) {
         &Family::ALL
     } else if parts.is_empty() {
@@ -132,11 +139,11 @@ fn families(parts: &[Part]) -> &'static [Family] {
 }
 
 /// Returns a script that replaces the tables, whether they exist or not.
-pub(super) fn replacement(wanted: &[Part]) -> String {
+pub(super) fn replacement_script(wanted: &[ElementSet]) -> String {
     let removal = |family: Family| format!("table {0} {TABLE}\ndelete table {0} {TABLE}\n", family.as_str());
     let mut script = Family::ALL.map(removal).concat();
     let (bridge_rules, inet_rules) = RULES.split_at(RULES.find("table inet").expect("the rules have both tables"));
-    for family in families(wanted) {
+    for family in needed_families(wanted) {
         script += match family {
             Family::Bridge => bridge_rules,
             Family::Inet => inet_rules,
@@ -166,8 +173,8 @@ pub(super) async fn take_counters(runner: &dyn CommandRunner) -> BTreeMap<String
 }
 
 /// Returns the commands by which [`crate::TableChanges`] recognises a transaction as ours.
-fn marker() -> String {
-    format!("table inet {MARKER}\ndelete table inet {MARKER}\n")
+fn marker_commands() -> String {
+    format!("table inet {MARKER_TABLE}\ndelete table inet {MARKER_TABLE}\n")
 }
 
 async fn load(runner: &dyn CommandRunner, script: String) -> Result<(), Error> {

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use basalt_runtime::spawn_blocking;
 
 use super::relay::{self, Endpoint};
-use super::{Host, failed, find};
+use super::{Host, find_link, netlink_error};
 use crate::Error;
-use crate::packet::{ArpRequest, HEADER, PacketSocket};
+use crate::packet::{ArpRequest, ETHERNET_HEADER_BYTES, PacketSocket};
 
 const ATTEMPTS: usize = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -20,19 +20,19 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 impl Host {
     /// Sends packets of the full size from `member`, which is this host, to `peers`. Returns those that do not answer;
     /// none if this host has no tunnels.
-    pub async fn silent_peers(&self, member: u64, peers: BTreeSet<u64>) -> Result<BTreeSet<u64>, Error> {
+    pub async fn find_unreachable_peers(&self, member: u64, peers: BTreeSet<u64>) -> Result<BTreeSet<u64>, Error> {
         let name = relay::interface();
-        let Some(link) = find(&name).await? else { return Ok(BTreeSet::new()) };
-        let length = link.mtu as usize + HEADER;
-        let silent = spawn_blocking("probe tunnels", move || probe(Endpoint::of(member), peers, length));
-        silent.await.map_err(io::Error::other).flatten().map_err(failed(&name, "send a test packet"))
+        let Some(link) = find_link(&name).await? else { return Ok(BTreeSet::new()) };
+        let length = link.mtu as usize + ETHERNET_HEADER_BYTES;
+        let silent = spawn_blocking("probe tunnels", move || probe(Endpoint::for_member(member), peers, length));
+        silent.await.map_err(io::Error::other).flatten().map_err(netlink_error(&name, "send a test packet"))
     }
 }
 
 fn probe(own: Endpoint, mut silent: BTreeSet<u64>, length: usize) -> io::Result<BTreeSet<u64>> {
     let socket = PacketSocket::open(&relay::interface())?;
     for _ in 0..ATTEMPTS {
-        for peer in silent.iter().copied().map(Endpoint::of) {
+        for peer in silent.iter().copied().map(Endpoint::for_member) {
             let request = ArpRequest {
                 source: own.mac(),
                 destination: peer.mac(),
@@ -47,7 +47,7 @@ fn probe(own: Endpoint, mut silent: BTreeSet<u64>, length: usize) -> io::Result<
         let deadline = Instant::now() + ATTEMPT_TIMEOUT;
         while !silent.is_empty() && Instant::now() < deadline {
             if let Some(sender) = socket.receive_arp_reply()? {
-                silent.retain(|peer| Endpoint::of(*peer).ipv4() != sender);
+                silent.retain(|peer| Endpoint::for_member(*peer).ipv4() != sender);
             }
         }
     }

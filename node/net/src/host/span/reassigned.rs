@@ -9,16 +9,16 @@ use std::net::IpAddr;
 
 use basalt_runtime::CommandRunner;
 
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain};
 use crate::{BridgeSpec, Error, HwAddr, IfName, dnsmasq};
 
 /// One line for each address: hardware address, IP address, and whether the interface still has it.
-const FILE: &str = "addresses";
+const ADDRESSES_FILE: &str = "addresses";
 /// The directory for the state of the table.
-const PART: &str = "reassigned";
+const TABLE_DIRECTORY: &str = "reassigned";
 /// Former addresses per interface. Without a limit, a tenant could make the file grow indefinitely.
-const MAX_FORMER: usize = 16;
+const MAX_FORMER_ADDRESSES: usize = 16;
 
 /// The addresses that the cluster has assigned to an interface.
 #[derive(Debug, Clone)]
@@ -29,26 +29,30 @@ pub struct Assignment {
     pub is_off: bool,
 }
 
-type Row = (HwAddr, IpAddr, bool);
+type AddressRecord = (HwAddr, IpAddr, bool);
 
 /// Records the assignments, and returns whether the rules must change.
-pub(super) fn record(state: &State, all: &[Assignment]) -> Result<bool, Error> {
+pub(super) fn record(state: &StateDirectory, all: &[Assignment]) -> Result<bool, Error> {
     let before = read(state)?;
     // Before the bridge spanned the cluster, two hosts may have leased the same address.
-    let leased = dnsmasq::leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
-    let now = updated(before.iter().copied().chain(leased), all);
-    if now == before {
+    let leased = dnsmasq::read_leases(state)?.into_iter().filter_map(|lease| Some((lease.mac?, lease.address, false)));
+    let after = updated_records(before.iter().copied().chain(leased), all);
+    if after == before {
         return Ok(false);
     }
-    let lines: Vec<String> = now.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
-    state.write(FILE, &lines.concat())?;
-    Ok(lost(&now) != lost(&before))
+    let lines: Vec<String> = after.iter().map(|(mac, ip, is_current)| format!("{mac} {ip} {is_current}\n")).collect();
+    state.write(ADDRESSES_FILE, &lines.concat())?;
+    Ok(reassigned_addresses(&after) != reassigned_addresses(&before))
 }
 
 /// Applies the rules for the recorded addresses, and ends the leases that keep DHCP from serving their new owners.
-pub(super) async fn enforce(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
-    let lost = lost(&read(state)?);
-    let part = state.part(PART);
+pub(super) async fn enforce(
+    runner: &dyn CommandRunner,
+    state: &StateDirectory,
+    spec: &BridgeSpec,
+) -> Result<(), Error> {
+    let lost = reassigned_addresses(&read(state)?);
+    let part = state.subdirectory(TABLE_DIRECTORY);
     part.create()?;
     let table = table(&part, &spec.name);
     // A saved ruleset can restore a table that we have removed, and block an address for its owner.
@@ -59,25 +63,25 @@ pub(super) async fn enforce(runner: &dyn CommandRunner, state: &State, spec: &Br
     dnsmasq::end_leases(state, spec, &lost).await
 }
 
-pub(super) async fn remove(runner: &dyn CommandRunner, state: &State, bridge: &IfName) -> Result<(), Error> {
-    table(&state.part(PART), bridge).ensure(runner, &[]).await?;
-    state.forget(FILE)
+pub(super) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
+    table(&state.subdirectory(TABLE_DIRECTORY), bridge).ensure(runner, &[]).await?;
+    state.remove_file(ADDRESSES_FILE)
 }
 
-fn table<'a>(state: &'a State, bridge: &'a IfName) -> Table<'a> {
-    Table { family: "bridge", name: format!("basalt_reassigned_{bridge}"), state, of: bridge }
+fn table<'a>(state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
+    Table { family: "bridge", name: format!("basalt_reassigned_{bridge}"), state, error_interface: bridge }
 }
 
-fn read(state: &State) -> Result<Vec<Row>, Error> {
+fn read(state: &StateDirectory) -> Result<Vec<AddressRecord>, Error> {
     let row = |line: &str| {
         let mut words = line.split(' ');
         Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
     };
-    Ok(state.read(FILE)?.unwrap_or_default().lines().filter_map(row).collect())
+    Ok(state.read(ADDRESSES_FILE)?.unwrap_or_default().lines().filter_map(row).collect())
 }
 
 /// Returns the addresses of each interface, the newest first.
-fn updated(before: impl IntoIterator<Item = Row>, all: &[Assignment]) -> Vec<Row> {
+fn updated_records(before: impl IntoIterator<Item = AddressRecord>, all: &[Assignment]) -> Vec<AddressRecord> {
     let mut known: BTreeMap<HwAddr, Vec<IpAddr>> = BTreeMap::new();
     for (mac, ip, _) in before {
         known.entry(mac).or_default().push(ip);
@@ -87,13 +91,13 @@ fn updated(before: impl IntoIterator<Item = Row>, all: &[Assignment]) -> Vec<Row
         rows.extend(addresses.iter().map(|ip| (*mac, *ip, true)));
         let mut seen: BTreeSet<IpAddr> = addresses.iter().copied().collect();
         let former = known.remove(mac).into_iter().flatten().filter(|ip| !is_off && seen.insert(*ip));
-        rows.extend(former.take(MAX_FORMER).map(|ip| (*mac, ip, false)));
+        rows.extend(former.take(MAX_FORMER_ADDRESSES).map(|ip| (*mac, ip, false)));
     }
     rows
 }
 
 /// Returns the former addresses that another interface has now.
-fn lost(rows: &[Row]) -> BTreeSet<(HwAddr, IpAddr)> {
+fn reassigned_addresses(rows: &[AddressRecord]) -> BTreeSet<(HwAddr, IpAddr)> {
     let current = rows.iter().filter(|(_, _, is_current)| *is_current);
     let owners: BTreeMap<IpAddr, HwAddr> = current.map(|(mac, ip, _)| (*ip, *mac)).collect();
     let former = rows.iter().filter(|(_, _, is_current)| !is_current).map(|(mac, ip, _)| (*mac, *ip));
@@ -135,20 +139,20 @@ mod tests {
 
     #[test]
     fn an_address_is_lost_while_another_interface_has_it() {
-        let changed = updated(updated([], &[has(1, 50)]), &[has(1, 51)]);
-        assert!(lost(&changed).is_empty());
-        let taken = updated(changed, &[has(1, 52), has(2, 50)]);
-        assert_eq!(lost(&taken), [(has(1, 50).mac, [10, 0, 0, 50].into())].into());
+        let changed = updated_records(updated_records([], &[has(1, 50)]), &[has(1, 51)]);
+        assert!(reassigned_addresses(&changed).is_empty());
+        let taken = updated_records(changed, &[has(1, 52), has(2, 50)]);
+        assert_eq!(reassigned_addresses(&taken), [(has(1, 50).mac, [10, 0, 0, 50].into())].into());
         let stopped = Assignment { is_off: true, ..has(1, 52) };
         for later in [vec![stopped, has(2, 50)], vec![has(1, 50)], vec![has(1, 52)], vec![has(2, 50)]] {
-            assert!(lost(&updated(taken.clone(), &later)).is_empty(), "{later:?}");
+            assert!(reassigned_addresses(&updated_records(taken.clone(), &later)).is_empty(), "{later:?}");
         }
     }
 
     #[test]
     fn the_record_of_an_interface_is_bounded() {
-        let rows = (1..100).fold(Vec::new(), |rows, last| updated(rows, &[has(1, last)]));
-        assert_eq!(rows.len(), 1 + MAX_FORMER);
-        assert_eq!(updated(rows.clone(), &[has(1, 99)]), rows);
+        let rows = (1..100).fold(Vec::new(), |rows, last| updated_records(rows, &[has(1, last)]));
+        assert_eq!(rows.len(), 1 + MAX_FORMER_ADDRESSES);
+        assert_eq!(updated_records(rows.clone(), &[has(1, 99)]), rows);
     }
 }

@@ -16,11 +16,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::{Host, TunnelEnds, delete, ensure_vxlan, failed, flood_to, rules};
+use super::{Host, TunnelEnds, delete_vxlan, ensure_vxlan, flood_to, netlink_error, rules};
 use crate::forward::RELAY_INTERFACE as INTERFACE;
 use crate::netlink::marked::{self, MarkedRoute};
-use crate::netlink::{self, Change};
-use crate::state::State;
+use crate::netlink::{self, LinkChange};
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain, chain, set};
 use crate::{Error, Forward, HwAddr, IfName, Span, forward, sysctl};
 
@@ -62,7 +62,7 @@ impl Relay {
             return Vec::new();
         }
         let mut routes = Vec::new();
-        for peer in self.peers().map(|(id, _)| Endpoint::of(*id)) {
+        for peer in self.peers().map(|(id, _)| Endpoint::for_member(*id)) {
             routes.push(MarkedRoute { mark: peer.mark(), gateway: peer.ipv4().into() });
             if self.has_ipv6() {
                 routes.push(MarkedRoute { mark: peer.mark(), gateway: peer.ipv6().into() });
@@ -77,7 +77,7 @@ impl Relay {
 pub(super) struct Endpoint(u16);
 
 impl Endpoint {
-    pub(super) fn of(member: u64) -> Self {
+    pub(super) fn for_member(member: u64) -> Self {
         const HOSTS: u64 = 16_382;
         Endpoint(u16::try_from(member.saturating_sub(1) % HOSTS + 1).expect("the remainder has 14 bits"))
     }
@@ -113,45 +113,47 @@ impl Host {
     /// at a time.
     pub async fn ensure_relay(&self, relay: &Relay) -> Result<(), Error> {
         let name = interface();
-        let state = State::of_relay(&self.state_dir);
-        let table = Table { family: "inet", name: TABLE.to_owned(), state: &state, of: &name };
+        let state = StateDirectory::for_relay(&self.state_dir);
+        let table = Table { family: "inet", name: TABLE.to_owned(), state: &state, error_interface: &name };
         let Some(ends) = self.relay_ends(relay).await? else {
-            if table.loaded()?.is_some() {
-                delete(&name).await?;
-                marked::ensure_rules(&[], is_our_mark).await.map_err(failed(&name, "remove its routing rules"))?;
+            if table.last_loaded_script()?.is_some() {
+                delete_vxlan(&name).await?;
+                marked::ensure_rules(&[], is_our_mark)
+                    .await
+                    .map_err(netlink_error(&name, "remove its routing rules"))?;
                 table.remove(&*self.runner).await?;
             }
             return Ok(());
         };
         state.create()?;
         // The link must not exist without the rules that let only members send through it.
-        if let Err(error) = table.ensure(&*self.runner, &[rules::packets(&ends), chains(relay)].concat()).await {
-            delete(&name).await?;
+        if let Err(error) = table.ensure(&*self.runner, &[rules::packet_chains(&ends), chains(relay)].concat()).await {
+            delete_vxlan(&name).await?;
             return Err(error);
         }
         let index = ensure_link(&name, relay, &ends).await?;
         let routes = relay.routes();
-        marked::add_routes(index, &routes).await.map_err(failed(&name, "add its routes"))?;
-        marked::ensure_rules(&routes, is_our_mark).await.map_err(failed(&name, "add its routing rules"))
+        marked::add_routes(index, &routes).await.map_err(netlink_error(&name, "add its routes"))?;
+        marked::ensure_rules(&routes, is_our_mark).await.map_err(netlink_error(&name, "add its routing rules"))
     }
 
     async fn relay_ends(&self, relay: &Relay) -> Result<Option<TunnelEnds>, Error> {
         let Some(own) = relay.members.get(&relay.member) else { return Ok(None) };
         let peers = relay.peers().map(|(_, address)| address.clone()).collect();
-        let span = Span { own: own.clone(), peers, ..Span::default() };
+        let span = Span { own_endpoint: own.clone(), peers, ..Span::default() };
         // The tunnels of the bridges have the same ends, and report what is wrong with them.
-        Ok(self.ends(&span, &self.list_links().await?, &mut Vec::new()).await)
+        Ok(self.resolve_tunnel_ends(&span, &self.list_links().await?, &mut Vec::new()).await)
     }
 }
 
 /// Returns the index of the link.
 async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<u32, Error> {
-    let own = Endpoint::of(relay.member);
+    let own = Endpoint::for_member(relay.member);
     let link = ensure_vxlan(name, VXLAN_ID, ends.local, name).await?;
     flood_to(name, link.index, &ends.peers).await?;
     if link.mac != Some(own.mac()) || link.mtu != relay.mtu || !link.up {
-        let change = Change { mac: Some(own.mac()), mtu: Some(relay.mtu), up: true, ..Change::default() };
-        netlink::change(link.index, change).await.map_err(failed(name, "change it"))?;
+        let change = LinkChange { mac: Some(own.mac()), mtu: Some(relay.mtu), up: true, ..LinkChange::default() };
+        netlink::change(link.index, change).await.map_err(netlink_error(name, "change it"))?;
     }
     sysctl::prepare_relay(name, relay.has_ipv6());
     let mut addresses = vec![IpNet::V4(Ipv4Net::new_assert(own.ipv4(), SUBNET.prefix_len()))];
@@ -159,7 +161,7 @@ async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<
         addresses.push(IpNet::V6(Ipv6Net::new_assert(own.ipv6(), 64)));
     }
     for address in addresses {
-        netlink::add_address(link.index, address).await.map_err(failed(name, "add an address"))?;
+        netlink::add_address(link.index, address).await.map_err(netlink_error(name, "add an address"))?;
     }
     Ok(link.index)
 }
@@ -171,11 +173,12 @@ fn chains(relay: &Relay) -> Vec<String> {
     if relay.forwards.is_empty() {
         return guard.into_iter().collect();
     }
-    let forwards: Vec<String> = forward::in_order(&relay.forwards).map(|one| forward::rule_if(one, "")).collect();
+    let forwards: Vec<String> =
+        forward::in_match_order(&relay.forwards).map(|one| forward::rule_with_condition(one, "")).collect();
     // br_netfilter also shows the frames of a LAN that only pass through a bridge. There is no route back to those.
     let from_routed = ["fib saddr . iif oif exists jump forwards".to_owned()];
     let mut arriving = Vec::new();
-    for peer in relay.peers().map(|(id, _)| Endpoint::of(*id)) {
+    for peer in relay.peers().map(|(id, _)| Endpoint::for_member(*id)) {
         let record = format!("ct mark set ct mark and {:#010x} or {:#010x}", !MARK_BITS, peer.mark());
         arriving.push(format!("ct direction original ether saddr {} {record}", peer.mac()));
     }
@@ -188,25 +191,29 @@ fn chains(relay: &Relay) -> Vec<String> {
         base_chain("inward_own", "nat hook output priority -99", &["jump forwards".to_owned()]),
         base_chain("steer", "filter hook prerouting priority dstnat + 10", &incoming),
         base_chain("steer_own", "route hook output priority -90", &["goto choose_member".to_owned()]),
-        base_chain("sources", "nat hook postrouting priority srcnat - 10", &sources(relay)),
+        base_chain("sources", "nat hook postrouting priority srcnat - 10", &source_nat_rules(relay)),
         base_chain("clear_mark", "filter hook postrouting priority srcnat + 10", &unmark),
     ];
-    let called =
-        [chain("forwards", &forwards), chain("arriving", &arriving), chain("choose_member", &choose_member(relay))];
+    let called = [
+        chain("forwards", &forwards),
+        chain("arriving", &arriving),
+        chain("choose_member", &member_marking_rules(relay)),
+    ];
     called.into_iter().chain(hooks.into_iter().flatten()).collect()
 }
 
-fn is_relayed() -> String {
+fn relayed_condition() -> String {
     format!("ct mark and {PREFIX_BITS:#010x} == {MARK_PREFIX:#010x}")
 }
 
 /// Marks the packets that have to go to another member.
-fn choose_member(relay: &Relay) -> Vec<String> {
-    let mut rules = vec![format!("ct direction reply {} meta mark set ct mark and {MARK_BITS:#010x}", is_relayed())];
+fn member_marking_rules(relay: &Relay) -> Vec<String> {
+    let mut rules =
+        vec![format!("ct direction reply {} meta mark set ct mark and {MARK_BITS:#010x}", relayed_condition())];
     for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
         let targets = relay.targets.iter().filter(|(target, _)| target.is_ipv4() == is_ipv4);
         let marks: Vec<String> =
-            targets.map(|(target, id)| format!("{target} : {:#010x}", Endpoint::of(*id).mark())).collect();
+            targets.map(|(target, id)| format!("{target} : {:#010x}", Endpoint::for_member(*id).mark())).collect();
         if !marks.is_empty() {
             rules.push(format!("ct direction original ct status dnat meta mark set {family} daddr map {}", set(marks)));
         }
@@ -214,14 +221,14 @@ fn choose_member(relay: &Relay) -> Vec<String> {
     rules
 }
 
-fn sources(relay: &Relay) -> Vec<String> {
+fn source_nat_rules(relay: &Relay) -> Vec<String> {
     // Keeps the NAT of other bridges from choosing an address that the other member has too.
     let keep = |family: &str| format!("oifname \"{INTERFACE}\" snat {family} to {family} saddr");
     let mut rules = vec![keep("ip"), keep("ip6")];
     for subnet in &relay.subnets {
         // A guest would answer its neighbour directly, and not from the address that the neighbour has contacted.
         let family = if subnet.addr().is_ipv4() { "ip" } else { "ip6" };
-        rules.push(format!("{} {family} saddr {subnet} {family} daddr {subnet} masquerade", is_relayed()));
+        rules.push(format!("{} {family} saddr {subnet} {family} daddr {subnet} masquerade", relayed_condition()));
     }
     rules
 }

@@ -13,7 +13,7 @@ use basalt_model::network::span::PORT;
 use basalt_runtime::CommandRunner;
 
 use super::TunnelEnds;
-use crate::state::State;
+use crate::state::StateDirectory;
 use crate::table::{Table, base_chain, chain, set};
 use crate::{BridgeSpec, Error, IfName};
 
@@ -21,39 +21,39 @@ const FAMILIES: [&str; 2] = ["inet", "bridge"];
 
 pub(super) async fn ensure(
     runner: &dyn CommandRunner,
-    state: &State,
+    state: &StateDirectory,
     spec: &BridgeSpec,
     tunnel: &IfName,
     ends: &TunnelEnds,
 ) -> Result<(), Error> {
-    for (family, chains) in FAMILIES.into_iter().zip([packets(ends), frames(spec, tunnel, ends)]) {
-        let state = state.part(family);
+    for (family, chains) in FAMILIES.into_iter().zip([packet_chains(ends), frame_chains(spec, tunnel, ends)]) {
+        let state = state.subdirectory(family);
         state.create()?;
         table(family, &state, &spec.name).ensure(runner, &chains).await?;
     }
     Ok(())
 }
 
-pub(super) async fn remove(runner: &dyn CommandRunner, state: &State, bridge: &IfName) -> Result<(), Error> {
+pub(super) async fn remove(runner: &dyn CommandRunner, state: &StateDirectory, bridge: &IfName) -> Result<(), Error> {
     for family in FAMILIES {
-        table(family, &state.part(family), bridge).ensure(runner, &[]).await?;
+        table(family, &state.subdirectory(family), bridge).ensure(runner, &[]).await?;
     }
     Ok(())
 }
 
-fn table<'a>(family: &'static str, state: &'a State, bridge: &'a IfName) -> Table<'a> {
-    Table { family, name: format!("basalt_vx_{bridge}"), state, of: bridge }
+fn table<'a>(family: &'static str, state: &'a StateDirectory, bridge: &'a IfName) -> Table<'a> {
+    Table { family, name: format!("basalt_vx_{bridge}"), state, error_interface: bridge }
 }
 
 /// Matches packets whose `side` is a member.
-fn member(side: &str, ends: &TunnelEnds) -> String {
+fn member_condition(side: &str, ends: &TunnelEnds) -> String {
     let family = if ends.local.is_ipv4() { "ip" } else { "ip6" };
     format!("{family} {side} {}", set(ends.peers.iter().chain([&ends.local])))
 }
 
-pub(super) fn packets(ends: &TunnelEnds) -> Vec<String> {
-    let from = member("saddr", ends);
-    let to = member("daddr", ends);
+pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
+    let from = member_condition("saddr", ends);
+    let to = member_condition("daddr", ends);
     let tunnel = [
         format!("{from} {to} fib saddr . iif oif exists accept"),
         format!("{to} drop"),
@@ -65,11 +65,12 @@ pub(super) fn packets(ends: &TunnelEnds) -> Vec<String> {
     [chain("tunnel", &tunnel)].into_iter().chain(entry).collect()
 }
 
-fn frames(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<String> {
+fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<String> {
     let Some(span) = &spec.span else { return Vec::new() };
     let from = format!("iifname \"{tunnel}\"");
     let to = format!("oifname \"{tunnel}\"");
-    let forged = format!("udp dport {PORT} iifname \"{}*\" {} drop", span.guest_prefix, member("daddr", ends));
+    let forged =
+        format!("udp dport {PORT} iifname \"{}*\" {} drop", span.guest_prefix, member_condition("daddr", ends));
     let mut local = vec![
         format!("{to} udp dport {{ 67, 68, 546, 547 }} drop"),
         format!("{to} icmpv6 type {{ nd-router-solicit, nd-router-advert }} drop"),

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
 use super::*;
-use crate::driver::pause::Calls;
+use crate::driver::pause::AgentCalls;
 
 /// Nobody waits for that long.
 const LONG: Duration = Duration::from_secs(60);
@@ -64,35 +64,35 @@ async fn engine(listener: UnixListener, counts: &Cell<Counts>, has_written: fn(C
 
 /// Looks for contact with a guest that behaves as `has_written` and `answer` say.
 async fn found(
-    device: Device,
+    device: VsockState,
     time_limit: Duration,
     has_written: fn(Counts) -> bool,
     answer: fn(Counts) -> Answer,
 ) -> Counts {
     let root = tempfile::tempdir().unwrap();
     let host = Host {
-        root: root.path().to_owned(),
-        prefix: "test".into(),
+        engine_directory: root.path().to_owned(),
+        cgroup_prefix: "test".into(),
         runner: Arc::new(ScriptedRunner::new()),
-        layout: Layout::default(),
+        cgroup_layout: Layout::default(),
         pending_contacts: PendingContacts::default(),
-        calls: Calls::default(),
+        agent_calls: AgentCalls::default(),
         migration_events: tokio::sync::Notify::new(),
-        allocations: crate::driver::Allocations::default(),
+        migration_allocations: crate::driver::Allocations::default(),
     };
     let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
     let directory = host.directory(id);
     std::fs::create_dir_all(directory.file("vsock")).unwrap();
     let qmp = UnixListener::bind(directory.file("qmp.sock")).unwrap();
-    let guest = UnixListener::bind(vsock::guest(directory.path())).unwrap();
-    let is_reserved = || matches!(host.agent(id), Err(Error::NoAgent { .. }));
+    let guest = UnixListener::bind(vsock::guest_socket(directory.path())).unwrap();
+    let is_reserved = || matches!(host.guest_agent(id), Err(Error::NoAgent { .. }));
     let counts = Cell::new(Counts::default());
     let program = async {
         let mut unanswered = Vec::new();
         while let Ok((mut stream, _)) = guest.accept().await {
             let now = counts.get();
             assert!(now.probes < 10, "no contact: {now:?}");
-            assert_eq!(is_reserved(), device != Device::Unknown || now.probes > 0);
+            assert_eq!(is_reserved(), device != VsockState::Unknown || now.probes > 0);
             counts.set(Counts { probes: now.probes + 1, ..now });
             match answer(now) {
                 Answer::Accepted => {
@@ -112,7 +112,11 @@ async fn found(
     }
     assert!(!is_reserved());
     let has_read_text = (0..counts.get().reads).any(|reads| has_written(Counts { reads, ..counts.get() }));
-    assert_eq!(directory.file(agent_status::FILE).exists(), has_read_text, "a reboot must still find out");
+    assert_eq!(
+        directory.file(agent_status::AGENT_STARTED_FILE).exists(),
+        has_read_text,
+        "a reboot must still find out"
+    );
     counts.get()
 }
 
@@ -130,54 +134,56 @@ fn a_guest_is_reserved_for_the_latest_task() {
 
 #[tokio::test]
 async fn nobody_connects_before_the_agent_has_started() {
-    let done = found(Device::New, LONG, |now| now.reads == 2, |_| Answer::Accepted).await;
+    let done = found(VsockState::New, LONG, |now| now.reads == 2, |_| Answer::Accepted).await;
     assert_eq!((done.reads, done.probes, done.added), (3, 1, 0));
 }
 
 #[tokio::test]
 async fn what_the_agent_wrote_before_a_new_device_does_not_count() {
-    let done = found(Device::Dead, LONG, |now| now.reads != 1, |_| Answer::Accepted).await;
+    let done = found(VsockState::Dead, LONG, |now| now.reads != 1, |_| Answer::Accepted).await;
     assert_eq!((done.reads, done.probes, done.added), (3, 1, 1));
 }
 
 #[tokio::test]
 async fn an_agent_that_never_writes_is_found_later() {
-    let done = found(Device::New, SHORT, |_| false, |_| Answer::Accepted).await;
+    let done = found(VsockState::New, SHORT, |_| false, |_| Answer::Accepted).await;
     assert!(done.reads > 0 && done.probes > 0, "{done:?}");
 }
 
 #[tokio::test]
 async fn a_guest_keeps_its_device_while_it_boots() {
     let boots = |now: Counts| if now.probes < 2 { Answer::NoDriver } else { Answer::Accepted };
-    assert_eq!(found(Device::New, LONG, |_| true, boots).await.added, 0);
+    assert_eq!(found(VsockState::New, LONG, |_| true, boots).await.added, 0);
 }
 
 #[tokio::test]
 async fn an_adopted_guest_is_in_contact_at_once() {
-    let done = found(Device::Unknown, LONG, |_| false, |_| Answer::Accepted).await;
+    let done = found(VsockState::Unknown, LONG, |_| false, |_| Answer::Accepted).await;
     assert_eq!((done.reads, done.added), (0, 0));
 }
 
 #[tokio::test]
 async fn a_guest_keeps_its_device_while_its_agent_restarts() {
     let restarts = |now: Counts| if now.probes < 4 { Answer::Refused } else { Answer::Accepted };
-    let (new, adopted) =
-        tokio::join!(found(Device::New, LONG, |_| true, restarts), found(Device::Unknown, LONG, |_| true, restarts));
+    let (new, adopted) = tokio::join!(
+        found(VsockState::New, LONG, |_| true, restarts),
+        found(VsockState::Unknown, LONG, |_| true, restarts)
+    );
     assert_eq!((new.added, adopted.added), (0, 0));
 }
 
 #[tokio::test]
 async fn a_device_that_the_guest_has_missed_is_replaced() {
     let missed = |now: Counts| if now.added == 0 { Answer::NoDriver } else { Answer::Accepted };
-    assert_eq!(found(Device::New, LONG, |_| true, missed).await.added, 1);
+    assert_eq!(found(VsockState::New, LONG, |_| true, missed).await.added, 1);
 }
 
 #[tokio::test]
 async fn a_dead_device_is_replaced() {
     let lacks = |now: Counts| if now.added == 0 { Answer::NoDriver } else { Answer::Accepted };
-    let done = found(Device::Unknown, LONG, |_| true, lacks).await;
+    let done = found(VsockState::Unknown, LONG, |_| true, lacks).await;
     assert_eq!((done.probes, done.added), (2, 1));
     // On a busy host, the next one may seem dead, too.
     let died = |now: Counts| if now.added == 0 { Answer::None } else { Answer::Accepted };
-    assert!(found(Device::New, SHORT, |_| true, died).await.added > 0);
+    assert!(found(VsockState::New, SHORT, |_| true, died).await.added > 0);
 }

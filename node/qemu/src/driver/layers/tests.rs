@@ -60,20 +60,27 @@ async fn switch(directory: &Path, drive: &Drive, mut chain: Chain) {
             push(&mut chain).await;
         }
         for _ in 0..2 {
-            assert_eq!(follow(&mut qmp, drive, &chain).await.unwrap(), Followed::Current);
+            assert_eq!(switch_to_chain(&mut qmp, drive, &chain).await.unwrap(), LayerSwitch::Current);
         }
         let frozen = || chain.lower.iter().map(|layer| std::fs::read(chain.path(layer)).unwrap()).collect::<Vec<_>>();
         let before = frozen();
         guest(directory, &["write -P 9 32M 4k", &format!("read -P {} {done}M 4k", done + 1)]).await;
         assert!(frozen() == before, "a frozen layer has changed after {done} steps");
-        assert!(!remove_unused(&mut qmp).await.unwrap().contains(&below.top_name()), "it is still open for writing");
+        assert!(
+            !remove_unused_layer_nodes(&mut qmp).await.unwrap().contains(&below.top_name()),
+            "it is still open for writing"
+        );
     }
     // A merge replaces the lowest layer. Its other content shows that QEMU reads the new file.
     chain.lower[0] = Layer::new(Format::Raw, SIZE);
     std::fs::write(chain.path(&chain.lower[0]), [7; 4096]).unwrap();
-    follow(&mut qmp, drive, &chain).await.unwrap();
+    switch_to_chain(&mut qmp, drive, &chain).await.unwrap();
     guest(directory, &["read -P 7 0 4k", "read -P 2 1M 4k", "read -P 5 4M 4k", "read -P 9 32M 4k"]).await;
-    assert_eq!(remove_unused(&mut qmp).await.unwrap().len(), chain.lower.len() + 2, "the old nodes are closed");
+    assert_eq!(
+        remove_unused_layer_nodes(&mut qmp).await.unwrap().len(),
+        chain.lower.len() + 2,
+        "the old nodes are closed"
+    );
 }
 
 #[tokio::test]
@@ -81,13 +88,13 @@ async fn qemu_follows_its_list_after_any_interrupted_switch() {
     let missing = ["qemu-system-x86_64", "qemu-io", "qemu-img"].into_iter().find(|name| find_program(name).is_none());
     basalt_facility::require!(missing.map(|name| format!("{name} is not installed")));
     let directory = tempfile::tempdir().unwrap();
-    let chain = Chain::of(directory.path(), &[Layer::new(Format::Raw, SIZE)]).unwrap();
+    let chain = Chain::from_layers(directory.path(), &[Layer::new(Format::Raw, SIZE)]).unwrap();
     File::create(chain.path(&chain.top)).unwrap().set_len(SIZE).unwrap();
     chain.write().unwrap();
-    let drive = Drive::root(directory.path()).unwrap();
+    let drive = Drive::inspect_root(directory.path()).unwrap();
     assert_eq!(drive.size, SIZE);
     let (nodes, top) = chain.nodes(true, drive.cache());
-    let nodes = nodes.into_iter().chain([drive.node_on(top.into())]);
+    let nodes = nodes.into_iter().chain([drive.raw_node_over(top.into())]);
     let control = format!("unix:{},server=on,wait=off", directory.path().join("qmp").display());
     let arguments = ["-M", "none", "-nodefaults", "-display", "none", "-qmp", &control].map(str::to_owned);
     let arguments = arguments.into_iter().chain(nodes.flat_map(|node| ["-blockdev".to_owned(), node.to_string()]));

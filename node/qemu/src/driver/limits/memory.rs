@@ -14,12 +14,12 @@ use basalt_model::InstanceId;
 use basalt_runtime::Backoff;
 
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
-use crate::hardware::{self, Headroom, MORE_MEMORY};
+use crate::hardware::{self, Headroom, VIRTIO_MEM_ID};
 use crate::qmp::{Balloon, MemoryDeviceData, Qmp, QmpError, QomSet, QueryBalloon, QueryMemoryDevices};
 
 const STEP: &str = "apply limits.memory";
 /// Time limit for a resize that makes no progress, and the interval at which progress is checked.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delays between attempts to reach the agent of a guest that reboots.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,95 +41,99 @@ struct MemoryTarget {
 }
 
 impl MemoryTarget {
-    fn of(wanted: u64, at_start: u64, headroom: Option<Headroom>) -> Self {
-        let boot = wanted.min(at_start);
-        MemoryTarget { boot, hotplugged: headroom.map_or(0, |headroom| headroom.grants(wanted - boot)) }
+    fn for_limit(limit_bytes: u64, boot_bytes: u64, headroom: Option<Headroom>) -> Self {
+        let boot = limit_bytes.min(boot_bytes);
+        MemoryTarget { boot, hotplugged: headroom.map_or(0, |headroom| headroom.grantable_bytes(limit_bytes - boot)) }
     }
 
-    fn sum(self) -> u64 {
+    fn total(self) -> u64 {
         self.boot + self.hotplugged
     }
 
-    /// Whether a guest that has `found` bytes has the requested amount. Guests take and return whole blocks, and not
+    /// Whether a guest with `actual_bytes` has the requested amount. Guests take and return whole blocks, and not
     /// always the last one.
-    fn is_reached(self, found: u64) -> bool {
-        found.abs_diff(self.sum()) <= self.sum() / 100
+    fn is_reached(self, actual_bytes: u64) -> bool {
+        actual_bytes.abs_diff(self.total()) <= self.total() / 100
     }
 }
 
 /// A memory resize that a running guest was asked to perform.
 #[derive(Debug)]
-pub(in crate::driver) struct Resizing {
+pub(in crate::driver) struct PendingResize {
     target: MemoryTarget,
     /// Message for the user if the full size takes effect only at the next start.
-    deferred: Option<String>,
+    deferral_message: Option<String>,
 }
 
 impl QemuDriver {
     /// Asks a running guest to resize its memory to its limit, as far as its headroom allows.
-    pub(in crate::driver) async fn limit_memory(&self, guest: &GuestSpec) -> Result<Resizing, Error> {
+    pub(in crate::driver) async fn request_memory_resize(&self, guest: &GuestSpec) -> Result<PendingResize, Error> {
         let id = guest.id;
-        let wanted = hardware::memory(guest);
-        let record = self.host.vm_record(id)?;
+        let limit_bytes = hardware::boot_memory_bytes(guest);
+        let record = self.host.read_vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
-        let mut target = MemoryTarget::of(wanted, record.memory, headroom);
-        let asked = async {
-            let mut qmp = self.qmp(id).await?;
+        let mut target = MemoryTarget::for_limit(limit_bytes, record.memory, headroom);
+        let request = async {
+            let mut qmp = self.connect_qmp(id).await?;
             qmp.run(&Balloon { value: target.boot }).await?;
-            more_memory(&mut qmp).await
+            find_virtio_mem(&mut qmp).await
         };
-        let device = asked.await.map_err(qmp_error(id, STEP))?;
+        let device = request.await.map_err(qmp_error(id, STEP))?;
         let mut why = "";
-        let mut until = "at";
+        let mut when_text = "at";
         if let Some(device) = device {
             // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
             if target.hotplugged > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
                 target.hotplugged = device.size;
                 // The change is retried, and may succeed once the guest has booted.
                 why = "its agent is not responding: ";
-                until = "soon, or at";
+                when_text = "soon, or at";
             }
             if target.hotplugged != device.requested_size {
-                let path = format!("/machine/peripheral/{MORE_MEMORY}");
+                let path = format!("/machine/peripheral/{VIRTIO_MEM_ID}");
                 let set = QomSet { path, property: "requested-size", value: target.hotplugged.into() };
-                let asked = async { self.qmp(id).await?.run(&set).await };
-                asked.await.map_err(qmp_error(id, STEP))?;
+                let request = async { self.connect_qmp(id).await?.run(&set).await };
+                request.await.map_err(qmp_error(id, STEP))?;
             }
         }
-        let deferred = (!target.is_reached(wanted))
-            .then(|| format!("{why}the VM gets {} MiB {until} its next start", wanted >> 20));
-        Ok(Resizing { target, deferred })
+        let deferred = (!target.is_reached(limit_bytes))
+            .then(|| format!("{why}the VM gets {} MiB {when_text} its next start", limit_bytes >> 20));
+        Ok(PendingResize { target, deferral_message: deferred })
     }
 
     /// Waits until the guest has reached the requested size.
     ///
     /// # Errors
     /// The guest makes no progress, or gets the full size only at its next start.
-    pub(in crate::driver) async fn resized(&self, id: InstanceId, asked: Resizing) -> Result<(), Error> {
-        let Resizing { target, deferred } = asked;
-        let waits = |detail: String| Error::Deferred { id, doing: STEP, detail };
-        let mut last = 0;
-        let mut since = Instant::now();
+    pub(in crate::driver) async fn wait_for_memory_resize(
+        &self,
+        id: InstanceId,
+        pending: PendingResize,
+    ) -> Result<(), Error> {
+        let PendingResize { target, deferral_message: deferred } = pending;
+        let deferred_error = |detail: String| Error::Deferred { id, doing: STEP, detail };
+        let mut last_bytes = 0;
+        let mut last_progress_at = Instant::now();
         loop {
-            let looked = async { memory_size(&mut self.qmp(id).await?).await };
-            let found = looked.await.map_err(qmp_error(id, STEP))?;
-            if target.is_reached(found) {
-                return deferred.map_or(Ok(()), |deferred| Err(waits(deferred)));
+            let query = async { query_memory_size(&mut self.connect_qmp(id).await?).await };
+            let actual_bytes = query.await.map_err(qmp_error(id, STEP))?;
+            if target.is_reached(actual_bytes) {
+                return deferred.map_or(Ok(()), |deferred| Err(deferred_error(deferred)));
             }
-            if found != last {
-                last = found;
-                since = Instant::now();
+            if actual_bytes != last_bytes {
+                last_bytes = actual_bytes;
+                last_progress_at = Instant::now();
             }
-            if since.elapsed() > TIMEOUT {
-                return Err(waits(stall_reason(found, target).to_owned()));
+            if last_progress_at.elapsed() > STALL_TIMEOUT {
+                return Err(deferred_error(stall_reason(actual_bytes, target).to_owned()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn stall_reason(found: u64, wanted: MemoryTarget) -> &'static str {
-    if found > wanted.sum() {
+fn stall_reason(actual_bytes: u64, target: MemoryTarget) -> &'static str {
+    if actual_bytes > target.total() {
         "the guest does not give memory back: it may need it, or have no balloon driver. The limit applies in full \
              at its next start"
     } else {
@@ -139,27 +143,28 @@ fn stall_reason(found: u64, wanted: MemoryTarget) -> &'static str {
 }
 
 /// Returns the guest's virtio-mem device, if it has one.
-async fn more_memory(qmp: &mut Qmp) -> Result<Option<MemoryDeviceData>, QmpError> {
-    let mut found = qmp.run(&QueryMemoryDevices {}).await?.into_iter().map(|device| device.data);
-    Ok(found.find(|device| device.id.as_deref() == Some(MORE_MEMORY)))
+async fn find_virtio_mem(qmp: &mut Qmp) -> Result<Option<MemoryDeviceData>, QmpError> {
+    let mut devices = qmp.run(&QueryMemoryDevices {}).await?.into_iter().map(|device| device.data);
+    Ok(devices.find(|device| device.id.as_deref() == Some(VIRTIO_MEM_ID)))
 }
 
 /// How much memory a guest has, in bytes.
-pub(in crate::driver) async fn memory_size(qmp: &mut Qmp) -> Result<u64, QmpError> {
+pub(in crate::driver) async fn query_memory_size(qmp: &mut Qmp) -> Result<u64, QmpError> {
     let boot = qmp.run(&QueryBalloon {}).await?.actual;
-    Ok(boot + more_memory(qmp).await?.map_or(0, |device| device.size))
+    Ok(boot + find_virtio_mem(qmp).await?.map_or(0, |device| device.size))
 }
 
 /// Whether a guest has more memory than it was started with, or is about to take some.
 pub(in crate::driver) async fn has_grown(qmp: &mut Qmp) -> Result<bool, QmpError> {
-    Ok(more_memory(qmp).await?.is_some_and(|device| device.size.max(device.requested_size) > 0))
+    Ok(find_virtio_mem(qmp).await?.is_some_and(|device| device.size.max(device.requested_size) > 0))
 }
 
 /// Makes a guest use its additional memory, once its agent answers. Without any, does nothing.
-pub(in crate::driver) async fn use_memory(host: &Host, id: InstanceId) {
-    let asked =
-        async { more_memory(&mut Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?).await };
-    if !matches!(asked.await, Ok(Some(device)) if device.requested_size > 0) {
+pub(in crate::driver) async fn online_hotplugged_memory(host: &Host, id: InstanceId) {
+    let query = async {
+        find_virtio_mem(&mut Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?).await
+    };
+    if !matches!(query.await, Ok(Some(device)) if device.requested_size > 0) {
         return;
     }
     let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
@@ -178,7 +183,7 @@ mod tests {
     fn a_guest_keeps_its_own_memory_and_takes_the_rest() {
         let headroom = Some(Headroom { processors: 1, memory: 3072 * MIB });
         let of = |wanted: u64, headroom| {
-            let MemoryTarget { boot, hotplugged } = MemoryTarget::of(wanted * MIB, 1024 * MIB, headroom);
+            let MemoryTarget { boot, hotplugged } = MemoryTarget::for_limit(wanted * MIB, 1024 * MIB, headroom);
             (boot / MIB, hotplugged / MIB)
         };
         assert_eq!([of(512, headroom), of(1024, headroom), of(2048, headroom)], [(512, 0), (1024, 0), (1024, 1024)]);

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, chain};
@@ -16,7 +16,7 @@ use crate::qmp::{DeviceAdd, ProcessorSlot, Qmp, QmpError, QueryHotpluggableCpus,
 
 const STEP: &str = "apply limits.cpu";
 /// How long a guest may take to release a processor, and to use new ones.
-const TIMEOUT: Duration = Duration::from_secs(4);
+const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Script that onlines all CPUs, which not every kernel does by itself. Succeeds if at least `$1` CPUs are online.
 const ONLINE_SCRIPT: &str = r#"for cpu in /sys/devices/system/cpu/cpu[0-9]*/online; do
@@ -31,40 +31,40 @@ impl QemuDriver {
     /// The configured number takes effect only later. The error gives the reason.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let wanted = guest.vm()?.processors;
-        let record = self.host.vm_record(id)?;
-        let unit = if wanted == 1 { "CPU" } else { "CPUs" };
-        let waits = |why: &str, until: &str| {
-            let detail = format!("{why}: the VM gets {wanted} {unit} {until}");
+        let desired_count = guest.vm()?.processors;
+        let record = self.host.read_vm_record(id)?;
+        let unit = if desired_count == 1 { "CPU" } else { "CPUs" };
+        let deferred_error = |why: &str, when_text: &str| {
+            let detail = format!("{why}: the VM gets {desired_count} {unit} {when_text}");
             Error::Deferred { id, doing: STEP, detail }
         };
-        let late = |why: &str| waits(why, "at its next start");
+        let next_start_error = |why: &str| deferred_error(why, "at its next start");
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let count = match headroom {
-            Some(headroom) => wanted.min(headroom.processors),
-            None if wanted == record.processors => return Ok(()),
-            None => return Err(late("it has no CPU hot-plug slots")),
+            Some(headroom) => desired_count.min(headroom.processors),
+            None if desired_count == record.processors => return Ok(()),
+            None => return Err(next_start_error("it has no CPU hot-plug slots")),
         };
-        let changed = async { set_processor_count(&mut self.qmp(id).await?, count).await };
-        changed.await.map_err(|error: BoxError| late(&chain(&*error)))?;
+        let changed = async { set_processor_count(&mut self.connect_qmp(id).await?, count).await };
+        changed.await.map_err(|error: BoxError| next_start_error(&chain(&*error)))?;
         if count > record.processors {
             // The change is retried, and may succeed once the guest has booted.
-            self.use_processors(id, count).await.map_err(|why| waits(why, "soon, or at its next start"))?;
+            self.online_processors(id, count).await.map_err(|why| deferred_error(why, "soon, or at its next start"))?;
         }
         // Update the record last, so that a failed attempt is retried.
         let record = VmRecord { processors: count, ..record };
-        record.write(&self.directory(id)).map_err(step(id, "write the record"))?;
-        if count < wanted { Err(late(&format!("it has slots for {count}"))) } else { Ok(()) }
+        record.write(&self.directory(id)).map_err(step_error(id, "write the record"))?;
+        if count < desired_count { Err(next_start_error(&format!("it has slots for {count}"))) } else { Ok(()) }
     }
 
     /// Waits until the guest uses its new processors.
-    async fn use_processors(&self, id: InstanceId, count: u32) -> Result<(), &'static str> {
-        let begun = Instant::now();
+    async fn online_processors(&self, id: InstanceId, count: u32) -> Result<(), &'static str> {
+        let started_at = Instant::now();
         loop {
             match self.host.run_in_guest(id, ONLINE_SCRIPT, &[&count.to_string()]).await {
                 Some(0) => return Ok(()),
                 // The guest kernel may not have detected the new CPUs yet.
-                Some(_) if begun.elapsed() < TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+                Some(_) if started_at.elapsed() < HOTPLUG_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
                 Some(_) => return Err("the guest OS is not using the new CPUs"),
                 None => return Err("its agent is not responding, so the guest OS may not use the new CPUs"),
             }
@@ -81,9 +81,9 @@ pub(in crate::driver) async fn count_processors(qmp: &mut Qmp) -> Result<u32, Qm
 /// Makes sure that exactly the first `count` slots have a processor.
 async fn set_processor_count(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     let mut slots = qmp.run(&QueryHotpluggableCpus {}).await?;
-    slots.sort_by_key(place);
-    let (wanted, surplus) = slots.split_at(slots.len().min(usize::try_from(count).unwrap_or(usize::MAX)));
-    for (n, slot) in wanted.iter().enumerate().filter(|(_, slot)| slot.qom_path.is_none()) {
+    slots.sort_by_key(topology_position);
+    let (needed_slots, surplus) = slots.split_at(slots.len().min(usize::try_from(count).unwrap_or(usize::MAX)));
+    for (n, slot) in needed_slots.iter().enumerate().filter(|(_, slot)| slot.qom_path.is_none()) {
         let mut device = slot.props.clone();
         device["driver"] = slot.driver.clone().into();
         device["id"] = format!("processor{n}").into();
@@ -101,13 +101,13 @@ async fn set_processor_count(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> 
         return Err("an emulated VM does not support CPU hot-unplug".into());
     }
     for processor in surplus {
-        qmp.unplug(processor, TIMEOUT).await?;
+        qmp.unplug(processor, HOTPLUG_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Returns the position of a slot in the CPU topology. QEMU may omit some levels.
-fn place(slot: &ProcessorSlot) -> [Option<u64>; 5] {
+fn topology_position(slot: &ProcessorSlot) -> [Option<u64>; 5] {
     ["socket-id", "die-id", "module-id", "core-id", "thread-id"].map(|part| slot.props[part].as_u64())
 }
 
@@ -190,7 +190,7 @@ mod tests {
             fake.0
         };
         let client = async {
-            let mut qmp = Qmp::connect(&path, TIMEOUT).await.unwrap();
+            let mut qmp = Qmp::connect(&path, HOTPLUG_TIMEOUT).await.unwrap();
             let mut failed = None;
             for count in counts {
                 failed = set_processor_count(&mut qmp, *count).await.err().map(|error| error.to_string());

@@ -24,7 +24,7 @@ pub(super) struct Allocation {
 
 impl Allocation {
     /// Returns the bytes that are not allocated yet.
-    fn remaining(&self) -> u64 {
+    fn unallocated_bytes(&self) -> u64 {
         // A process that has ended allocates nothing.
         let Ok(status) = fs::read_to_string(format!("/proc/{}/status", self.pid)) else { return 0 };
         let resident = status.lines().find_map(|line| line.strip_prefix("RssShmem:")?.split_whitespace().next());
@@ -42,11 +42,12 @@ impl Allocations {
     ///
     /// # Errors
     /// The host lacks the memory for this allocation in addition to the others.
-    fn reserve(&self, wanted: Allocation, available: impl FnOnce() -> u64) -> Result<Arc<Allocation>, Error> {
-        let mut all = self.0.lock();
-        all.retain(|allocation| allocation.strong_count() > 0);
-        let reserved: u64 = all.iter().filter_map(Weak::upgrade).map(|allocation| allocation.remaining()).sum();
-        let needed = wanted.remaining();
+    fn reserve(&self, requested: Allocation, available: impl FnOnce() -> u64) -> Result<Arc<Allocation>, Error> {
+        let mut in_progress = self.0.lock();
+        in_progress.retain(|allocation| allocation.strong_count() > 0);
+        let reserved: u64 =
+            in_progress.iter().filter_map(Weak::upgrade).map(|allocation| allocation.unallocated_bytes()).sum();
+        let needed = requested.unallocated_bytes();
         // Last, so that pages which the others allocate meanwhile count twice, rather than not at all.
         let free = available().saturating_sub(reserved);
         if needed > free {
@@ -57,8 +58,8 @@ impl Allocations {
                 free >> 20
             )));
         }
-        let allocation = Arc::new(wanted);
-        all.push(Arc::downgrade(&allocation));
+        let allocation = Arc::new(requested);
+        in_progress.push(Arc::downgrade(&allocation));
         Ok(allocation)
     }
 }
@@ -66,14 +67,15 @@ impl Allocations {
 impl QemuDriver {
     /// Reserves the host memory that sending or receiving a VM allocates, until the result is dropped.
     pub(super) async fn reserve_memory(&self, id: InstanceId) -> Result<Option<Arc<Allocation>>, Error> {
-        let pid = self.running(id).await?.pid;
-        let record = self.host.vm_record(id)?;
+        let pid = self.require_running(id).await?.pid;
+        let record = self.host.read_vm_record(id)?;
         // Huge pages are set aside beforehand, and private memory stays free when it is read.
         if record.huge_pages || !record.devices.as_ref().is_some_and(Devices::shares_memory) {
             return Ok(None);
         }
-        let available = || host_info::meminfo("MemAvailable").map_or(u64::MAX, |free| free + host_info::zfs_cache());
-        self.host.allocations.reserve(Allocation { pid, size: record.memory }, available).map(Some)
+        let available =
+            || host_info::meminfo("MemAvailable").map_or(u64::MAX, |free| free + host_info::zfs_cache_bytes());
+        self.host.migration_allocations.reserve(Allocation { pid, size: record.memory }, available).map(Some)
     }
 }
 

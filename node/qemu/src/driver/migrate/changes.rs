@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use basalt_driver::Medium;
 use serde_json::{Value, json};
 
-use super::{CHANGES, MIN_POLL_INTERVAL, POLL_INTERVAL, ROOT};
+use super::{DIRTY_BITMAP_NAME, MIN_POLL_INTERVAL, POLL_INTERVAL, ROOT};
 use crate::driver::CONNECT_TIMEOUT;
-use crate::hardware::{Drive, guest_name};
+use crate::hardware::{Drive, name_in_guest};
 use crate::qmp::{
     BlockDirtyBitmapAdd, BlockJobSetSpeed, BlockdevAdd, BlockdevBackup, BlockdevDel, Job, JobCancel, JobDismiss, Qmp,
     QmpError, QueryJobs, Transaction,
@@ -32,13 +32,13 @@ const TARGET_ROOT_NODE: &str = "new-home";
 const SECOND_ROOT_NODE: &str = "old-home";
 
 /// Returns the read-only variant of a disk, from which its changes are copied.
-pub(super) fn second(drive: &Drive) -> Drive {
+pub(super) fn read_only_twin(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
 
-/// What the [`second`] node of a disk reads.
+/// What the second node of a disk reads.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum SecondNodeSource {
     /// The raw disk, opened again.
     File(File),
     /// The node of its top layer, or of its remote disk. Opening a layer again would miss the metadata that QEMU has
@@ -48,41 +48,41 @@ pub(super) enum Source {
 
 /// The incremental copy of one disk.
 #[derive(Debug)]
-pub(super) struct Changes {
+pub(super) struct IncrementalCopy {
     /// QEMU's control socket.
-    pub(super) socket: PathBuf,
+    pub(super) qmp_socket: PathBuf,
     /// Name in the instance's configuration. The target exports the disk under this name.
     pub(super) device: String,
 }
 
-impl Changes {
+impl IncrementalCopy {
     /// Returns the name of the node for the target's disk, and of the job that copies to it.
     fn target_node(&self) -> String {
-        self.named(TARGET_ROOT_NODE, "there-")
+        self.node_name(TARGET_ROOT_NODE, "there-")
     }
 
     /// Returns the name of the second node of the disk.
     fn second_node(&self) -> String {
-        self.named(SECOND_ROOT_NODE, "here-")
+        self.node_name(SECOND_ROOT_NODE, "here-")
     }
 
     /// `prefix` replaces the prefix of the first node's name, because that name may already have QEMU's maximum length.
-    fn named(&self, of_root: &str, prefix: &str) -> String {
+    fn node_name(&self, root_name: &str, prefix: &str) -> String {
         if self.device == ROOT {
-            of_root.to_owned()
+            root_name.to_owned()
         } else {
-            guest_name(&self.device).replacen(&guest_name(""), prefix, 1)
+            name_in_guest(&self.device).replacen(&name_in_guest(""), prefix, 1)
         }
     }
 
-    async fn qmp(&self) -> Result<Qmp, QmpError> {
-        Qmp::connect(&self.socket, CONNECT_TIMEOUT).await
+    async fn connect_qmp(&self) -> Result<Qmp, QmpError> {
+        Qmp::connect(&self.qmp_socket, CONNECT_TIMEOUT).await
     }
 
     /// Connects QEMU to the target's disk at `server`, and adds the second node for the local `disk`.
-    pub(super) async fn connect(&self, server: &Path, disk: &Drive, source: &Source) -> Result<(), QmpError> {
-        let mut qmp = self.qmp().await?;
-        self.forget(&mut qmp).await?;
+    pub(super) async fn connect(&self, server: &Path, disk: &Drive, source: &SecondNodeSource) -> Result<(), QmpError> {
+        let mut qmp = self.connect_qmp().await?;
+        self.cancel_and_disconnect(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
         // Zeros that are read, because the guest wrote them or the disk does not report holes, are sent as holes too.
         let node = json!({
@@ -95,28 +95,28 @@ impl Changes {
             node
         };
         match source {
-            Source::File(file) => qmp.add_disk(file, |filename| named(disk.node(filename))).await?,
-            Source::Node(top) => {
-                let mut node = named(disk.node_on(top.as_str().into()));
+            SecondNodeSource::File(file) => qmp.add_disk(file, |filename| named(disk.block_node(filename))).await?,
+            SecondNodeSource::Node(top) => {
+                let mut node = named(disk.raw_node_over(top.as_str().into()));
                 // The copy would otherwise forbid writes to the layer.
                 node["force-share"] = true.into();
                 qmp.run(&BlockdevAdd { node }).await?;
             }
         }
-        qmp.run(&BlockDirtyBitmapAdd { node: self.second_node(), name: CHANGES }).await.map(drop)
+        qmp.run(&BlockDirtyBitmapAdd { node: self.second_node(), name: DIRTY_BITMAP_NAME }).await.map(drop)
     }
 
     /// Copies the changed blocks once, at most `rate` bytes per second. The inner error is that of the backup job.
-    pub(super) async fn copy(&self, rate: Option<u64>) -> Result<Result<(), String>, QmpError> {
+    pub(super) async fn copy_dirty_blocks(&self, rate: Option<u64>) -> Result<Result<(), String>, QmpError> {
         let mut job = json!({
-            "job-id": self.target_node(), "device": self.second_node(), "target": self.target_node(), "sync": "bitmap", "bitmap": CHANGES,
+            "job-id": self.target_node(), "device": self.second_node(), "target": self.target_node(), "sync": "bitmap", "bitmap": DIRTY_BITMAP_NAME,
             "bitmap-mode": "on-success", "auto-dismiss": false,
         });
         if let Some(rate) = rate {
             job["speed"] = rate.into();
         }
-        let mut qmp = self.qmp().await?;
-        if self.find(&mut qmp).await?.is_some() {
+        let mut qmp = self.connect_qmp().await?;
+        if self.find_job(&mut qmp).await?.is_some() {
             // An abandoned job still runs. Update its rate limit: the VM may be paused by now, and must not wait for
             // it.
             let speed = rate.unwrap_or(0);
@@ -126,59 +126,59 @@ impl Changes {
                 Err(error) => return Err(error),
             }
             drop(qmp);
-            self.ended().await?;
-            qmp = self.qmp().await?;
+            self.wait_and_dismiss_job().await?;
+            qmp = self.connect_qmp().await?;
         }
-        qmp.run(&Transaction { actions: self.take() }).await?;
+        qmp.run(&Transaction { actions: self.move_dirty_bits_actions() }).await?;
         qmp.run(&BlockdevBackup { job }).await?;
         // QEMU serves only one QMP connection at a time.
         drop(qmp);
-        Ok(match self.ended().await? {
+        Ok(match self.wait_and_dismiss_job().await? {
             Some(Job { error, .. }) => error.map_or(Ok(()), Err),
             None => Err("the job no longer exists in QEMU".into()),
         })
     }
 
     /// Waits until the job has ended, and returns it. `None` if there is none.
-    async fn ended(&self) -> Result<Option<Job>, QmpError> {
-        let mut pause = MIN_POLL_INTERVAL;
+    async fn wait_and_dismiss_job(&self) -> Result<Option<Job>, QmpError> {
+        let mut poll_interval = MIN_POLL_INTERVAL;
         loop {
-            let mut qmp = self.qmp().await?;
-            let Some(job) = self.find(&mut qmp).await? else { return Ok(None) };
+            let mut qmp = self.connect_qmp().await?;
+            let Some(job) = self.find_job(&mut qmp).await? else { return Ok(None) };
             if job.status == "concluded" {
                 qmp.run(&JobDismiss { id: self.target_node() }).await?;
                 return Ok(Some(job));
             }
             drop(qmp);
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_INTERVAL);
+            tokio::time::sleep(poll_interval).await;
+            poll_interval = (poll_interval * 2).min(POLL_INTERVAL);
         }
     }
 
     /// Returns the transaction actions that move the disk's dirty bits to the bitmap of the next copy.
-    fn take(&self) -> Value {
-        let changed = json!({ "node": guest_name(&self.device), "name": CHANGES });
+    fn move_dirty_bits_actions(&self) -> Value {
+        let changed = json!({ "node": name_in_guest(&self.device), "name": DIRTY_BITMAP_NAME });
         json!([
             {
                 "type": "block-dirty-bitmap-merge",
-                "data": { "node": self.second_node(), "target": CHANGES, "bitmaps": [changed] },
+                "data": { "node": self.second_node(), "target": DIRTY_BITMAP_NAME, "bitmaps": [changed] },
             },
             { "type": "block-dirty-bitmap-clear", "data": changed },
         ])
     }
 
-    async fn find(&self, qmp: &mut Qmp) -> Result<Option<Job>, QmpError> {
+    async fn find_job(&self, qmp: &mut Qmp) -> Result<Option<Job>, QmpError> {
         Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == self.target_node()))
     }
 
     /// Ends the copy in progress, if any, and disconnects QEMU from the target.
-    pub(super) async fn forget(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
-        while let Some(job) = self.find(qmp).await? {
-            let ended = match job.status.as_str() {
+    pub(super) async fn cancel_and_disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
+        while let Some(job) = self.find_job(qmp).await? {
+            let result = match job.status.as_str() {
                 "concluded" => qmp.run(&JobDismiss { id: self.target_node() }).await,
                 _ => qmp.run(&JobCancel { id: self.target_node() }).await,
             };
-            match ended {
+            match result {
                 // The job changes its status asynchronously, so a refusal is retried.
                 Ok(_) | Err(QmpError::Refused { .. }) => tokio::time::sleep(MIN_POLL_INTERVAL).await,
                 Err(error) => return Err(error),
@@ -190,7 +190,7 @@ impl Changes {
     /// Disconnects QEMU from the target, whose disk is then completely written.
     pub(super) async fn disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
         for node_name in [self.target_node(), self.second_node()] {
-            qmp.remove(&BlockdevDel { node_name }).await?;
+            qmp.run_removal(&BlockdevDel { node_name }).await?;
         }
         Ok(())
     }

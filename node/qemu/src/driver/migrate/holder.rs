@@ -16,24 +16,28 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::net::{Shutdown, shutdown};
 
 /// The first argument with which the agent starts itself as a holder.
-pub const COMMAND: &str = "hold-channels";
+pub const SUBCOMMAND: &str = "hold-channels";
 
 /// The agent's handle on a holder, which begins to drain the channels when this is dropped.
 #[derive(Debug)]
-pub(super) struct Holder {
+pub(super) struct ChannelHolder {
     _lifeline: PipeWriter,
-    reply: UnixStream,
+    reply_socket: UnixStream,
 }
 
-impl Holder {
-    /// Starts a holder that accepts the main connection and this number of `channels`. A connection that the agent accepted
+impl ChannelHolder {
+    /// Starts a holder that accepts the main connection and the channels. A connection that the agent accepted
     /// itself would be unprotected until it was handed over.
-    pub(super) async fn start(runner: &dyn CommandRunner, listener: UnixListener, channels: usize) -> io::Result<Self> {
-        let (holder, input) = Holder::new(listener)?;
+    pub(super) async fn start(
+        runner: &dyn CommandRunner,
+        listener: UnixListener,
+        channel_count: usize,
+    ) -> io::Result<Self> {
+        let (holder, input) = ChannelHolder::new(listener)?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation =
-            Invocation::new("setsid").args(["--fork", &program, COMMAND, &channels.to_string()]).directory("/");
+            Invocation::new("setsid").args(["--fork", &program, SUBCOMMAND, &channel_count.to_string()]).directory("/");
         let null = block_in_place(|| File::options().write(true).open("/dev/null"))?;
         let stdio = [input.into(), null.try_clone()?.into(), null.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
@@ -43,16 +47,16 @@ impl Holder {
 
     /// Returns the handle, and the socket to use as the holder's standard input.
     fn new(listener: UnixListener) -> io::Result<(Self, UnixStream)> {
-        let (released, lifeline) = io::pipe()?;
-        let (reply, theirs) = UnixStream::pair()?;
+        let (lifeline_reader, lifeline) = io::pipe()?;
+        let (reply, holder_reply_socket) = UnixStream::pair()?;
         let (sender, input) = UnixStream::pair()?;
-        hand_over::send(sender, &[listener.into(), released.into(), theirs.into()])?;
-        Ok((Holder { _lifeline: lifeline, reply }, input))
+        hand_over::send(sender, &[listener.into(), lifeline_reader.into(), holder_reply_socket.into()])?;
+        Ok((ChannelHolder { _lifeline: lifeline, reply_socket: reply }, input))
     }
 
     /// Waits until QEMU has opened all connections, and returns them, the main one first. Empty if the holder has failed.
-    pub(super) async fn connections(&self) -> io::Result<Vec<OwnedFd>> {
-        let reply = self.reply.try_clone()?;
+    pub(super) async fn receive_connections(&self) -> io::Result<Vec<OwnedFd>> {
+        let reply = self.reply_socket.try_clone()?;
         // Ends when `self` is dropped, because the holder then closes its end.
         spawn_blocking("multifd connections", || hand_over::receive(reply)).await.map_err(io::Error::other)?
     }
@@ -60,26 +64,26 @@ impl Holder {
 
 /// Runs the holder, until the agent has released the channels and QEMU has closed them.
 pub fn run(arguments: &[String]) -> io::Result<()> {
-    let channels = arguments.first().and_then(|number| number.parse().ok()).ok_or_else(misused)?;
+    let channel_count = arguments.first().and_then(|number| number.parse().ok()).ok_or_else(usage_error)?;
     // Its name would be `exe` otherwise.
     rustix::thread::set_name(c"basalt-channels")?;
-    hold(hand_over::receive(io::stdin())?, channels)
+    hold_then_drain(hand_over::receive(io::stdin())?, channel_count)
 }
 
-fn misused() -> io::Error {
-    io::Error::new(ErrorKind::InvalidInput, format!("{COMMAND}: only the agent starts this command"))
+fn usage_error() -> io::Error {
+    io::Error::new(ErrorKind::InvalidInput, format!("{SUBCOMMAND}: only the agent starts this command"))
 }
 
-fn hold(input: Vec<OwnedFd>, channels: usize) -> io::Result<()> {
-    let [listener, lifeline, reply] = <[OwnedFd; 3]>::try_from(input).map_err(|_| misused())?;
+fn hold_then_drain(input: Vec<OwnedFd>, channel_count: usize) -> io::Result<()> {
+    let [listener, lifeline, reply] = <[OwnedFd; 3]>::try_from(input).map_err(|_| usage_error())?;
     let listener = UnixListener::from(listener);
     thread::scope(|scope| {
         let accepting = scope.spawn(|| {
-            let accepted = listener.incoming().map_while(Result::ok).take(channels + 1);
-            let all: Vec<OwnedFd> = accepted.map(OwnedFd::from).collect();
+            let accepted = listener.incoming().map_while(Result::ok).take(channel_count + 1);
+            let connections: Vec<OwnedFd> = accepted.map(OwnedFd::from).collect();
             // Fails if the agent is gone.
-            let _ = hand_over::send(reply.into(), &all);
-            all.into_iter().skip(1).collect::<Vec<_>>()
+            let _ = hand_over::send(reply.into(), &connections);
+            connections.into_iter().skip(1).collect::<Vec<_>>()
         });
         drain(lifeline);
         // Refuses further connections, which is safe. Unlike closing, it does not reset those in the backlog.
@@ -109,9 +113,9 @@ mod tests {
 
     const CHANNELS: usize = 3;
 
-    fn start(path: &Path) -> (Holder, thread::JoinHandle<()>) {
-        let (holder, input) = Holder::new(UnixListener::bind(path).unwrap()).unwrap();
-        (holder, thread::spawn(move || hold(hand_over::receive(input).unwrap(), CHANNELS).unwrap()))
+    fn start(path: &Path) -> (ChannelHolder, thread::JoinHandle<()>) {
+        let (holder, input) = ChannelHolder::new(UnixListener::bind(path).unwrap()).unwrap();
+        (holder, thread::spawn(move || hold_then_drain(hand_over::receive(input).unwrap(), CHANNELS).unwrap()))
     }
 
     /// Checks that the main connection is closed, and that the channels accept more than their buffers hold.
@@ -128,7 +132,8 @@ mod tests {
         let path = directory.path().join("memory.sock");
         let (holder, process) = start(&path);
         let qemu: Vec<UnixStream> = (0..=CHANNELS).map(|_| UnixStream::connect(&path).unwrap()).collect();
-        let ours: Vec<UnixStream> = holder.connections().await.unwrap().into_iter().map(UnixStream::from).collect();
+        let ours: Vec<UnixStream> =
+            holder.receive_connections().await.unwrap().into_iter().map(UnixStream::from).collect();
         assert_eq!(ours.len(), qemu.len());
         for (number, (mut theirs, mut ours)) in (0..).zip(qemu.iter().zip(ours)) {
             let mut read = [0];

@@ -4,7 +4,7 @@
 //!   source QEMU --> memory.sock == main and channels ==> memory/in.sock --> target QEMU
 //! ```
 //! A single connection is passed to QEMU as a descriptor. For multifd, QEMU needs an address, and opens the main connection
-//! first. On the source, a [`Holder`] accepts the connections.
+//! first. On the source, a [`ChannelHolder`] accepts the connections.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -21,19 +21,19 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 
-use super::holder::Holder;
-use super::{MIN_POLL_INTERVAL, copy, pair, pump};
+use super::holder::ChannelHolder;
+use super::{MIN_POLL_INTERVAL, copy_both_ways, socket_pair, spawn_relay};
 use crate::qmp::{Getfd, MigrateSetCapabilities, MigrateSetParameters, Qmp, QmpError};
 
 /// Earlier major versions of QEMU have races when a migration with multifd fails, which can end or block the source.
-pub(super) const MIN_VERSION: u32 = 9;
-const NAME: &str = "memory of a VM";
+pub(super) const MIN_QEMU_MAJOR: u32 = 9;
+const TASK_NAME: &str = "memory of a VM";
 
 /// The connections that carry the memory.
-pub(super) struct MemoryLines {
+pub(super) struct MemoryConnections {
     pub(super) main: Box<dyn ByteStream>,
     pub(super) channels: Vec<Box<dyn ByteStream>>,
-    pub(super) compress: bool,
+    pub(super) is_compressed: bool,
 }
 
 /// QEMU's end of the memory connections.
@@ -52,7 +52,7 @@ impl Endpoint {
         qmp.run(&MigrateSetCapabilities { capabilities }).await?;
         match self {
             Endpoint::Socket(socket) => {
-                qmp.run_with(&Getfd { fdname: "memory" }, Some(&socket)).await?;
+                qmp.run_with_descriptor(&Getfd { fdname: "memory" }, Some(&socket)).await?;
                 Ok("fd:memory".to_owned())
             }
             Endpoint::Multifd { path, channels, compress } => {
@@ -65,42 +65,45 @@ impl Endpoint {
     }
 }
 
-impl MemoryLines {
+impl MemoryConnections {
     /// On the source: returns the endpoint to which QEMU sends the memory, and the task that forwards it to the target.
-    pub(super) async fn outgoing(
+    pub(super) async fn start_outgoing_relay(
         self,
         runner: &dyn CommandRunner,
         directory: &Path,
         user: u32,
     ) -> io::Result<(Endpoint, Task<()>)> {
         if self.channels.is_empty() {
-            return self.single();
+            return self.start_single_relay();
         }
         let path = directory.join("memory.sock");
-        let holder = Holder::start(runner, listen(&path, user)?, self.channels.len()).await?;
-        let endpoint = self.multifd(&path);
+        let holder = ChannelHolder::start(runner, listen_for_qemu(&path, user)?, self.channels.len()).await?;
+        let endpoint = self.multifd_endpoint(&path);
         let forward = async move {
-            let connections = holder.connections().await;
+            let connections = holder.receive_connections().await;
             let _ = fs::remove_file(path);
             if let Err(error) = async { self.forward(connections?).await }.await {
                 tracing::debug!(%error, "a connection for the memory of a VM has ended");
             }
         };
-        Ok((endpoint, spawn(NAME, forward)))
+        Ok((endpoint, spawn(TASK_NAME, forward)))
     }
 
     /// Ends all connections as soon as one fails: QEMU only notices a failure of the main one.
     async fn forward(self, connections: Vec<OwnedFd>) -> io::Result<()> {
-        let engines = connections.into_iter().map(StdUnixStream::from).map(|engine| {
-            engine.set_nonblocking(true)?;
-            UnixStream::from_std(engine)
+        let qemu_sockets = connections.into_iter().map(StdUnixStream::from).map(|qemu_socket| {
+            qemu_socket.set_nonblocking(true)?;
+            UnixStream::from_std(qemu_socket)
         });
-        let mut engines = engines.collect::<io::Result<Vec<_>>>()?.into_iter();
-        let main = copy(engines.next().ok_or(UnexpectedEof)?, self.main);
+        let mut qemu_sockets = qemu_sockets.collect::<io::Result<Vec<_>>>()?.into_iter();
+        let main = copy_both_ways(qemu_sockets.next().ok_or(UnexpectedEof)?, self.main);
         // One task per channel, so that encryption runs in parallel. Channels are not read: the target closes them
         // before it confirms the migration.
-        let channels = engines.zip(self.channels).map(|(engine, line)| {
-            let task = spawn(NAME, copy(engine, Box::new(tokio::io::join(tokio::io::empty(), line))));
+        let channels = qemu_sockets.zip(self.channels).map(|(qemu_socket, connection)| {
+            let task = spawn(
+                TASK_NAME,
+                copy_both_ways(qemu_socket, Box::new(tokio::io::join(tokio::io::empty(), connection))),
+            );
             async { task.join().await.map_err(io::Error::other)? }
         });
         tokio::try_join!(main, try_join_all(channels)).map(drop)
@@ -108,43 +111,51 @@ impl MemoryLines {
 
     /// On the target: returns the endpoint on which QEMU listens, and the task that forwards the connections until they
     /// end.
-    pub(super) fn incoming(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
+    pub(super) fn start_incoming_relay(self, directory: &Path, user: u32) -> io::Result<(Endpoint, Task<()>)> {
         if self.channels.is_empty() {
-            return self.single();
+            return self.start_single_relay();
         }
-        let own = directory.join("memory");
-        ignore_missing(fs::remove_dir_all(&own))?;
-        block_in_place(|| DirBuilder::new().mode(0o700).create(&own))?;
-        block_in_place(|| chown(&own, Some(user), None))?;
-        let path = own.join("in.sock");
-        let endpoint = self.multifd(&path);
+        let socket_directory = directory.join("memory");
+        ignore_missing(fs::remove_dir_all(&socket_directory))?;
+        block_in_place(|| DirBuilder::new().mode(0o700).create(&socket_directory))?;
+        block_in_place(|| chown(&socket_directory, Some(user), None))?;
+        let path = socket_directory.join("in.sock");
+        let endpoint = self.multifd_endpoint(&path);
         let forward = async move {
-            let connected = connect(&path, self.all()).await;
-            let _ = fs::remove_dir_all(own);
+            let connected = connect_once_all_have_data(&path, self.into_all()).await;
+            let _ = fs::remove_dir_all(socket_directory);
             match connected {
-                Ok(pairs) => join(pairs.into_iter().map(|(engine, line)| pump(NAME, engine, line)).collect()).await,
+                Ok(pairs) => {
+                    join_relays(
+                        pairs
+                            .into_iter()
+                            .map(|(qemu_socket, connection)| spawn_relay(TASK_NAME, qemu_socket, connection))
+                            .collect(),
+                    )
+                    .await
+                }
                 Err(error) => tracing::warn!(%error, "cannot connect the memory of an incoming VM"),
             }
         };
-        Ok((endpoint, spawn(NAME, forward)))
+        Ok((endpoint, spawn(TASK_NAME, forward)))
     }
 
-    fn single(self) -> io::Result<(Endpoint, Task<()>)> {
-        let (theirs, ours) = pair()?;
-        Ok((Endpoint::Socket(theirs), pump(NAME, ours, self.main)))
+    fn start_single_relay(self) -> io::Result<(Endpoint, Task<()>)> {
+        let (qemu_end, agent_end) = socket_pair()?;
+        Ok((Endpoint::Socket(qemu_end), spawn_relay(TASK_NAME, agent_end, self.main)))
     }
 
-    fn multifd(&self, path: &Path) -> Endpoint {
-        Endpoint::Multifd { path: path.to_owned(), channels: self.channels.len(), compress: self.compress }
+    fn multifd_endpoint(&self, path: &Path) -> Endpoint {
+        Endpoint::Multifd { path: path.to_owned(), channels: self.channels.len(), compress: self.is_compressed }
     }
 
-    fn all(self) -> impl Iterator<Item = Box<dyn ByteStream>> {
+    fn into_all(self) -> impl Iterator<Item = Box<dyn ByteStream>> {
         std::iter::once(self.main).chain(self.channels)
     }
 }
 
 /// Listens on a socket to which QEMU, running as `user`, can connect.
-pub(super) fn listen(path: &Path, user: u32) -> io::Result<UnixListener> {
+pub(super) fn listen_for_qemu(path: &Path, user: u32) -> io::Result<UnixListener> {
     block_in_place(|| {
         ignore_missing(std::fs::remove_file(path))?;
         let listener = UnixListener::bind(path)?;
@@ -153,24 +164,24 @@ pub(super) fn listen(path: &Path, user: u32) -> io::Result<UnixListener> {
     })
 }
 
-/// Connects to QEMU once for each line, but only when all have data: QEMU's main loop, which also serves the disks, waits for
+/// Connects to QEMU once per connection, but only when all have data: QEMU's main loop, which also serves the disks, waits for
 /// the first bytes of each connection. Nothing is forwarded yet, so no data from the source has reached the process that owns
 /// the path.
-async fn connect(
+async fn connect_once_all_have_data(
     path: &Path,
-    lines: impl Iterator<Item = Box<dyn ByteStream>>,
+    connections: impl Iterator<Item = Box<dyn ByteStream>>,
 ) -> io::Result<Vec<(UnixStream, Box<dyn ByteStream>)>> {
-    let mut begun: Vec<Box<dyn ByteStream>> = Vec::new();
-    for line in lines {
-        let mut line = BufReader::new(line);
-        if line.fill_buf().await?.is_empty() {
+    let mut with_data: Vec<Box<dyn ByteStream>> = Vec::new();
+    for connection in connections {
+        let mut connection = BufReader::new(connection);
+        if connection.fill_buf().await?.is_empty() {
             return Err(UnexpectedEof.into());
         }
-        begun.push(Box::new(line));
+        with_data.push(Box::new(connection));
     }
     let mut pairs = Vec::new();
-    for line in begun {
-        let engine = loop {
+    for connection in with_data {
+        let qemu_socket = loop {
             match UnixStream::connect(path).await {
                 // QEMU does not listen yet, or has not accepted the earlier ones.
                 Err(error) if matches!(error.kind(), NotFound | ConnectionRefused | WouldBlock) => {
@@ -179,13 +190,13 @@ async fn connect(
                 connected => break connected?,
             }
         };
-        pairs.push((engine, line));
+        pairs.push((qemu_socket, connection));
     }
     Ok(pairs)
 }
 
-async fn join(pumps: Vec<Task<()>>) {
-    for pump in pumps {
-        let _ = pump.join().await;
+async fn join_relays(relays: Vec<Task<()>>) {
+    for relay in relays {
+        let _ = relay.join().await;
     }
 }

@@ -9,15 +9,15 @@ use basalt_driver::ByteStream;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::UnixStream;
 
-use super::BUFFER;
+use super::COPY_BUFFER_BYTES;
 
 /// The first bytes of a client's messages: an option of the handshake, and a request in each of the two formats.
-const OPTION: [u8; 4] = *b"IHAV";
-const REQUEST: [u8; 4] = 0x2560_9513_u32.to_be_bytes();
-const EXTENDED_REQUEST: [u8; 4] = 0x21e4_1c71_u32.to_be_bytes();
+const OPTION_MAGIC: [u8; 4] = *b"IHAV";
+const REQUEST_MAGIC: [u8; 4] = 0x2560_9513_u32.to_be_bytes();
+const EXTENDED_REQUEST_MAGIC: [u8; 4] = 0x21e4_1c71_u32.to_be_bytes();
 /// Commands.
-const WRITE: u64 = 1;
-const WRITE_ZEROES: u64 = 6;
+const COMMAND_WRITE: u64 = 1;
+const COMMAND_WRITE_ZEROES: u64 = 6;
 /// Flags of a request, all in the second byte of their field.
 const NO_HOLE: u8 = 1 << 1;
 const HAS_PAYLOAD: u8 = 1 << 5;
@@ -27,7 +27,7 @@ pub(super) async fn relay(client: Box<dyn ByteStream>, mut server: UnixStream) -
     let (from_client, mut to_client) = tokio::io::split(client);
     let (mut from_server, mut to_server) = server.split();
     let requests = async {
-        forward(&mut BufReader::with_capacity(BUFFER, from_client), &mut to_server).await?;
+        forward_requests(&mut BufReader::with_capacity(COPY_BUFFER_BYTES, from_client), &mut to_server).await?;
         to_server.shutdown().await
     };
     let replies = async {
@@ -38,37 +38,40 @@ pub(super) async fn relay(client: Box<dyn ByteStream>, mut server: UnixStream) -
 }
 
 /// Copies all that a client sends, and clears `NO_HOLE` in its requests.
-async fn forward(from: &mut (impl AsyncBufRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn forward_requests(
+    from: &mut (impl AsyncBufRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
     // The handshake begins with the client's flags.
-    let mut unchanged = 4;
+    let mut passthrough_bytes = 4;
     loop {
-        copy_buf(&mut (&mut *from).take(unchanged), to).await?;
+        copy_buf(&mut (&mut *from).take(passthrough_bytes), to).await?;
         if from.fill_buf().await?.is_empty() {
             return Ok(());
         }
         let mut magic = [0; 4];
         from.read_exact(&mut magic).await?;
-        let (size, length_at) = match magic {
-            OPTION => (16, 12),
-            REQUEST => (28, 24),
-            EXTENDED_REQUEST => (32, 24),
+        let (size, length_offset) = match magic {
+            OPTION_MAGIC => (16, 12),
+            REQUEST_MAGIC => (28, 24),
+            EXTENDED_REQUEST_MAGIC => (32, 24),
             // In an unknown format, headers cannot be distinguished from data.
             _ => return copy_buf(&mut magic.chain(from), to).await.map(drop),
         };
         let mut header = magic.to_vec();
         header.resize(size, 0);
         from.read_exact(&mut header[magic.len()..]).await?;
-        let command = (magic != OPTION).then(|| number(&header[6..8]));
-        if command == Some(WRITE_ZEROES) {
+        let command = (magic != OPTION_MAGIC).then(|| parse_big_endian(&header[6..8]));
+        if command == Some(COMMAND_WRITE_ZEROES) {
             header[5] &= !NO_HOLE;
         }
-        let has_data = command.is_none_or(|command| command == WRITE || header[5] & HAS_PAYLOAD != 0);
-        unchanged = if has_data { number(&header[length_at..]) } else { 0 };
+        let has_data = command.is_none_or(|command| command == COMMAND_WRITE || header[5] & HAS_PAYLOAD != 0);
+        passthrough_bytes = if has_data { parse_big_endian(&header[length_offset..]) } else { 0 };
         to.write_all(&header).await?;
     }
 }
 
-fn number(big_endian: &[u8]) -> u64 {
+fn parse_big_endian(big_endian: &[u8]) -> u64 {
     big_endian.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 

@@ -1,11 +1,11 @@
 //! What prevents a running VM from resuming elsewhere, and how to fix it.
 
-use super::{Description, KERNEL, PROGRAM};
+use super::{Description, HELPER_VSOCK, KERNEL_VSOCK};
 use crate::hardware::HostCpu;
-use crate::vsock::INSTALL;
+use crate::vsock::INSTALL_COMMAND;
 
 /// Rewrites one of QEMU's migration blockers as a message for users.
-pub(super) fn explained(why: String) -> String {
+pub(super) fn explain_blocker(why: String) -> String {
     // QEMU advises changing an option such as 'hv-passthrough', which only Windows guests have.
     if why.contains("'hv-") {
         "an earlier release started it with Hyper-V enlightenments that cannot be migrated: stop it and start it again"
@@ -17,43 +17,47 @@ pub(super) fn explained(why: String) -> String {
 
 /// Whether a VM has more memory than it was started with, and whether it uses KVM.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Growth {
+pub(super) struct MemoryGrowth {
     pub(super) uses_kvm: bool,
     pub(super) has_grown: bool,
 }
 
-impl Growth {
+impl MemoryGrowth {
     /// Returns why a VM that started with `memory` bytes cannot migrate, although QEMU allows it: see
     /// `hardware::headroom`.
-    pub(super) fn obstacle(self, memory: u64) -> Option<String> {
+    pub(super) fn migration_obstacle(self, memory: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
-            let most = memory >> 20;
+            let boot_mib = memory >> 20;
             format!(
-                "it is emulated, and has more memory than it started with: restart it, or set limits.memory={most}MiB"
+                "it is emulated, and has more memory than it started with: restart it, or set limits.memory={boot_mib}MiB"
             )
         })
     }
 }
 
 /// Explains why this host cannot resume a VM.
-pub(super) fn resume_obstacle(there: &Description, here: &Description, host: Option<&HostCpu>) -> Option<String> {
-    let digits = there.board.trim_start_matches("pc-q35-").split_once('.');
+pub(super) fn resume_obstacle(
+    on_source: &Description,
+    on_this_host: &Description,
+    host: Option<&HostCpu>,
+) -> Option<String> {
+    let digits = on_source.board.trim_start_matches("pc-q35-").split_once('.');
     let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
-    if board.is_none_or(|board| board > here.qemu) {
-        let (major, minor) = here.qemu;
-        let board = &there.board;
+    if board.is_none_or(|board| board > on_this_host.qemu) {
+        let (major, minor) = on_this_host.qemu;
+        let board = &on_source.board;
         return Some(format!("its QEMU {major}.{minor} does not know the machine type {board}: upgrade it"));
     }
-    if there.vsock != here.vsock {
-        return Some(other_vsock(&there.vsock, &here.vsock));
+    if on_source.vsock != on_this_host.vsock {
+        return Some(vsock_mismatch_message(&on_source.vsock, &on_this_host.vsock));
     }
-    match (&there.processor, host) {
-        (Some(own), Some(host)) => match &there.vm.cpu {
-            Some(cpu) => cpu.missing(&host.model),
-            None => own.missing(&host.processor, &host.names),
+    match (&on_source.processor, host) {
+        (Some(vm_processor), Some(host)) => match &on_source.vm.cpu {
+            Some(cpu) => cpu.incompatibility_with(&host.model),
+            None => vm_processor.describe_missing_flags(&host.processor, &host.known_feature_names),
         },
-        (None, None) if there.qemu != here.qemu => {
-            let (major, minor) = there.qemu;
+        (None, None) if on_source.qemu != on_this_host.qemu => {
+            let (major, minor) = on_source.qemu;
             Some(format!("the VM is emulated, which needs the same QEMU on both members ({major}.{minor})"))
         }
         (None, None) => None,
@@ -63,14 +67,14 @@ pub(super) fn resume_obstacle(there: &Description, here: &Description, host: Opt
 }
 
 /// Explains why a host whose vsock differs from the VM's cannot resume it.
-fn other_vsock(there: &str, here: &str) -> String {
-    match (there, here) {
-        (KERNEL, _) => "it has no /dev/vhost-vsock, which the VM uses: modprobe vhost_vsock".to_owned(),
-        (_, KERNEL) => {
+fn vsock_mismatch_message(on_source: &str, on_this_host: &str) -> String {
+    match (on_source, on_this_host) {
+        (KERNEL_VSOCK, _) => "it has no /dev/vhost-vsock, which the VM uses: modprobe vhost_vsock".to_owned(),
+        (_, KERNEL_VSOCK) => {
             let why = "it has /dev/vhost-vsock, which the VM was started without";
             format!("{why}: modprobe -r vhost_vsock, or load it on both members, then stop and start the VM")
         }
-        (PROGRAM, _) => format!("it has no vhost-device-vsock, which the VM uses: {INSTALL}"),
+        (HELPER_VSOCK, _) => format!("it has no vhost-device-vsock, which the VM uses: {INSTALL_COMMAND}"),
         (_, _) => {
             let why = "it has vhost-device-vsock, which the VM was started without";
             format!("{why}: install that on both members, then stop and start the VM")
@@ -105,10 +109,10 @@ mod tests {
     fn only_the_features_that_a_vm_has_are_needed() {
         let described = |flags: &str, features: &[&str]| {
             let processor = processor("AMD", flags, 43);
-            let cpu = Some(processor.with(features.iter().map(|name| (*name).to_owned()).collect()));
+            let cpu = Some(processor.to_cpu_model(features.iter().map(|name| (*name).to_owned()).collect()));
             let board = "pc-q35-9.1".into();
             let vm = VmRecord { cpu, ..VmRecord::default() };
-            Description { board, qemu: (9, 1), processor: Some(processor), vsock: KERNEL.into(), vm }
+            Description { board, qemu: (9, 1), processor: Some(processor), vsock: KERNEL_VSOCK.into(), vm }
         };
         let older = described("sse", &[]);
         assert_eq!(resume_obstacle(&described("sse avx", &["sse"]), &older), None);
@@ -154,7 +158,7 @@ mod tests {
     /// QEMU would end, and its memory be lost.
     #[test]
     fn an_emulated_vm_that_has_grown_stays() {
-        let reported = |uses_kvm, has_grown| Growth { uses_kvm, has_grown }.obstacle(1 << 30);
+        let reported = |uses_kvm, has_grown| MemoryGrowth { uses_kvm, has_grown }.migration_obstacle(1 << 30);
         assert_eq!([reported(true, true), reported(true, false), reported(false, false)], [None, None, None]);
         assert!(reported(false, true).unwrap().ends_with("restart it, or set limits.memory=1024MiB"));
     }
@@ -162,12 +166,12 @@ mod tests {
     #[test]
     fn a_vm_needs_the_vsock_that_it_has() {
         for (there, here, remedy) in [
-            (KERNEL, PROGRAM, ": modprobe vhost_vsock"),
-            (PROGRAM, KERNEL, ": modprobe -r vhost_vsock"),
-            (PROGRAM, "none", INSTALL),
-            ("none", PROGRAM, ": install that on both"),
+            (KERNEL_VSOCK, HELPER_VSOCK, ": modprobe vhost_vsock"),
+            (HELPER_VSOCK, KERNEL_VSOCK, ": modprobe -r vhost_vsock"),
+            (HELPER_VSOCK, "none", INSTALL_COMMAND),
+            ("none", HELPER_VSOCK, ": install that on both"),
         ] {
-            let reported = other_vsock(there, here);
+            let reported = vsock_mismatch_message(there, here);
             assert!(reported.contains(remedy), "{reported}");
         }
     }
@@ -176,8 +180,8 @@ mod tests {
     fn windows_can_be_moved_after_another_start() {
         // The words of QEMU.
         let why = "'hv-passthrough' CPU flag prevents migration, use explicit set of hv-* flags instead";
-        let reported = explained(why.into());
+        let reported = explain_blocker(why.into());
         assert!(reported.contains("cannot be migrated: stop it and start it again"), "{reported}");
-        assert_eq!(explained("State blocked".into()), "State blocked");
+        assert_eq!(explain_blocker("State blocked".into()), "State blocked");
     }
 }

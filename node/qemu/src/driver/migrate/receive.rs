@@ -7,8 +7,8 @@ use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basalt_driver::host::step;
-use basalt_driver::{Error, GuestSpec, Lines};
+use basalt_driver::host::step_error;
+use basalt_driver::{Error, GuestSpec, MigrationStreams};
 use basalt_model::InstanceId;
 use basalt_runtime::{chain, fs, ignore_missing, spawn, spawn_blocking};
 use basalt_vm::launch::{command_error, log_tail};
@@ -19,10 +19,11 @@ use tokio::time::timeout;
 
 use super::multifd::Endpoint;
 use super::{
-    DISK_SOCKET, Description, DiskLine, PROGRESS_INTERVAL, READY, drives, nbd, progress_unless_in_state, split,
+    DISK_READY_BYTE, DISK_SOCKET, Description, DiskConnection, PROGRESS_INTERVAL, all_drives, nbd,
+    progress_unless_in_state, split_connections,
 };
 use crate::driver::{QemuDriver, qmp_error};
-use crate::hardware::{Device, Devices, Drive, Interface, guest_name, user};
+use crate::hardware::{Device, Devices, Drive, Interface, engine_user, name_in_guest};
 use crate::qmp::{
     BlockExportAdd, Getfd, MigrateIncoming, MigrateSetParameters, NbdServerStart, NbdServerStop, Qmp, QmpError,
     QueryMigrate, QueryStatus, RunState,
@@ -34,14 +35,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Connects each disk to QEMU's NBD socket once the source starts to use it. The source uses them in this order.
-pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
+pub(super) async fn connect_disks(path: PathBuf, connections: Vec<DiskConnection>) {
     let mut relays = Vec::new();
-    for (device, mut line) in lines {
-        if !matches!(line.read_u8().await, Ok(READY)) {
+    for (device, mut connection) in connections {
+        if !matches!(connection.read_u8().await, Ok(DISK_READY_BYTE)) {
             return;
         }
         match UnixStream::connect(&path).await {
-            Ok(disk) => relays.push(spawn("disk of a VM", nbd::relay(line, disk))),
+            Ok(disk) => relays.push(spawn("disk of a VM", nbd::relay(connection, disk))),
             Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
@@ -55,7 +56,7 @@ pub(super) async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
 }
 
 /// Tells QEMU to start receiving the memory of a VM.
-pub(super) async fn begin(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpError> {
+pub(super) async fn start_incoming_migration(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpError> {
     // The VM is announced to the switches when it runs here. QEMU's earlier announcements are lost, as the interfaces
     // are still down. With zero rounds, its NICs have no timer, and QEMU crashes when the guest resets them, as some
     // systems do before they reboot.
@@ -66,13 +67,15 @@ pub(super) async fn begin(qmp: &mut Qmp, memory: Endpoint) -> Result<(), QmpErro
 
 impl QemuDriver {
     /// Creates the VM as it is on the source.
-    pub(super) async fn expect_guest(&self, guest: &GuestSpec, there: &Description) -> Result<(), Error> {
-        let elsewhere = there.vm.devices.as_ref();
-        let elsewhere = elsewhere.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;
-        let own = Device::each(guest, elsewhere.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
-        let devices = Devices::like(elsewhere, own)?;
+    pub(super) async fn create_incoming_vm(&self, guest: &GuestSpec, on_source: &Description) -> Result<(), Error> {
+        let source_devices = on_source.vm.devices.as_ref();
+        let source_devices = source_devices.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;
+        let configured_devices = Device::list_for_guest(guest, source_devices.revision)
+            .map(|(_, device)| device)
+            .collect::<Result<Vec<_>, _>>()?;
+        let devices = Devices::arrange_like_source(source_devices, configured_devices)?;
         self.clean_up(guest.id).await?;
-        let (guest, hardware) = there.resumed(guest, devices, None)?;
+        let (guest, hardware) = on_source.spec_and_hardware_to_resume(guest, devices, None)?;
         self.create_vm(&guest, &hardware, None).await?;
         // Register the interfaces now, while the VM still runs on the source: the network needs a moment to learn them.
         for interface in hardware.devices.interfaces() {
@@ -82,10 +85,10 @@ impl QemuDriver {
         self.flush_disks(guest.id).await
     }
 
-    pub(super) async fn receive_guest(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
+    pub(super) async fn receive_guest(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
         let _allocation = self.reserve_memory(id).await?;
         tokio::select! {
-            received = self.receive_all(id, lines) => received,
+            received = self.receive_memory_and_disks(id, connections) => received,
             never = self.flush_periodically(id) => match never {},
         }
     }
@@ -96,42 +99,42 @@ impl QemuDriver {
         loop {
             tokio::time::sleep(FLUSH_INTERVAL).await;
             if let Err(error) = self.flush_disks(id).await {
-                // `settle_guest` does the final flush, and reports its failure.
+                // `finish_receiving` does the final flush, and reports its failure.
                 tracing::debug!(instance = %id, %error, "cannot write the disk of an incoming VM");
             }
         }
     }
 
-    async fn receive_all(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
+    async fn receive_memory_and_disks(&self, id: InstanceId, connections: MigrationStreams) -> Result<(), Error> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         let listen = || -> std::io::Result<File> {
             ignore_missing(fs::remove_file(&path))?;
             Ok(File::from(OwnedFd::from(UnixListener::bind(&path)?)))
         };
-        let listener = listen().map_err(step(id, "connect its disk"))?;
-        let (memory, disks) = split(lines);
-        let connected = memory.incoming(self.directory(id).path(), user(id));
-        let (endpoint, memory) = connected.map_err(step(id, "connect its memory"))?;
+        let listener = listen().map_err(step_error(id, "connect its disk"))?;
+        let (memory, disks) = split_connections(connections);
+        let connected = memory.start_incoming_relay(self.directory(id).path(), engine_user(id));
+        let (endpoint, memory) = connected.map_err(step_error(id, "connect its memory"))?;
         let devices: Vec<&String> = disks.iter().map(|(device, _)| device).collect();
-        let begun = async {
-            let mut qmp = self.qmp(id).await?;
-            qmp.run_with(&Getfd { fdname: "disk" }, Some(&listener)).await?;
+        let setup = async {
+            let mut qmp = self.connect_qmp(id).await?;
+            qmp.run_with_descriptor(&Getfd { fdname: "disk" }, Some(&listener)).await?;
             qmp.run(&NbdServerStart { addr: json!({ "type": "fd", "data": { "str": "disk" } }) }).await?;
             for device in devices {
-                let node = guest_name(device);
+                let node = name_in_guest(device);
                 let export = json!({ "type": "nbd", "id": node, "node-name": node, "name": device, "writable": true });
                 qmp.run(&BlockExportAdd { export }).await?;
             }
-            begin(&mut qmp, endpoint).await
+            start_incoming_migration(&mut qmp, endpoint).await
         };
-        begun.await.map_err(qmp_error(id, "start receiving it"))?;
+        setup.await.map_err(qmp_error(id, "start receiving it"))?;
         drop(listener);
         let _disks = spawn("disks of a VM", connect_disks(path, disks));
         loop {
             let event = self.host.migration_events.notified();
             let has_ended = memory.is_finished();
-            let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
-            match asked.await.map(|seen| progress_unless_in_state(seen, "completed")) {
+            let query = async { self.connect_qmp(id).await?.run(&QueryMigrate {}).await };
+            match query.await.map(|migration| progress_unless_in_state(migration, "completed")) {
                 Ok(Ok(None)) => {
                     // Its last messages may still be in transit: without them, the source would consider the migration
                     // failed.
@@ -139,22 +142,22 @@ impl QemuDriver {
                     return Ok(());
                 }
                 // With multifd, QEMU does not notice the loss of a connection that never reached it.
-                Ok(Ok(Some(seen))) if has_ended && seen.status.as_deref() != Some("active") => {
+                Ok(Ok(Some(migration))) if has_ended && migration.status.as_deref() != Some("active") => {
                     let detail = "the connection to the source has ended".to_owned();
                     return Err(Error::Step { id, doing: "receive its memory", detail, source: None });
                 }
                 Ok(Ok(Some(_))) => drop(timeout(PROGRESS_INTERVAL, event).await),
                 Ok(Err(detail)) => return Err(Error::Step { id, doing: "receive its memory", detail, source: None }),
                 // QEMU exits if the migration stream is invalid.
-                Err(error) => return Err(self.incoming_failure(id, error)),
+                Err(error) => return Err(self.receive_error(id, error)),
             }
         }
     }
 
-    pub(super) async fn settle_guest(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        let asked = async {
-            let mut qmp = self.qmp(id).await?;
+    pub(super) async fn finish_receiving(&self, id: InstanceId) -> Result<(), Error> {
+        self.require_running(id).await?;
+        let query = async {
+            let mut qmp = self.connect_qmp(id).await?;
             match qmp.run(&NbdServerStop {}).await {
                 // The NBD server was already stopped.
                 Ok(_) | Err(QmpError::Refused { .. }) => {}
@@ -162,7 +165,7 @@ impl QemuDriver {
             }
             qmp.run(&QueryStatus {}).await
         };
-        match asked.await.map_err(qmp_error(id, "disconnect its disk"))?.status {
+        match query.await.map_err(qmp_error(id, "disconnect its disk"))?.status {
             RunState::Paused => self.flush_disks(id).await,
             state => {
                 let detail = format!("the migration stream is incomplete ({state:?})");
@@ -172,15 +175,15 @@ impl QemuDriver {
     }
 
     /// Brings up interfaces of an incoming VM.
-    pub(super) async fn bring_up(&self, id: InstanceId, interfaces: Vec<&Interface>) -> Result<(), Error> {
+    pub(super) async fn bring_up_interfaces(&self, id: InstanceId, interfaces: Vec<&Interface>) -> Result<(), Error> {
         for interface in interfaces {
-            let done = interface.tap().bring_up(&*self.host.runner).await;
-            done.map_err(command_error(id, "attach to the network"))?;
+            let result = interface.tap().bring_up(&*self.host.runner).await;
+            result.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())
     }
 
-    fn incoming_failure(&self, id: InstanceId, error: QmpError) -> Error {
+    fn receive_error(&self, id: InstanceId, error: QmpError) -> Error {
         let log = log_tail(&self.directory(id).file("qemu.log"));
         let detail = if log.is_empty() { chain(&error) } else { log };
         Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
@@ -188,9 +191,9 @@ impl QemuDriver {
 
     /// Flushes the VM's writable disks to the host's storage: the source soon deletes its copies.
     async fn flush_disks(&self, id: InstanceId) -> Result<(), Error> {
-        let devices = self.host.vm_record(id)?.devices;
-        let sync = move || drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
+        let devices = self.host.read_vm_record(id)?.devices;
+        let sync = move || all_drives(devices.as_ref()).filter(|drive| !drive.readonly).try_for_each(Drive::sync);
         let synced = spawn_blocking("sync disks", sync).await;
-        synced.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, "write its disk"))
+        synced.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step_error(id, "write its disk"))
     }
 }

@@ -3,41 +3,46 @@
 
 use std::path::PathBuf;
 
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_driver::{Error, Guest, GuestSpec, Limits, Vm};
 
 use super::Description;
-use crate::driver::recorded::{Hardware, READ};
-use crate::hardware::{Devices, Recorded};
+use crate::driver::recorded::{Hardware, READ_HARDWARE_STEP};
+use crate::hardware::{Devices, HardwareRecord};
 
 impl Description {
-    /// Returns the spec and hardware for a VM that resumes here with these `devices`. `memory` is the directory of its
+    /// Returns the spec and hardware for a VM that resumes here with these `devices`. `memory_directory` holds its
     /// saved memory, if it resumes from a file. Blocks.
-    pub(super) fn resumed(
+    pub(super) fn spec_and_hardware_to_resume(
         &self,
         guest: &GuestSpec,
         devices: Devices,
-        memory: Option<PathBuf>,
+        memory_directory: Option<PathBuf>,
     ) -> Result<(GuestSpec, Hardware), Error> {
-        let there = &self.vm;
-        let now = guest.vm()?;
+        let as_started = &self.vm;
+        let configured = guest.vm()?;
         // The hardware record was copied with the disk, unless an earlier release started the VM.
-        let last = Recorded::last(&now.state).map_err(step(guest.id, READ))?.unwrap_or_else(|| Recorded::new(None));
+        let last_recorded = HardwareRecord::read_any_version(&configured.state_directory)
+            .map_err(step_error(guest.id, READ_HARDWARE_STEP))?
+            .unwrap_or_else(|| HardwareRecord::new(None));
         let vm = Vm {
-            processors: there.processors,
-            firmware: there.firmware.unwrap_or(now.firmware),
-            huge_pages: there.huge_pages,
+            processors: as_started.processors,
+            firmware: as_started.firmware.unwrap_or(configured.firmware),
+            huge_pages: as_started.huge_pages,
             merges_memory: devices.merges_memory,
             // A copy of an instance with saved memory has its own vsock address.
-            vsock_id: if memory.is_some() { now.vsock_id } else { there.vsock_id },
-            hardware_version: last.version.clone(),
-            ..now.clone()
+            vsock_id: if memory_directory.is_some() { configured.vsock_id } else { as_started.vsock_id },
+            hardware_version: last_recorded.version.clone(),
+            ..configured.clone()
         };
-        let limits = Limits { memory: Some(there.memory), ..guest.limits.clone() };
-        let processor = self.processor.clone().or(last.processor);
-        let recorded = Recorded { board: self.board.clone(), processor, ..last };
+        let limits = Limits { memory: Some(as_started.memory), ..guest.limits.clone() };
+        let processor = self.processor.clone().or(last_recorded.processor);
+        let recorded = HardwareRecord { board: self.board.clone(), processor, ..last_recorded };
         let spec = GuestSpec { limits, guest: Guest::Vm(vm), ..guest.clone() };
-        Ok((spec, Hardware { recorded, devices, cpu: there.cpu.clone(), arrives: true, memory }))
+        Ok((
+            spec,
+            Hardware { recorded, devices, cpu: as_started.cpu.clone(), resumes_from_memory: true, memory_directory },
+        ))
     }
 }
 
@@ -53,7 +58,7 @@ mod tests {
     fn a_vm_goes_on_as_it_was_started() {
         let state = tempfile::tempdir().unwrap();
         let now = Vm {
-            state: state.path().to_owned(),
+            state_directory: state.path().to_owned(),
             processors: 8,
             firmware: FirmwareKind::Bios,
             vsock_id: 5,
@@ -72,11 +77,11 @@ mod tests {
         let there = Description { board, qemu: (9, 1), processor: None, vsock, vm };
         let devices = Devices::at_start(Vec::new());
         for (memory, vsock_id) in [(None, 3), (Some("/state".into()), 5)] {
-            let (spec, hardware) = there.resumed(&guest, devices.clone(), memory).unwrap();
+            let (spec, hardware) = there.spec_and_hardware_to_resume(&guest, devices.clone(), memory).unwrap();
             let made = spec.vm().unwrap();
             assert_eq!((spec.limits.memory, made.processors, made.vsock_id), (Some(1 << 30), 2, vsock_id));
             assert_eq!((made.firmware, &made.hardware_version), (FirmwareKind::Uefi, &None));
-            assert_eq!((hardware.recorded.board.as_str(), hardware.arrives), ("pc-q35-9.1", true));
+            assert_eq!((hardware.recorded.board.as_str(), hardware.resumes_from_memory), ("pc-q35-9.1", true));
             assert_eq!(hardware.cpu, cpu);
         }
     }

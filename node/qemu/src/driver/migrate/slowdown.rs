@@ -10,25 +10,25 @@ const STABLE_TIME: Duration = Duration::from_secs(5);
 
 /// The CPU throttling of a migrating VM.
 #[derive(Debug)]
-pub(super) struct Slowdown {
+pub(super) struct ThrottleTracker {
     percentage: Option<u64>,
     /// The number of dirty bitmap syncs, and the time, at the last change of `percentage`.
-    since: (u64, Instant),
+    last_change: (u64, Instant),
 }
 
-impl Slowdown {
+impl ThrottleTracker {
     pub(super) fn new(now: Instant) -> Self {
-        Slowdown { percentage: None, since: (0, now) }
+        ThrottleTracker { percentage: None, last_change: (0, now) }
     }
 
     /// Whether the throttle has reached its final value. Until then, it is too early to allow a longer pause, or to
     /// give up.
-    pub(super) fn is_complete(&mut self, percentage: Option<u64>, syncs: u64, now: Instant) -> bool {
+    pub(super) fn update_and_check_stable(&mut self, percentage: Option<u64>, syncs: u64, now: Instant) -> bool {
         if self.percentage != percentage {
-            *self = Slowdown { percentage, since: (syncs, now) };
+            *self = ThrottleTracker { percentage, last_change: (syncs, now) };
         }
-        let (first_sync, begun) = self.since;
-        syncs.saturating_sub(first_sync) >= STABLE_SYNCS && now.duration_since(begun) >= STABLE_TIME
+        let (first_sync, changed_at) = self.last_change;
+        syncs.saturating_sub(first_sync) >= STABLE_SYNCS && now.duration_since(changed_at) >= STABLE_TIME
     }
 }
 
@@ -39,9 +39,10 @@ mod tests {
     #[test]
     fn each_step_gets_its_time() {
         let begun = Instant::now();
-        let mut slowdown = Slowdown::new(begun);
-        let mut at =
-            |syncs, seconds, percentage| slowdown.is_complete(percentage, syncs, begun + Duration::from_secs(seconds));
+        let mut slowdown = ThrottleTracker::new(begun);
+        let mut at = |syncs, seconds, percentage| {
+            slowdown.update_and_check_stable(percentage, syncs, begun + Duration::from_secs(seconds))
+        };
         assert!(!at(3, 9, None), "QEMU has hardly looked");
         assert!(!at(50, 3, None), "nor had it the time");
         // Over a slow link, much time lies between two looks.

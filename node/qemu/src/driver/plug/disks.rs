@@ -5,14 +5,14 @@ use basalt_model::keys::disk::{IO_BUS, IO_CACHE};
 use basalt_runtime::BoxError;
 use serde_json::json;
 
-use super::{Deferred, Failures, Slots};
-use crate::hardware::{Device, Devices, Drive, Interface, Plugged};
+use super::{DeferredToNextStart, DeviceChanger, Failures};
+use crate::hardware::{Device, Devices, Drive, Interface, PluggedDevice};
 use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomSet};
 
 /// Returns a device as it is hot-plugged. A disk has no limits yet: they are recorded only after they are applied, so
 /// that a crash in between cannot lose them. An interface has one queue, because QEMU lacks the privileges to open
 /// more.
-pub(super) fn as_plugged(device: &Device) -> Device {
+pub(super) fn as_hot_plugged(device: &Device) -> Device {
     match device {
         Device::Drive(drive) => Device::Drive(Drive { limits: DiskLimits::default(), ..drive.clone() }),
         Device::Interface(interface) => Device::Interface(Interface { more_queues: 0, ..interface.clone() }),
@@ -21,20 +21,20 @@ pub(super) fn as_plugged(device: &Device) -> Device {
 }
 
 /// Limits a disk that a VM starts with. Does nothing for other devices.
-pub(in crate::driver) async fn limit(qmp: &mut Qmp, new: &Plugged) -> Result<(), QmpError> {
+pub(in crate::driver) async fn apply_initial_limits(qmp: &mut Qmp, new: &PluggedDevice) -> Result<(), QmpError> {
     match &new.device {
-        Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, new.disk(), drive.limits).await,
+        Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, new.disk_qom_path(), drive.limits).await,
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => Ok(()),
     }
 }
 
 /// Adds the device that the guest sees to a VM with these `devices`.
-pub(super) async fn show(qmp: &mut Qmp, new: &Plugged, devices: &Devices) -> Result<(), QmpError> {
-    let adapter = new.adapter();
+pub(super) async fn add_frontend(qmp: &mut Qmp, new: &PluggedDevice, devices: &Devices) -> Result<(), QmpError> {
+    let adapter = new.usb_adapter();
     if let Some((_, device)) = &adapter {
         qmp.run(&DeviceAdd { device: device.clone() }).await?;
     }
-    let mut device = new.frontend();
+    let mut device = new.frontend_arguments();
     devices.set_queues(&mut device);
     qmp.run(&DeviceAdd { device }).await?;
     if let Some((adapter, _)) = adapter {
@@ -47,45 +47,49 @@ pub(super) async fn show(qmp: &mut Qmp, new: &Plugged, devices: &Devices) -> Res
 
 async fn set_limits(qmp: &mut Qmp, id: String, limits: DiskLimits) -> Result<(), QmpError> {
     // 0 means no limit. The combined limits for reading and writing are not used.
-    let of = |limit: Option<u64>| limit.unwrap_or_default();
+    let or_unlimited = |limit: Option<u64>| limit.unwrap_or_default();
     let limits = json!({
-        "bps": 0, "bps_rd": of(limits.read_bytes), "bps_wr": of(limits.written_bytes),
-        "iops": 0, "iops_rd": of(limits.reads), "iops_wr": of(limits.writes),
+        "bps": 0, "bps_rd": or_unlimited(limits.read_bytes), "bps_wr": or_unlimited(limits.written_bytes),
+        "iops": 0, "iops_rd": or_unlimited(limits.reads), "iops_wr": or_unlimited(limits.writes),
     });
     qmp.run(&BlockSetIoThrottle { id, limits }).await.map(drop)
 }
 
-impl Slots<'_> {
+impl DeviceChanger<'_> {
     /// Notifies the guest of the sizes of disks that have grown, and applies new disk limits. Reports which other
     /// settings are pending.
-    pub(super) async fn adjust_disks(&mut self, wanted: &[Device], failures: &mut Failures) -> Result<(), BoxError> {
-        for device in wanted {
-            let Device::Drive(now) = device else { continue };
+    pub(super) async fn adjust_disks(
+        &mut self,
+        desired_devices: &[Device],
+        failures: &mut Failures,
+    ) -> Result<(), BoxError> {
+        for device in desired_devices {
+            let Device::Drive(desired) = device else { continue };
             let attached = self.devices.plugged.iter_mut().find(|attached| attached.device.is_same(device));
             let Some(attached) = attached else { continue };
-            let id = attached.disk();
-            let node_name = attached.backend();
+            let id = attached.disk_qom_path();
+            let node_name = attached.backend_id();
             let Device::Drive(drive) = &mut attached.device else { continue };
             let before = drive.clone();
-            let mut failed = |error: QmpError| {
-                failures.entry(now.name.clone()).or_insert_with(|| error.into());
+            let mut record_failure = |error: QmpError| {
+                failures.entry(desired.name.clone()).or_insert_with(|| error.into());
             };
-            if now.size > drive.size && !drive.readonly {
-                match self.qmp.run(&BlockResize { node_name, size: now.size }).await {
-                    Ok(_) => drive.size = now.size,
-                    Err(error) => failed(error),
+            if desired.size > drive.size && !drive.readonly {
+                match self.qmp.run(&BlockResize { node_name, size: desired.size }).await {
+                    Ok(_) => drive.size = desired.size,
+                    Err(error) => record_failure(error),
                 }
             }
-            if now.limits != drive.limits {
-                match set_limits(&mut self.qmp, id, now.limits).await {
-                    Ok(()) => drive.limits = now.limits,
-                    Err(error) => failed(error),
+            if desired.limits != drive.limits {
+                match set_limits(&mut self.qmp, id, desired.limits).await {
+                    Ok(()) => drive.limits = desired.limits,
+                    Err(error) => record_failure(error),
                 }
             }
-            if now.io != drive.io {
+            if desired.io != drive.io {
                 // Defer the change, because it would briefly unplug the disk.
-                let waits = Deferred(format!("{IO_BUS} and {IO_CACHE} change at its next start"));
-                failures.entry(now.name.clone()).or_insert_with(|| waits.into());
+                let deferral = DeferredToNextStart(format!("{IO_BUS} and {IO_CACHE} change at its next start"));
+                failures.entry(desired.name.clone()).or_insert_with(|| deferral.into());
             }
             if *drive != before {
                 self.write()?;

@@ -28,7 +28,7 @@ struct Fake {
 impl Fake {
     /// One that has started with these devices.
     fn with(devices: &Devices) -> Mutex<Self> {
-        let (ids, backends) = devices.plugged.iter().map(|attached| (attached.id(), attached.backend())).unzip();
+        let (ids, backends) = devices.plugged.iter().map(|attached| (attached.id(), attached.backend_id())).unzip();
         Mutex::new(Fake { devices: ids, backends, ..Fake::default() })
     }
 
@@ -99,7 +99,7 @@ impl Bed {
     }
 
     fn directory(&self) -> Directory {
-        Directory::of(self.root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap())
+        Directory::for_instance(self.root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap())
     }
 
     /// A disk in the file `file`.
@@ -117,7 +117,7 @@ impl Bed {
     }
 
     /// The devices in the VM's record.
-    fn listed(&self) -> Vec<Plugged> {
+    fn listed(&self) -> Vec<PluggedDevice> {
         let record = std::fs::read(self.directory().file("machine.json")).unwrap();
         serde_json::from_slice::<VmRecord>(&record).unwrap().devices.unwrap().plugged
     }
@@ -143,16 +143,25 @@ impl Bed {
             let directory = self.directory();
             let deadline = Instant::now() + LIMIT;
             let record = VmRecord::default();
-            let owner = Owner {
+            let owner = ClaimingVm {
                 id: InstanceId(uuid::Uuid::from_u128(77)),
                 name: "v1".into(),
                 user: 77,
                 functions: BTreeSet::new(),
             };
-            let mut slots = Slots { runner, directory, groups: Vec::new(), owner, qmp, deadline, record, devices };
+            let mut slots = DeviceChanger {
+                runner,
+                directory,
+                cgroup_procs_files: Vec::new(),
+                owner,
+                qmp,
+                release_deadline: deadline,
+                record,
+                devices,
+            };
             let mut reported = Vec::new();
             for wanted in changes {
-                let failures = slots.change(wanted, &unknown.iter().copied().collect()).await.unwrap();
+                let failures = slots.apply_changes(wanted, &unknown.iter().copied().collect()).await.unwrap();
                 reported = failures.into_iter().map(|(name, why)| format!("device {name}: {}", chain(&*why))).collect();
             }
             if reported.is_empty() { Ok(()) } else { Err(reported.join("; ")) }
@@ -181,8 +190,8 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|&name| name.to_owned()).collect()
 }
 
-fn names_of(plugged: &[Plugged]) -> BTreeSet<String> {
-    plugged.iter().map(Plugged::id).collect()
+fn names_of(plugged: &[PluggedDevice]) -> BTreeSet<String> {
+    plugged.iter().map(PluggedDevice::id).collect()
 }
 
 #[tokio::test]
@@ -250,7 +259,7 @@ async fn the_server_of_a_directory_does_not_stay_without_qemu() {
     let directory = Device::FileSystem(FileSystem { name, source: "/pool".into(), path, readonly: false });
     let devices = Devices::at_start(vec![start[0].clone(), directory]);
     let fake = Fake::with(&Devices::at_start(start.to_vec()));
-    let server = std::os::unix::net::UnixListener::bind(virtiofs::socket(bed.directory().path(), 5)).unwrap();
+    let server = std::os::unix::net::UnixListener::bind(virtiofs::socket_path(bed.directory().path(), 5)).unwrap();
     server.set_nonblocking(true).unwrap();
     bed.change(&fake, devices, &[&start]).await.unwrap();
     server.accept().expect("it ends after its first client");

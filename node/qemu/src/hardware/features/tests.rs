@@ -36,8 +36,8 @@ fn with(cpu_baseline: Baseline) -> Vm {
 
 /// Boots a VM. Returns its record and its CPU.
 fn boot(host: &HostCpu, before: &Processor, vm: &Vm) -> (Processor, CpuModel) {
-    let own = host.record(before.clone(), vm);
-    let cpu = host.at_boot(&own, vm, GIB, None).unwrap();
+    let own = host.processor_to_record(before.clone(), vm);
+    let cpu = host.cpu_for_boot(&own, vm, GIB, None).unwrap();
     (own, cpu)
 }
 
@@ -50,16 +50,19 @@ fn a_vm_that_boots_on_a_newer_member_can_move_to_an_older_one() {
     let old = old();
     let new = new();
     let (_, all) = boot(&new, &new.processor, &Vm::default());
-    assert_eq!(all.missing(&new.model), None);
-    assert!(all.features.contains(PMU) && all.missing(&old.model).is_some());
+    assert_eq!(all.incompatibility_with(&new.model), None);
+    assert!(all.features.contains(PMU) && all.incompatibility_with(&old.model).is_some());
 
     let vm = with(Baseline { common: Some(old.model.clone()), ..Baseline::default() });
     let (own, cpu) = boot(&new, &new.processor, &vm);
-    assert_eq!((names(&cpu).as_str(), cpu.address_bits, cpu.missing(&old.model)), ("aes kvmclock", 43, None));
+    assert_eq!(
+        (names(&cpu).as_str(), cpu.address_bits, cpu.incompatibility_with(&old.model)),
+        ("aes kvmclock", 43, None)
+    );
     let options = ",family=25,model=17,stepping=2,model-id=EPYC,enforce,host-phys-bits-limit=43,aes=on,\
                    hv-relaxed=off,hv-time=off,kvmclock=on,perfctr-core=off,pmu=off";
-    assert_eq!(old.options(&own, &cpu), options);
-    assert_eq!(new.at_boot(&own, &vm, 8192 * GIB, None).unwrap().address_bits, 44, "its memory needs them");
+    assert_eq!(old.cpu_options(&own, &cpu), options);
+    assert_eq!(new.cpu_for_boot(&own, &vm, 8192 * GIB, None).unwrap().address_bits, 44, "its memory needs them");
     assert_eq!(boot(&new, &own, &Vm::default()).1, all, "once the older member is gone");
 }
 
@@ -90,7 +93,7 @@ fn a_group_defines_the_features() {
     let boot = |flags: &[(&str, bool)]| {
         let flags = flags.iter().map(|(name, on)| ((*name).to_owned(), *on)).collect();
         let vm = with(Baseline { flags, ..Baseline::default() });
-        host.at_boot(&host.processor, &vm, GIB, Some(&on("aes md-clear topoext"))).map(|cpu| names(&cpu))
+        host.cpu_for_boot(&host.processor, &vm, GIB, Some(&on("aes md-clear topoext"))).map(|cpu| names(&cpu))
     };
     assert_eq!(boot(&[]).unwrap(), "aes kvmclock md-clear");
     assert_eq!(boot(&[("md_clear", true), ("kvmclock", false), ("pmu", true)]).unwrap(), "aes md-clear pmu");
@@ -98,7 +101,7 @@ fn a_group_defines_the_features() {
 }
 
 /// Creates a paused VM with this `-cpu`. Returns which of `names` its processor has, or QEMU's complaint.
-async fn created(qemu: Expander<'_>, cpu: &str, names: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
+async fn created(qemu: CpuModelExpander<'_>, cpu: &str, names: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
     let path = "/machine/unattached/device[0]";
     let get = |name| json!({ "execute": "qom-get", "arguments": { "path": path, "property": name }, "id": name });
     let commands = [json!({ "execute": "qmp_capabilities" })].into_iter().chain(names.iter().map(get));
@@ -114,30 +117,30 @@ async fn created(qemu: Expander<'_>, cpu: &str, names: &BTreeSet<String>) -> Res
 
 #[tokio::test]
 async fn qemu_creates_exactly_the_chosen_cpu() {
-    let Some(program) = probe::qemu() else {
+    let Some(program) = probe::find_qemu() else {
         return basalt_facility::skip(module_path!(), "qemu-system-x86 is not installed");
     };
     // KVM answers these questions even where it cannot run a guest.
     let has_kvm = std::fs::File::options().read(true).write(true).open(Path::new("/dev/kvm")).is_ok();
     for (accelerator, model) in [("tcg", "max")].into_iter().chain(has_kvm.then_some(("kvm", "host"))) {
-        let qemu = Expander { runner: &HostRunner, qemu: &program, accelerator };
+        let qemu = CpuModelExpander { runner: &HostRunner, qemu: &program, accelerator };
         let host = HostCpu::query(qemu, model).await.unwrap();
         let flags: Features = [("lahf-lm".to_owned(), true), ("cx16".to_owned(), false)].into();
-        let defined = qemu.features("kvm64", &flags).await.unwrap();
+        let defined = qemu.query_features("kvm64", &flags).await.unwrap();
         let vm = with(Baseline { flags, ..Baseline::default() });
-        let cpu = host.at_boot(&host.processor, &vm, GIB, Some(&defined)).unwrap();
+        let cpu = host.cpu_for_boot(&host.processor, &vm, GIB, Some(&defined)).unwrap();
         let has = |name: &str| cpu.features.contains(name);
         assert!(has("sse2") && has("lahf-lm") && !has("cx16") && !has("clflushopt"), "{cpu}");
-        let option = format!("{model}{}", host.options(&host.processor, &cpu));
-        assert_eq!(created(qemu, &option, &host.names).await.unwrap(), cpu.features, "{accelerator}");
+        let option = format!("{model}{}", host.cpu_options(&host.processor, &cpu));
+        assert_eq!(created(qemu, &option, &host.known_feature_names).await.unwrap(), cpu.features, "{accelerator}");
         if host.model.features.contains("npt") {
             let mut without = host.model.clone();
             without.features.retain(|name| name != "svm");
-            let left = host.consistent(qemu, model, without).await.unwrap().features;
+            let left = host.drop_dependent_features(qemu, model, without).await.unwrap().features;
             assert!(left.contains("sse2") && left.contains(PMU) && !left.contains("npt"), "{left:?}");
         }
         let refused = created(qemu, &format!("{option},ia64=on"), &BTreeSet::new()).await.unwrap_err();
         assert!(refused.contains("ia64"), "{refused}");
-        assert!(qemu.features("none-such", &Features::new()).await.unwrap_err().contains("none-such"));
+        assert!(qemu.query_features("none-such", &Features::new()).await.unwrap_err().contains("none-such"));
     }
 }

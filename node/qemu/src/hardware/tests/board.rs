@@ -29,7 +29,7 @@ fn a_bios_finds_the_disks() {
     vm.firmware = FirmwareKind::Bios;
     assert_eq!(bus(&guest), "pcie.0");
     let Guest::Vm(vm) = &guest.guest else { panic!("it is one") };
-    assert_eq!(firmware(vm, None).unwrap(), None);
+    assert_eq!(choose_firmware(vm, None).unwrap(), None);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_tpm_comes_and_goes_only_at_a_start() {
 fn extras_have_slots_of_their_own() {
     let devices = Devices { tpm: Some("secrets".into()), watchdog: true, ..Devices::at_start(Vec::new()) };
     let mut out = Arguments::default();
-    extras(&mut out, &setup(&Vsock::Absent, &devices));
+    add_tpm_and_watchdog(&mut out, &setup(&Vsock::Absent, &devices));
     assert_eq!(with(&out.0, "/tpm/"), "socket,id=tpm,path=/s/qemu/1/tpm/control");
     assert_eq!(with(&out.0, "emulator"), "emulator,id=tpm0,chardev=tpm");
     let watchdog = serde_json::from_str::<serde_json::Value>(with(&out.0, "i6300esb")).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 
 /// An interface with this name.
 fn interface(name: &str) -> Device {
-    Device::Interface(Interface::of(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
+    Device::Interface(Interface::from_nic(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
 }
 
 /// What the release before revisions wrote, of a VM with a CD in a file, and what QEMU gets for it ever since.
@@ -17,11 +17,11 @@ fn a_vm_from_before_revisions_stays_as_it_is() {
     std::fs::write(&source, "").unwrap();
     let record = r#"{"version":null,"board":"pc-q35-7.2","processor":null,
         "places":{"ports":12,"devices":{"root":1,"setup":3,"eth0":4,"eth1":6}}}"#;
-    let before: Recorded = serde_json::from_str(record).unwrap();
+    let before: HardwareRecord = serde_json::from_str(record).unwrap();
     let image = Disk { device: "setup".into(), source, ..Disk::default() };
-    let setup = |revision| Device::Drive(Drive::of_disk(&image, revision).unwrap());
+    let setup = |revision| Device::Drive(Drive::from_disk(&image, revision).unwrap());
     let all = vec![drive("root"), setup(before.places.revision), interface("eth0"), interface("eth1")];
-    let devices = Devices::at_next_start(all, &before.places);
+    let devices = Devices::arrange_for_boot(all, &before.places);
     let disk = |name: &str, lun| {
         let id = format!("incus_{name}");
         let device = format!("dev-incus_{name}");
@@ -36,9 +36,9 @@ fn a_vm_from_before_revisions_stays_as_it_is() {
             "bus": format!("port{port}"), "netdev": format!("nic{port}"), "id": format!("dev-nic{port}"),
         })
     };
-    let seen = devices.plugged.iter().map(Plugged::frontend).collect::<Vec<_>>();
+    let seen = devices.plugged.iter().map(PluggedDevice::frontend_arguments).collect::<Vec<_>>();
     assert_eq!(seen, [disk("root", 1), disk("setup", 3), nic(4), nic(6)]);
-    assert_eq!((devices.ports, devices.places()), (12, before.places));
+    assert_eq!((devices.ports, devices.positions()), (12, before.places));
     let Device::Drive(cd) = setup(Devices::at_start(Vec::new()).revision) else { panic!("it is a disk") };
     assert_eq!((cd.medium, cd.readonly), (Medium::Cd, true), "in a new VM");
 }
@@ -58,8 +58,12 @@ fn disks_are_on_the_bus_that_they_name() {
     assert_eq!(found(&first), places.map(|(name, place)| (name.to_owned(), place)), "interfaces come first");
     let seen = |name: &str| {
         let attached = first.plugged.iter().find(|attached| attached.device.name() == name).unwrap();
-        let device = attached.frontend();
-        (device["driver"].as_str().unwrap().to_owned(), device["bus"].as_str().unwrap().to_owned(), attached.adapter())
+        let device = attached.frontend_arguments();
+        (
+            device["driver"].as_str().unwrap().to_owned(),
+            device["bus"].as_str().unwrap().to_owned(),
+            attached.usb_adapter(),
+        )
     };
     assert_eq!(seen("root"), ("nvme".into(), "port6".into(), None));
     assert_eq!(seen("a"), ("virtio-blk-pci".into(), "port7".into(), None));
@@ -71,7 +75,7 @@ fn disks_are_on_the_bus_that_they_name() {
     let next =
         [vec![drive("root"), on("a", DiskBus::VirtioBlk), drive("b")], vec![interface("eth1"), interface("eth2")]]
             .concat();
-    let next = Devices::at_next_start(next, &first.places());
+    let next = Devices::arrange_for_boot(next, &first.positions());
     let places = [("a", 7), ("eth1", 5), ("root", 1), ("b", 2), ("eth2", 4)];
     assert_eq!(found(&next), places.map(|(name, place)| (name.to_owned(), place)));
 }
@@ -83,7 +87,7 @@ fn the_host_keeps_what_a_cache_says() {
         let mut guest = guest();
         let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
         vm.disk_io.insert("root".into(), DiskIo { cache, ..DiskIo::default() });
-        let node = Drive { direct: true, ..fast.clone() }.set_up_for(vm).unwrap().node("/x");
+        let node = Drive { direct: true, ..fast.clone() }.with_vm_settings(vm).unwrap().block_node("/x");
         (node["file"]["aio"].clone(), node["cache"].clone())
     };
     assert_eq!(node(DiskCache::None), (json!("native"), json!({ "direct": true, "no-flush": false })));

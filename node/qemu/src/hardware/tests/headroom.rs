@@ -10,8 +10,8 @@ fn arguments_with(headroom: Option<Headroom>, accelerator: Accelerator) -> Vec<S
 
 fn arguments_of(devices: &Devices, accelerator: Accelerator) -> Vec<String> {
     let vsock = Vsock::Absent;
-    let setup = Setup { accelerator, ..setup(&vsock, devices) };
-    arguments(&guest(), &setup).unwrap()
+    let setup = LaunchSettings { accelerator, ..setup(&vsock, devices) };
+    build_arguments(&guest(), &setup).unwrap()
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn a_vm_starts_with_space_for_more() {
     assert!(all.contains(&"cpus=1,maxcpus=4,sockets=1,cores=4,threads=1".to_owned()), "{all:#?}");
     assert!(all.contains(&"1024M,maxmem=4096M".to_owned()), "{all:#?}");
     assert!(
-        with(&all, "\"qom-type\":\"memory-backend-memfd\",\"share\":true,\"size\":3221225472").contains(MORE_MEMORY)
+        with(&all, "\"qom-type\":\"memory-backend-memfd\",\"share\":true,\"size\":3221225472").contains(VIRTIO_MEM_ID)
     );
     let device = with(&all, "virtio-mem-pci");
     assert!(device.contains("\"addr\":\"0.7\"") && device.contains("\"bus\":\"port0\""), "{device}");
@@ -53,7 +53,7 @@ fn private_memory_is_not_merged_and_its_headroom_is_not_reserved() {
         let backends: Vec<serde_json::Value> = backends.map(|word| serde_json::from_str(word).unwrap()).collect();
         let own = json!({ "qom-type": "memory-backend-ram", "id": "memory", "size": 1 << 30, "merge": merges_memory });
         let mut more = own.clone();
-        more["id"] = MORE_MEMORY.into();
+        more["id"] = VIRTIO_MEM_ID.into();
         more["reserve"] = false.into();
         assert_eq!(backends, [own, more]);
     }
@@ -63,7 +63,7 @@ fn private_memory_is_not_merged_and_its_headroom_is_not_reserved() {
 #[test]
 fn vms_of_earlier_releases_stay_as_they_are() {
     let record = r#"{"version":null,"board":"pc-q35-7.2","processor":null,"places":{"ports":9,"devices":{}}}"#;
-    let recorded: Recorded = serde_json::from_str(record).unwrap();
+    let recorded: HardwareRecord = serde_json::from_str(record).unwrap();
     assert_eq!(recorded.processor_slots, None);
     assert!(!serde_json::to_string(&recorded).unwrap().contains("processor_slots"));
     let all = arguments_with(None, Accelerator::Tcg);
@@ -81,7 +81,7 @@ fn disks_keep_their_queues_when_processors_are_added() {
     let vsock = Vsock::Absent;
     let Guest::Vm(vm) = &mut guest.guest else { unreachable!("it is a VM") };
     vm.processors = 2;
-    let all = arguments(&guest, &setup(&vsock, &started)).unwrap();
+    let all = build_arguments(&guest, &setup(&vsock, &started)).unwrap();
     assert!(with(&all, "\"virtio-scsi-pci\"").contains("\"num_queues\":1"), "{all:#?}");
     assert!(with(&all, "\"virtio-blk-pci\"").contains("\"num-queues\":1"), "{all:#?}");
 }
@@ -90,14 +90,14 @@ fn disks_keep_their_queues_when_processors_are_added() {
 fn a_vm_has_the_same_space_at_its_next_owner() {
     let headroom = Some(Headroom { processors: 4, memory: 3 << 30 });
     let there = Devices { headroom, ..Devices::at_start(Vec::new()) };
-    assert_eq!(Devices::like(&there, Vec::new()).unwrap(), there);
+    assert_eq!(Devices::arrange_like_source(&there, Vec::new()).unwrap(), there);
 }
 
 #[test]
 fn a_resumed_vm_keeps_its_graphics_card() {
     for (field, card) in [("", "virtio-vga"), (r#","standard_vga":true"#, "VGA")] {
         let saved = serde_json::from_str(&format!(r#"{{"ports":8,"plugged":[],"revision":2{field}}}"#)).unwrap();
-        let resumed = Devices::as_saved(&saved, Vec::new(), Path::new("/a"), Path::new("/b")).unwrap();
+        let resumed = Devices::arrange_as_saved(&saved, Vec::new(), Path::new("/a"), Path::new("/b")).unwrap();
         assert!(with(&arguments_of(&resumed, Accelerator::Tcg), "graphics").contains(card));
     }
 }

@@ -28,7 +28,7 @@ async fn a_failure_reports_what_ran() {
     let script = "printf '%05000d' 7 >&2; exit 3";
     let error = HostRunner.run(sh(script)).await.unwrap_err();
     assert_eq!(error.exit_code(), Some(3));
-    assert_eq!(error.stderr().len(), STDERR_TAIL);
+    assert_eq!(error.stderr().len(), STDERR_TAIL_BYTES);
     assert!(error.stderr().ends_with("0007"));
     assert!(error.to_string().starts_with("`/bin/sh -c \"printf"), "{error}");
 }

@@ -18,7 +18,7 @@ use crate::protocol::{self, Counters, Limits};
 use crate::sys;
 
 /// Granularity of change tracking, in bytes.
-const GRANULE: u64 = 64 << 10;
+const GRANULE_BYTES: u64 = 64 << 10;
 /// The most ranges in one answer.
 const MAX_RANGES: usize = 4096;
 
@@ -30,29 +30,29 @@ pub(super) enum Direction {
 
 impl Direction {
     /// The buffers with the data of a request.
-    pub(super) fn buffers<'c, 'm>(self, chain: &'c Chain<'m>) -> &'c Buffers<'m> {
+    pub(super) fn data_buffers<'c, 'm>(self, chain: &'c Chain<'m>) -> &'c Buffers<'m> {
         if self == Direction::Read { &chain.writable } else { &chain.readable }
     }
 }
 
 /// A disk is smaller than the size reported to its guest.
 #[derive(Debug)]
-pub(super) struct Shrunk(String);
+pub(super) struct DiskShrunkError(String);
 
-impl std::fmt::Display for Shrunk {
+impl std::fmt::Display for DiskShrunkError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Shrunk {}
+impl std::error::Error for DiskShrunkError {}
 
 pub(crate) struct Disk {
     config: protocol::Disk,
     file: Arc<File>,
     is_device: bool,
     /// For writes to a block device. Its page cache would accept them even if the underlying pool is full.
-    direct: Option<File>,
+    direct_io_file: Option<File>,
     /// Whether a flush that the guest did not request has failed. The host reports each loss only once.
     has_lost_writes: AtomicBool,
     /// Size reported to the guest, in bytes.
@@ -60,7 +60,7 @@ pub(crate) struct Disk {
     limits: Mutex<Limits>,
     counters: Mutex<Counters>,
     /// A bit for each granule that has changed, while they are tracked.
-    changes: Mutex<Option<Vec<u64>>>,
+    dirty_bitmap: Mutex<Option<Vec<u64>>>,
 }
 
 impl Disk {
@@ -68,9 +68,11 @@ impl Disk {
         let open = || {
             let mut file = File::options().read(true).write(!config.readonly).open(&config.path)?;
             // Lock the whole file, so that the lock conflicts with QEMU's, whichever bytes QEMU locks.
-            let all = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
-            let is_taken =
-                !config.readonly && !config.shared && fcntl(&file, FcntlArg::F_OFD_SETLK(&all)) == Err(Errno::EAGAIN);
+            let whole_file_lock =
+                libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+            let is_taken = !config.readonly
+                && !config.shared
+                && fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock)) == Err(Errno::EAGAIN);
             ensure!(!is_taken, "another machine uses it");
             Ok((file.seek(SeekFrom::End(0))?, file))
         };
@@ -80,14 +82,14 @@ impl Disk {
             .then(|| File::options().write(true).custom_flags(libc::O_DIRECT).open(&config.path));
         Ok(Disk {
             is_device,
-            direct: direct.and_then(Result::ok),
+            direct_io_file: direct.and_then(Result::ok),
             has_lost_writes: false.into(),
             config: config.clone(),
             file: Arc::new(file),
             size: size.into(),
             limits: config.limits.into(),
             counters: Mutex::default(),
-            changes: Mutex::default(),
+            dirty_bitmap: Mutex::default(),
         })
     }
 
@@ -124,22 +126,22 @@ impl Disk {
     }
 
     /// Sets the limits. Returns whether the disk has grown.
-    pub(crate) fn update(&self, limits: Limits) -> Result<bool> {
+    pub(crate) fn update_limits_and_size(&self, limits: Limits) -> Result<bool> {
         *lock(&self.limits) = limits;
         let size = self.size_on_host()?;
         Ok(self.size.fetch_max(size, SeqCst) < size)
     }
 
     /// Checks that the guest may access a range. Returns its offset.
-    pub(super) fn check(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
+    pub(super) fn check_access(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
         // Read in this order, as the disk may grow in between. A write to a shrunk file would extend it with zeros in
         // place of the guest's data.
         let reported = self.size();
-        let found = self.size_on_host()?;
+        let host_size = self.size_on_host()?;
         // The image of a CD may be being rewritten.
-        if found < reported && !self.is_readonly() {
-            return Err(io::Error::other(Shrunk(format!(
-                "{} has shrunk from {reported} to {found} bytes",
+        if host_size < reported && !self.is_readonly() {
+            return Err(io::Error::other(DiskShrunkError(format!(
+                "{} has shrunk from {reported} to {host_size} bytes",
                 self.name()
             ))));
         }
@@ -148,7 +150,7 @@ impl Disk {
         if is_allowed { Ok(offset) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 
-    pub(super) fn count(&self, direction: Direction, bytes: u64) {
+    pub(super) fn count_request(&self, direction: Direction, bytes: u64) {
         let mut counters = lock(&self.counters);
         counters.bytes[direction as usize] += bytes;
         counters.requests[direction as usize] += 1;
@@ -160,13 +162,13 @@ impl Disk {
 
     /// Writes to the disk. `bytes` should be page-aligned, for direct I/O.
     pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let written = match self.direct.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
+        let written = match self.direct_io_file.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
             // The device may have larger sectors than reported to the guest.
             Some(Err(_)) | None => self.file.write_all_at(bytes, offset),
         };
-        self.mark(offset, bytes.len() as u64);
+        self.mark_dirty(offset, bytes.len() as u64);
         written
     }
 
@@ -182,7 +184,7 @@ impl Disk {
             Err(Errno::EOPNOTSUPP | Errno::EINVAL) => return Ok(()),
             done => done?,
         }
-        self.mark(offset, length);
+        self.mark_dirty(offset, length);
         Ok(())
     }
 
@@ -204,40 +206,40 @@ impl Disk {
     }
 
     /// Marks a range as changed. Call this after the write, because the range is copied after its mark is taken.
-    fn mark(&self, offset: u64, length: u64) {
-        let Some(words) = &mut *lock(&self.changes) else { return };
-        let end = (offset + length).div_ceil(GRANULE);
+    fn mark_dirty(&self, offset: u64, length: u64) {
+        let Some(words) = &mut *lock(&self.dirty_bitmap) else { return };
+        let end = (offset + length).div_ceil(GRANULE_BYTES);
         words.resize(words.len().max(end.div_ceil(64) as usize), 0);
-        (offset / GRANULE..end).for_each(|granule| words[granule as usize / 64] |= 1 << (granule % 64));
+        (offset / GRANULE_BYTES..end).for_each(|granule| words[granule as usize / 64] |= 1 << (granule % 64));
     }
 
     /// Starts tracking changes, and flushes the disk, so that a snapshot taken afterwards has all earlier changes.
-    pub(crate) fn track(&self) -> Result<()> {
-        *lock(&self.changes) = Some(Vec::new());
+    pub(crate) fn start_tracking(&self) -> Result<()> {
+        *lock(&self.dirty_bitmap) = Some(Vec::new());
         self.flush()
     }
 
-    pub(crate) fn forget_changes(&self) {
-        *lock(&self.changes) = None;
+    pub(crate) fn stop_tracking(&self) {
+        *lock(&self.dirty_bitmap) = None;
     }
 
     /// Returns the first of the changed ranges from this byte on, as offsets and lengths, and forgets them.
     pub(crate) fn take_changes(&self, from: u64) -> Result<Vec<(u64, u64)>> {
-        let mut changes = lock(&self.changes);
+        let mut changes = lock(&self.dirty_bitmap);
         let words = changes.as_mut().with_context(|| format!("the changes of disk {} are not tracked", self.name()))?;
-        let first = from.div_ceil(GRANULE);
+        let first = from.div_ceil(GRANULE_BYTES);
         let mut ranges = Vec::<(u64, u64)>::new();
         for (index, word) in (0u64..).zip(words).skip((first / 64) as usize).filter(|(_, word)| **word != 0) {
             for granule in (index * 64).max(first)..(index + 1) * 64 {
                 let bit = 1 << (granule % 64);
-                let offset = granule * GRANULE;
+                let offset = granule * GRANULE_BYTES;
                 if *word & bit == 0 {
                     continue;
                 }
                 *word &= !bit;
-                let length = GRANULE.min(self.size() - offset);
+                let length = GRANULE_BYTES.min(self.size() - offset);
                 match ranges.last_mut() {
-                    Some((start, before)) if *start + *before == offset => *before += length,
+                    Some((start, last_length)) if *start + *last_length == offset => *last_length += length,
                     _ => ranges.push((offset, length)),
                 }
             }

@@ -15,19 +15,22 @@ fn disk() -> (Host, Driver) {
 }
 
 fn write(driver: &mut Driver, sector: u64) -> Option<Vec<u8>> {
-    driver.ask(0, &request(WRITE, sector, &[7; 512]), 1).unwrap()
+    driver.ask(0, &request(REQUEST_WRITE, sector, &[7; 512]), 1).unwrap()
 }
 
 #[test]
 fn a_guest_reads_what_it_has_written_and_stays_within_its_disk() {
     let (host, mut driver) = disk();
-    assert_eq!(write(&mut driver, 3), Some(vec![OK]));
-    assert_eq!(driver.ask(0, &request(READ, 3, &[]), 513).unwrap(), Some([&[7; 512][..], &[OK]].concat()));
-    assert!(driver.ask(0, &request(GET_ID, 0, &[]), 21).unwrap().unwrap().starts_with(b"incus_data\0"));
-    for sector in [DISK / SECTOR, u64::MAX, 1 << 55] {
-        assert_eq!(write(&mut driver, sector), Some(vec![FAILED]));
+    assert_eq!(write(&mut driver, 3), Some(vec![STATUS_OK]));
+    assert_eq!(
+        driver.ask(0, &request(REQUEST_READ, 3, &[]), 513).unwrap(),
+        Some([&[7; 512][..], &[STATUS_OK]].concat())
+    );
+    assert!(driver.ask(0, &request(REQUEST_GET_ID, 0, &[]), 21).unwrap().unwrap().starts_with(b"incus_data\0"));
+    for sector in [DISK / SECTOR_BYTES, u64::MAX, 1 << 55] {
+        assert_eq!(write(&mut driver, sector), Some(vec![STATUS_FAILED]));
     }
-    assert_eq!(driver.ask(0, &request(99, 0, &[]), 1).unwrap(), Some(vec![UNSUPPORTED]));
+    assert_eq!(driver.ask(0, &request(99, 0, &[]), 1).unwrap(), Some(vec![STATUS_UNSUPPORTED]));
     assert_eq!((host.disk.file().metadata().unwrap().len(), host.disk.counters().bytes), (DISK, [512; 2]));
     assert!(driver.ask(0, &[0; 15], 1).is_err());
 }
@@ -40,9 +43,9 @@ fn what_a_guest_discards_becomes_a_hole() {
     let before = allocated();
     write(&mut driver, 128);
     assert!(allocated() > before);
-    assert_eq!(driver.ask(0, &request(DISCARD, 0, &request(128, 128, &[])), 1).unwrap(), Some(vec![OK]));
+    assert_eq!(driver.ask(0, &request(REQUEST_DISCARD, 0, &request(128, 128, &[])), 1).unwrap(), Some(vec![STATUS_OK]));
     assert_eq!(allocated(), before);
-    let mut first_byte = |sector| driver.ask(0, &request(READ, sector, &[]), 513).unwrap().unwrap()[0];
+    let mut first_byte = |sector| driver.ask(0, &request(REQUEST_READ, sector, &[]), 513).unwrap().unwrap()[0];
     assert_eq!([first_byte(0), first_byte(128)], [7, 0]);
 }
 
@@ -73,7 +76,7 @@ fn a_block_device_gets_discards() {
     };
     let mut driver = Driver::new(Box::new(Block::new(Arc::new(disk.unwrap())))).unwrap();
     let before = discarded_sectors();
-    assert_eq!(driver.ask(0, &request(DISCARD, 0, &request(128, 256, &[])), 1).unwrap(), Some(vec![OK]));
+    assert_eq!(driver.ask(0, &request(REQUEST_DISCARD, 0, &request(128, 256, &[])), 1).unwrap(), Some(vec![STATUS_OK]));
     assert_eq!(discarded_sectors() - before, 256);
     let content = std::fs::read(file.path()).unwrap();
     assert_eq!([127, 128, 383, 384].map(|sector| content[sector * 512]), [7, 0, 0, 7]);
@@ -83,11 +86,11 @@ fn a_block_device_gets_discards() {
 fn a_disk_that_shrinks_stops_its_guest() {
     let (host, mut driver) = disk();
     host.disk.file().set_len(2 * DISK).unwrap();
-    assert!(host.disk.update(Limits::default()).unwrap());
-    assert_eq!(write(&mut driver, DISK / SECTOR), Some(vec![OK]));
+    assert!(host.disk.update_limits_and_size(Limits::default()).unwrap());
+    assert_eq!(write(&mut driver, DISK / SECTOR_BYTES), Some(vec![STATUS_OK]));
     host.disk.file().set_len(DISK).unwrap();
-    assert!(!host.disk.update(Limits::default()).unwrap());
-    let error = driver.ask(0, &request(WRITE, DISK / SECTOR, &[7; 512]), 1).unwrap_err();
+    assert!(!host.disk.update_limits_and_size(Limits::default()).unwrap());
+    let error = driver.ask(0, &request(REQUEST_WRITE, DISK / SECTOR_BYTES, &[7; 512]), 1).unwrap_err();
     assert!(format!("{error:#}").ends_with("data has shrunk from 2097152 to 1048576 bytes"), "{error:#}");
     assert_eq!(host.disk.file().metadata().unwrap().len(), DISK);
 }
@@ -103,17 +106,17 @@ fn a_disk_has_one_writer_and_none_if_it_is_read_only() {
     };
     assert_eq!(format!("{:#}", open(false).err().unwrap()), "disk data: another machine uses it");
     let mut driver = Driver::new(Box::new(Block::new(Arc::new(open(true).unwrap())))).unwrap();
-    assert_eq!(write(&mut driver, 0), Some(vec![FAILED]));
+    assert_eq!(write(&mut driver, 0), Some(vec![STATUS_FAILED]));
     assert_eq!(std::fs::read(host.directory.path().join("disk")).unwrap()[0], 0);
 }
 
 #[test]
 fn a_request_beyond_the_limits_waits_until_they_are_raised() {
     let (host, mut driver) = disk();
-    host.disk.update(Limits { bytes: [None, Some(1)], requests: [None; 2] }).unwrap();
-    assert_eq!([write(&mut driver, 0), write(&mut driver, 1)], [Some(vec![OK]), None]);
+    host.disk.update_limits_and_size(Limits { bytes: [None, Some(1)], requests: [None; 2] }).unwrap();
+    assert_eq!([write(&mut driver, 0), write(&mut driver, 1)], [Some(vec![STATUS_OK]), None]);
     assert_eq!(driver.work().unwrap().timeout, Some(Duration::from_secs(1)));
-    host.disk.update(Limits::default()).unwrap();
+    host.disk.update_limits_and_size(Limits::default()).unwrap();
     driver.work().unwrap();
     assert_eq!(driver.finished(0), 2);
 }
@@ -123,11 +126,11 @@ fn each_change_is_reported_once() {
     let (host, mut driver) = disk();
     write(&mut driver, 1500);
     assert!(host.disk.take_changes(0).is_err());
-    host.disk.track().unwrap();
+    host.disk.start_tracking().unwrap();
     for sector in [0, 128, 1024] {
         write(&mut driver, sector);
     }
-    assert_eq!(driver.ask(0, &request(DISCARD, 0, &request(1920, 8, &[])), 1).unwrap(), Some(vec![OK]));
+    assert_eq!(driver.ask(0, &request(REQUEST_DISCARD, 0, &request(1920, 8, &[])), 1).unwrap(), Some(vec![STATUS_OK]));
     assert_eq!(host.disk.take_changes(256 << 10).unwrap(), [(512 << 10, 64 << 10), (960 << 10, 64 << 10)]);
     assert_eq!([0, 0].map(|from| host.disk.take_changes(from).unwrap()), [vec![(0, 128 << 10)], vec![]]);
 }

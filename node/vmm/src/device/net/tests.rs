@@ -5,7 +5,7 @@ const PACKET: [u8; 72] = [9; 72];
 
 /// Whether a packet gets out.
 fn transmits(host: &Host, driver: &mut Driver) -> bool {
-    driver.ask(TRANSMIT, &PACKET, 0).unwrap().unwrap();
+    driver.ask(TRANSMIT_QUEUE, &PACKET, 0).unwrap().unwrap();
     host.network.recv(&mut [0; 100]).is_ok_and(|length| length == PACKET.len())
 }
 
@@ -21,13 +21,13 @@ fn packets_wait_for_space_and_one_that_is_too_large_is_dropped() {
     let mut driver = Driver::new(host.card(2).unwrap()).unwrap();
     assert!(transmits(&host, &mut driver));
     host.network.send(&[8; 200]).and(host.network.send(&PACKET)).unwrap();
-    assert_eq!(driver.work().unwrap().files, [], "the tap would wake it all the time");
-    let address = driver.offer(RECEIVE, &[], 100).unwrap();
-    assert_eq!(driver.work().unwrap().files.len(), 1);
+    assert_eq!(driver.work().unwrap().poll_fds, [], "the tap would wake it all the time");
+    let address = driver.offer(RECEIVE_QUEUE, &[], 100).unwrap();
+    assert_eq!(driver.work().unwrap().poll_fds.len(), 1);
     driver.work().unwrap();
     let received: [u8; 16] = vm_memory::Bytes::read_obj(driver.memory, vm_memory::GuestAddress(address)).unwrap();
-    assert_eq!((driver.finished(RECEIVE), &received[9..13]), (1, &[9, 1, 0, 9][..]));
-    assert!(driver.ask(TRANSMIT, &[0; 11], 0).is_err());
+    assert_eq!((driver.finished(RECEIVE_QUEUE), &received[9..13]), (1, &[9, 1, 0, 9][..]));
+    assert!(driver.ask(TRANSMIT_QUEUE, &[0; 11], 0).is_err());
 }
 
 #[test]

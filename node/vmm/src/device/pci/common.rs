@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 use virtio_queue::{Queue, QueueState, QueueT};
 
-use crate::device::virtio::{Kind, number};
+use crate::device::virtio::{DeviceKind, little_endian_number};
 use crate::memory::Memory;
 
 pub(super) const EVENT_INDEX: u64 = 1 << 29;
@@ -12,11 +12,11 @@ const DRIVER_OK: u8 = 4;
 const FEATURES_OK: u8 = 8;
 const NO_VECTOR: u16 = 0xffff;
 /// Offset of the addresses of the selected queue.
-const ADDRESSES: u64 = 0x20;
+const QUEUE_ADDRESSES_OFFSET: u64 = 0x20;
 
 /// The settings of a queue, as the driver has written them.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Setup {
+struct QueueSetup {
     size: u16,
     vector: u16,
     is_enabled: bool,
@@ -25,13 +25,13 @@ struct Setup {
 }
 
 /// The effect of a register write on the device.
-pub(super) enum Change {
+pub(super) enum WriteEffect {
     Reset,
-    Enabled(usize),
+    QueueEnabled(usize),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Common {
+pub(super) struct CommonConfig {
     /// Which half of the device's features is read, and which of the driver's is written.
     halves: [u32; 2],
     features: u64,
@@ -39,42 +39,42 @@ pub(super) struct Common {
     status: u8,
     generation: u8,
     selected: u16,
-    queues: Vec<Setup>,
+    queues: Vec<QueueSetup>,
 }
 
-impl Common {
-    pub(super) fn new(kind: Kind) -> Self {
-        let queue = Setup { size: kind.queue_size, vector: NO_VECTOR, ..Setup::default() };
-        Common { config_vector: NO_VECTOR, queues: vec![queue; kind.queues], ..Common::default() }
+impl CommonConfig {
+    pub(super) fn new(kind: DeviceKind) -> Self {
+        let queue = QueueSetup { size: kind.queue_size, vector: NO_VECTOR, ..QueueSetup::default() };
+        CommonConfig { config_vector: NO_VECTOR, queues: vec![queue; kind.queue_count], ..CommonConfig::default() }
     }
 
     /// The features that the driver uses, once it is ready.
-    pub(super) fn accepted(&self) -> Option<u64> {
+    pub(super) fn accepted_features(&self) -> Option<u64> {
         (self.status & (DRIVER_OK | FEATURES_OK) == DRIVER_OK | FEATURES_OK).then_some(self.features)
     }
 
-    pub(super) fn queues(&self) -> usize {
+    pub(super) fn queue_count(&self) -> usize {
         self.queues.len()
     }
 
-    pub(super) fn is_enabled(&self, index: usize) -> bool {
+    pub(super) fn is_queue_enabled(&self, index: usize) -> bool {
         self.queues[index].is_enabled
     }
 
-    pub(super) fn vector(&self, index: usize) -> u16 {
+    pub(super) fn queue_vector(&self, index: usize) -> u16 {
         self.queues[index].vector
     }
 
     /// Returns the vector that notifies the driver, if any.
-    pub(super) fn config_changed(&mut self) -> Option<u16> {
+    pub(super) fn bump_config_generation(&mut self) -> Option<u16> {
         self.generation = self.generation.wrapping_add(1);
-        self.accepted().map(|_| self.config_vector)
+        self.accepted_features().map(|_| self.config_vector)
     }
 
-    pub(super) fn bytes(&self, offered: u64) -> Vec<u8> {
+    pub(super) fn to_bytes(&self, offered_features: u64) -> Vec<u8> {
         let half = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
-        let [read, written] = self.halves;
-        let words = [read, half(offered, read), written, half(self.features, written)];
+        let [device_half, driver_half] = self.halves;
+        let words = [device_half, half(offered_features, device_half), driver_half, half(self.features, driver_half)];
         let queue = self.queues.get(usize::from(self.selected)).cloned().unwrap_or_default();
         let state = u16::from_le_bytes([self.status, self.generation]);
         let all = [self.config_vector, self.queues.len() as u16, state, self.selected];
@@ -87,8 +87,8 @@ impl Common {
             .collect()
     }
 
-    pub(super) fn write(&mut self, offset: u64, data: &[u8], offered: u64) -> Option<Change> {
-        let value = number(data);
+    pub(super) fn write(&mut self, offset: u64, data: &[u8], offered_features: u64) -> Option<WriteEffect> {
+        let value = little_endian_number(data);
         let index = usize::from(self.selected);
         match (offset, self.queues.get_mut(index)) {
             (0x00, _) => self.halves[0] = value as u32,
@@ -98,9 +98,9 @@ impl Common {
                 self.features = self.features & !(0xffff_ffff << shift) | (value & 0xffff_ffff) << shift;
             }
             (0x10, _) => self.config_vector = value as u16,
-            (0x14, _) if value as u8 == 0 => return Some(Change::Reset),
+            (0x14, _) if value as u8 == 0 => return Some(WriteEffect::Reset),
             // The driver reads it again to learn whether its features were accepted.
-            (0x14, _) if self.features & !offered != 0 => self.status = value as u8 & !FEATURES_OK,
+            (0x14, _) if self.features & !offered_features != 0 => self.status = value as u8 & !FEATURES_OK,
             (0x14, _) => self.status = value as u8,
             (0x16, _) => self.selected = value as u16,
             (0x1a, Some(queue)) => queue.vector = value as u16,
@@ -108,13 +108,13 @@ impl Common {
             (0x18, Some(queue)) => queue.size = value as u16,
             (0x1c, Some(queue)) if value as u16 == 1 => {
                 queue.is_enabled = true;
-                return Some(Change::Enabled(index));
+                return Some(WriteEffect::QueueEnabled(index));
             }
-            (ADDRESSES.., Some(queue)) => {
+            (QUEUE_ADDRESSES_OFFSET.., Some(queue)) => {
                 queue
                     .addresses
                     .iter_mut()
-                    .skip((offset - ADDRESSES) as usize)
+                    .skip((offset - QUEUE_ADDRESSES_OFFSET) as usize)
                     .zip(data)
                     .for_each(|(to, from)| *to = *from);
             }
@@ -124,21 +124,21 @@ impl Common {
     }
 
     /// Makes a queue as the guest has set it up, at these positions of its available and its used ring.
-    pub(super) fn queue(
+    pub(super) fn build_queue(
         &self,
         index: usize,
         next_avail: u16,
         next_used: u16,
-        kind: Kind,
+        kind: DeviceKind,
         memory: &Memory,
     ) -> Result<Queue> {
-        let Setup { size, addresses, .. } = self.queues[index].clone();
+        let QueueSetup { size, addresses, .. } = self.queues[index].clone();
         let max_size = kind.queue_size;
         ensure!(
             size.is_power_of_two() && size <= max_size,
             "the size of queue {index} is {size}, not a power of two up to {max_size}"
         );
-        let [desc_table, avail_ring, used_ring] = [0, 8, 16].map(|at| number(&addresses[at..at + 8]));
+        let [desc_table, avail_ring, used_ring] = [0, 8, 16].map(|at| little_endian_number(&addresses[at..at + 8]));
         let event_idx_enabled = self.features & EVENT_INDEX != 0;
         let state = QueueState {
             max_size,

@@ -3,42 +3,44 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::virtio::Kind;
+use crate::device::virtio::DeviceKind;
 use crate::layout::{DEVICE_WINDOW, Slot};
 
 /// Offsets in the BAR.
-pub(super) const COMMON: u64 = 0;
-pub(super) const ISR: u64 = 0x100;
-pub(super) const DEVICE: u64 = 0x200;
-pub(super) const NOTIFY: u64 = 0x1000;
+pub(super) const COMMON_CONFIG_OFFSET: u64 = 0;
+pub(super) const ISR_OFFSET: u64 = 0x100;
+pub(super) const DEVICE_CONFIG_OFFSET: u64 = 0x200;
+pub(super) const NOTIFY_OFFSET: u64 = 0x1000;
 pub(super) const MSIX_TABLE: u64 = 0x2000;
 pub(super) const MSIX_PENDING: u64 = 0x3000;
 
-const VENDOR: u32 = 0x1af4;
-const COMMAND: u64 = 0x04;
-const BAR: u64 = 0x10;
+const VIRTIO_VENDOR_ID: u32 = 0x1af4;
+const COMMAND_REGISTER: u64 = 0x04;
+const BAR_REGISTER: u64 = 0x10;
 const FIRST_CAPABILITY: u32 = 0x40;
 const MSIX_CAPABILITY: u32 = 0x90;
 const HAS_CAPABILITIES: u32 = 1 << 20;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Space {
+pub(super) struct ConfigSpace {
     command: u16,
     /// Whether the guest has asked for the size of the BAR.
     is_sizing: bool,
 }
 
-impl Space {
-    pub(super) fn bytes(&self, kind: Kind, slot: Slot, msix_control: u16) -> Vec<u8> {
+impl ConfigSpace {
+    pub(super) fn to_bytes(&self, kind: DeviceKind, slot: Slot, msix_control: u16) -> Vec<u8> {
         let mut words = vec![0; FIRST_CAPABILITY as usize / 4];
-        words[0] = VENDOR | (0x1040 + u32::from(kind.id)) << 16;
+        words[0] = VIRTIO_VENDOR_ID | (0x1040 + u32::from(kind.id)) << 16;
         words[1] = u32::from(self.command) | HAS_CAPABILITIES;
         words[2] = 1 | u32::from(kind.class) << 16;
-        words[4] = if self.is_sizing { !(DEVICE_WINDOW - 1) } else { slot.address() };
-        words[11] = VENDOR | 0x1100 << 16;
+        words[4] = if self.is_sizing { !(DEVICE_WINDOW - 1) } else { slot.bar_address() };
+        words[11] = VIRTIO_VENDOR_ID | 0x1100 << 16;
         words[13] = FIRST_CAPABILITY;
         // Each has 20 bytes. The last word matters only for notifications: all queues have the same address.
-        for (structure, offset) in [(1, COMMON), (2, NOTIFY), (3, ISR), (4, DEVICE)] {
+        for (structure, offset) in
+            [(1, COMMON_CONFIG_OFFSET), (2, NOTIFY_OFFSET), (3, ISR_OFFSET), (4, DEVICE_CONFIG_OFFSET)]
+        {
             let next = FIRST_CAPABILITY + 20 * structure;
             words.extend([0x09 | next << 8 | 20 << 16 | structure << 24, 0, offset as u32, 0x100, 0]);
         }
@@ -49,9 +51,9 @@ impl Space {
     /// Returns the upper byte of the message control of MSI-X, if that is written.
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) -> Option<u8> {
         match (offset, data) {
-            (COMMAND, [low, high, ..]) => self.command = u16::from_le_bytes([*low, *high]),
-            (BAR, [_, _, 0xff, 0xff]) => self.is_sizing = true,
-            (BAR, _) => self.is_sizing = false,
+            (COMMAND_REGISTER, [low, high, ..]) => self.command = u16::from_le_bytes([*low, *high]),
+            (BAR_REGISTER, [_, _, 0xff, 0xff]) => self.is_sizing = true,
+            (BAR_REGISTER, _) => self.is_sizing = false,
             _ => {}
         }
         data.get((u64::from(MSIX_CAPABILITY) + 3).checked_sub(offset)? as usize).copied()

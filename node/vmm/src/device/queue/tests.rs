@@ -78,7 +78,7 @@ fn a_halted_device_leaves_the_memory_alone() {
     assert_ne!(driver.ask(0, &[], 32).unwrap().unwrap(), first, "they are random");
     driver.function.halt();
     assert_eq!(driver.ask(0, &[], 32).unwrap(), None);
-    driver.function.run();
+    driver.function.resume();
     driver.work().unwrap();
     assert_eq!(driver.finished(0), 3);
 }

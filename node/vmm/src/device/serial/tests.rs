@@ -5,7 +5,7 @@ fn port(directory: &Path) -> (Serial, UnixStream) {
     let listener = UnixListener::bind(directory.join("console.sock")).unwrap();
     listener.set_nonblocking(true).unwrap();
     let serial = Serial::new(directory, listener, Arc::new(Sent::default())).unwrap();
-    serial.run();
+    serial.resume();
     (serial, UnixStream::connect(directory.join("console.sock")).unwrap())
 }
 
@@ -17,7 +17,7 @@ fn a_client_and_the_guest_hear_each_other() {
     client.write_all(&typed).unwrap();
     serial.write(0, b'$');
     let read = |_| {
-        serial.work();
+        serial.transfer_io();
         serial.read(0)
     };
     assert_eq!((0..200).map(read).collect::<Vec<_>>(), typed, "it is more than the FIFO holds");
@@ -31,12 +31,12 @@ fn a_guest_that_prints_without_end_fills_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (serial, _client_that_reads_nothing) = port(directory.path());
     for round in 0..16 {
-        lock(&serial.port).writer_mut().write_all(&vec![round; MAX_WAITING - 1]).unwrap();
+        lock(&serial.port).writer_mut().write_all(&vec![round; MAX_PENDING_BYTES - 1]).unwrap();
         (0..100).for_each(|_| serial.write(0, round));
-        assert_eq!(lock(&serial.port).writer().bytes.len(), MAX_WAITING);
-        serial.work();
-        assert!(lock(&serial.outlets).client.as_ref().unwrap().1.len() <= MAX_WAITING);
+        assert_eq!(lock(&serial.port).writer().bytes.len(), MAX_PENDING_BYTES);
+        serial.transfer_io();
+        assert!(lock(&serial.sinks).client.as_ref().unwrap().1.len() <= MAX_PENDING_BYTES);
     }
     let [old, new] = ["console.old", "console.log"].map(|name| std::fs::read(directory.path().join(name)).unwrap());
-    assert_eq!((old.len(), old[0], new.len(), new[0]), (5 * MAX_WAITING, 10, MAX_WAITING, 15));
+    assert_eq!((old.len(), old[0], new.len(), new[0]), (5 * MAX_PENDING_BYTES, 10, MAX_PENDING_BYTES, 15));
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use nix::libc::{EBADF, EINVAL, EIO, EMFILE, ENOENT, ENOTDIR, EOPNOTSUPP, EROFS, O_ACCMODE, O_TRUNC};
 
-use crate::device::virtio::number;
+use crate::device::virtio::little_endian_number;
 
 /// Message types of requests. The type of a response is that of its request plus one.
 const ERROR: u8 = 6;
@@ -28,12 +28,12 @@ const CLUNK: u8 = 120;
 
 const DIALECT: &str = "9P2000.L";
 /// The largest message in bytes.
-const MAX_MESSAGE: u64 = 128 << 10;
+const MAX_MESSAGE_BYTES: u64 = 128 << 10;
 const MAX_FIDS: usize = 4096;
 /// The attributes of stat(2).
-const BASIC: u64 = 0x7ff;
+const BASIC_ATTRIBUTES: u64 = 0x7ff;
 
-fn error(code: i32) -> io::Error {
+fn os_error(code: i32) -> io::Error {
     io::Error::from_raw_os_error(code)
 }
 
@@ -41,35 +41,35 @@ fn error(code: i32) -> io::Error {
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn bytes(&mut self, count: usize) -> io::Result<&'a [u8]> {
-        self.0.split_off(..count).ok_or_else(|| error(EINVAL))
+    fn take_bytes(&mut self, count: usize) -> io::Result<&'a [u8]> {
+        self.0.split_off(..count).ok_or_else(|| os_error(EINVAL))
     }
 
-    fn number(&mut self, size: usize) -> io::Result<u64> {
-        self.bytes(size).map(number)
+    fn take_number(&mut self, size: usize) -> io::Result<u64> {
+        self.take_bytes(size).map(little_endian_number)
     }
 
-    fn text(&mut self) -> io::Result<&'a str> {
-        let length = self.number(2)?;
-        str::from_utf8(self.bytes(length as usize)?).map_err(|_| error(ENOENT))
+    fn take_string(&mut self) -> io::Result<&'a str> {
+        let length = self.take_number(2)?;
+        str::from_utf8(self.take_bytes(length as usize)?).map_err(|_| os_error(ENOENT))
     }
 }
 
 /// Encodes little-endian numbers, each given with its size in bytes.
-fn numbers(fields: &[(u64, usize)]) -> Vec<u8> {
+fn encode_numbers(fields: &[(u64, usize)]) -> Vec<u8> {
     fields.iter().flat_map(|(value, size)| value.to_le_bytes().into_iter().take(*size)).collect()
 }
 
 /// Encodes bytes with a length prefix of `size` bytes.
-fn counted(size: usize, bytes: &[u8]) -> Vec<u8> {
-    [&numbers(&[(bytes.len() as u64, size)]), bytes].concat()
+fn encode_with_length(size: usize, bytes: &[u8]) -> Vec<u8> {
+    [&encode_numbers(&[(bytes.len() as u64, size)]), bytes].concat()
 }
 
 /// Encodes the 9P identifier of a file. Its number is a hash (FNV-1a) of its path.
-fn qid(path: &[String], found: &Metadata) -> Vec<u8> {
+fn encode_qid(path: &[String], metadata: &Metadata) -> Vec<u8> {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let kind = if found.is_dir() { 0x80 } else { u64::from(found.is_symlink()) << 1 };
-    numbers(&[(kind, 1), (0, 4), (path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, step) >> 1, 8)])
+    let kind = if metadata.is_dir() { 0x80 } else { u64::from(metadata.is_symlink()) << 1 };
+    encode_numbers(&[(kind, 1), (0, 4), (path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, step) >> 1, 8)])
 }
 
 pub(super) struct Server {
@@ -84,30 +84,30 @@ impl Server {
     }
 
     /// Returns the type and the fields of the answer to a request.
-    pub(super) fn answer(&mut self, kind: u8, fields: &[u8]) -> (u8, Vec<u8>) {
+    pub(super) fn respond(&mut self, kind: u8, fields: &[u8]) -> (u8, Vec<u8>) {
         match self.execute(kind, &mut Fields(fields)) {
             Ok(fields) => (kind + 1, fields),
             Err(error) => (ERROR + 1, error.raw_os_error().unwrap_or(EIO).to_le_bytes().to_vec()),
         }
     }
 
-    fn on_host(&self, path: &[String]) -> PathBuf {
+    fn host_path(&self, path: &[String]) -> PathBuf {
         path.iter().fold(self.root.clone(), |directory, name| directory.join(name))
     }
 
     fn stat(&self, path: &[String]) -> io::Result<Metadata> {
-        self.on_host(path).symlink_metadata()
+        self.host_path(path).symlink_metadata()
     }
 
     /// Reads a fid. Returns its path, and what is there.
-    fn file(&self, fields: &mut Fields<'_>) -> io::Result<(Vec<String>, Metadata)> {
-        let path = self.fids.get(&(fields.number(4)? as u32)).ok_or_else(|| error(EBADF))?;
+    fn resolve_fid(&self, fields: &mut Fields<'_>) -> io::Result<(Vec<String>, Metadata)> {
+        let path = self.fids.get(&(fields.take_number(4)? as u32)).ok_or_else(|| os_error(EBADF))?;
         Ok((path.clone(), self.stat(path)?))
     }
 
-    fn remember(&mut self, fid: u64, path: Vec<String>) -> io::Result<()> {
+    fn insert_fid(&mut self, fid: u64, path: Vec<String>) -> io::Result<()> {
         if self.fids.len() >= MAX_FIDS {
-            return Err(error(EMFILE));
+            return Err(os_error(EMFILE));
         }
         self.fids.insert(fid as u32, path);
         Ok(())
@@ -117,93 +117,108 @@ impl Server {
         Ok(match kind {
             // Unlike in the specification, this keeps existing fids, because each mount begins with this request.
             VERSION => {
-                let size = fields.number(4)?.min(MAX_MESSAGE);
-                let dialect = if fields.text()? == DIALECT { DIALECT } else { "unknown" };
-                [numbers(&[(size, 4)]), counted(2, dialect.as_bytes())].concat()
+                let size = fields.take_number(4)?.min(MAX_MESSAGE_BYTES);
+                let dialect = if fields.take_string()? == DIALECT { DIALECT } else { "unknown" };
+                [encode_numbers(&[(size, 4)]), encode_with_length(2, dialect.as_bytes())].concat()
             }
-            ATTACH => self.remember(fields.number(4)?, Vec::new()).and_then(|()| Ok(qid(&[], &self.stat(&[])?)))?,
+            ATTACH => self
+                .insert_fid(fields.take_number(4)?, Vec::new())
+                .and_then(|()| Ok(encode_qid(&[], &self.stat(&[])?)))?,
             WALK => self.walk(fields)?,
             OPEN => {
-                let (path, found) = self.file(fields)?;
-                if fields.number(4)? as i32 & (O_ACCMODE | O_TRUNC) != 0 {
-                    return Err(error(EROFS));
+                let (path, metadata) = self.resolve_fid(fields)?;
+                if fields.take_number(4)? as i32 & (O_ACCMODE | O_TRUNC) != 0 {
+                    return Err(os_error(EROFS));
                 }
-                [qid(&path, &found), vec![0; 4]].concat()
+                [encode_qid(&path, &metadata), vec![0; 4]].concat()
             }
             READ => self.read(fields)?,
             READDIR => self.list(fields)?,
-            READLINK => counted(2, self.on_host(&self.file(fields)?.0).read_link()?.as_os_str().as_bytes()),
-            GETATTR => {
-                let (path, found) = self.file(fields)?;
-                // All files appear to belong to root.
-                let owner = numbers(&[(found.mode().into(), 4), (0, 4), (0, 4)]);
-                let time = found.mtime().cast_unsigned();
-                let rest = [1, 0, found.len(), 4096, found.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
-                [numbers(&[(BASIC, 8)]), qid(&path, &found), owner, numbers(&rest.map(|value| (value, 8)))].concat()
+            READLINK => {
+                encode_with_length(2, self.host_path(&self.resolve_fid(fields)?.0).read_link()?.as_os_str().as_bytes())
             }
-            STATFS => [numbers(&[(0x0102_1997, 4), (4096, 4)]), vec![0; 48], numbers(&[(255, 4)])].concat(),
-            CLUNK => self.fids.remove(&(fields.number(4)? as u32)).map(|_| Vec::new()).ok_or_else(|| error(EBADF))?,
+            GETATTR => {
+                let (path, metadata) = self.resolve_fid(fields)?;
+                // All files appear to belong to root.
+                let owner = encode_numbers(&[(metadata.mode().into(), 4), (0, 4), (0, 4)]);
+                let time = metadata.mtime().cast_unsigned();
+                let rest = [1, 0, metadata.len(), 4096, metadata.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
+                [
+                    encode_numbers(&[(BASIC_ATTRIBUTES, 8)]),
+                    encode_qid(&path, &metadata),
+                    owner,
+                    encode_numbers(&rest.map(|value| (value, 8))),
+                ]
+                .concat()
+            }
+            STATFS => {
+                [encode_numbers(&[(0x0102_1997, 4), (4096, 4)]), vec![0; 48], encode_numbers(&[(255, 4)])].concat()
+            }
+            CLUNK => {
+                self.fids.remove(&(fields.take_number(4)? as u32)).map(|_| Vec::new()).ok_or_else(|| os_error(EBADF))?
+            }
             // Each request is answered at once.
             FLUSH => Vec::new(),
-            XATTRWALK => return Err(error(EOPNOTSUPP)),
-            _ => return Err(error(EROFS)),
+            XATTRWALK => return Err(os_error(EOPNOTSUPP)),
+            _ => return Err(os_error(EROFS)),
         })
     }
 
     fn walk(&mut self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let (mut path, mut found) = self.file(fields)?;
-        let new = fields.number(4)?;
-        let count = fields.number(2)?;
-        let mut answer = numbers(&[(count, 2)]);
+        let (mut path, mut metadata) = self.resolve_fid(fields)?;
+        let new_fid = fields.take_number(4)?;
+        let count = fields.take_number(2)?;
+        let mut response = encode_numbers(&[(count, 2)]);
         for _ in 0..count {
-            match fields.text()? {
-                _ if !found.is_dir() => return Err(error(ENOTDIR)),
+            match fields.take_string()? {
+                _ if !metadata.is_dir() => return Err(os_error(ENOTDIR)),
                 "." => {}
                 ".." => drop(path.pop()),
-                name if name.is_empty() || name.contains('/') => return Err(error(ENOENT)),
+                name if name.is_empty() || name.contains('/') => return Err(os_error(ENOENT)),
                 name => path.push(name.to_owned()),
             }
-            found = self.stat(&path)?;
-            answer.extend(qid(&path, &found));
+            metadata = self.stat(&path)?;
+            response.extend(encode_qid(&path, &metadata));
         }
-        self.remember(new, path).map(|()| answer)
+        self.insert_fid(new_fid, path).map(|()| response)
     }
 
     fn read(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let (path, found) = self.file(fields)?;
-        let offset = fields.number(8)?;
-        let most = fields.number(4)?;
-        if !found.is_file() {
-            return Err(error(EINVAL));
+        let (path, metadata) = self.resolve_fid(fields)?;
+        let offset = fields.take_number(8)?;
+        let max_bytes = fields.take_number(4)?;
+        if !metadata.is_file() {
+            return Err(os_error(EINVAL));
         }
-        let mut bytes = vec![0; most.min(MAX_MESSAGE) as usize];
-        let count = File::open(self.on_host(&path))?.read_at(&mut bytes, offset)?;
-        Ok(counted(4, &bytes[..count]))
+        let mut bytes = vec![0; max_bytes.min(MAX_MESSAGE_BYTES) as usize];
+        let count = File::open(self.host_path(&path))?.read_at(&mut bytes, offset)?;
+        Ok(encode_with_length(4, &bytes[..count]))
     }
 
     fn list(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
-        let (path, found) = self.file(fields)?;
-        let skipped = fields.number(8)?;
-        let most = fields.number(4)?;
-        if !found.is_dir() {
-            return Err(error(ENOTDIR));
+        let (path, metadata) = self.resolve_fid(fields)?;
+        let skipped = fields.take_number(8)?;
+        let max_bytes = fields.take_number(4)?;
+        if !metadata.is_dir() {
+            return Err(os_error(ENOTDIR));
         }
-        let entries = self.on_host(&path).read_dir()?.flatten();
+        let entries = self.host_path(&path).read_dir()?.flatten();
         let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort();
         let mut listed = Vec::new();
-        for (next, name) in (1..).zip(names).skip(skipped as usize) {
-            let below = [&path[..], std::slice::from_ref(&name)].concat();
-            let Ok(found) = self.stat(&below) else { continue };
+        for (next_offset, name) in (1..).zip(names).skip(skipped as usize) {
+            let entry_path = [&path[..], std::slice::from_ref(&name)].concat();
+            let Ok(metadata) = self.stat(&entry_path) else { continue };
             // The type of a directory entry is that of its mode.
-            let place = numbers(&[(next, 8), (u64::from(found.mode()) >> 12, 1)]);
-            let entry = [qid(&below, &found), place, counted(2, name.as_bytes())].concat();
-            if (listed.len() + entry.len()) as u64 > most.min(MAX_MESSAGE) {
+            let offset_and_type = encode_numbers(&[(next_offset, 8), (u64::from(metadata.mode()) >> 12, 1)]);
+            let entry =
+                [encode_qid(&entry_path, &metadata), offset_and_type, encode_with_length(2, name.as_bytes())].concat();
+            if (listed.len() + entry.len()) as u64 > max_bytes.min(MAX_MESSAGE_BYTES) {
                 break;
             }
             listed.extend(entry);
         }
-        Ok(counted(4, &listed))
+        Ok(encode_with_length(4, &listed))
     }
 }
 
@@ -220,22 +235,28 @@ mod tests {
         std::fs::write(directory.path().join("secret"), "secret").unwrap();
         std::os::unix::fs::symlink(directory.path(), root.join("out")).unwrap();
         let mut server = Server::new(root);
-        assert_eq!(server.answer(ATTACH, &[0; 4]).0, ATTACH + 1);
+        assert_eq!(server.respond(ATTACH, &[0; 4]).0, ATTACH + 1);
         let mut read = |names: &[&str]| {
-            let walk = numbers(&[(0, 4), (1, 4), (names.len() as u64, 2)]);
-            let names = names.iter().flat_map(|name| counted(2, name.as_bytes()));
-            let walked = server.answer(WALK, &walk.into_iter().chain(names).collect::<Vec<_>>());
-            let (kind, answer) =
-                if walked.0 == WALK + 1 { server.answer(READ, &numbers(&[(1, 4), (3, 8), (99, 4)])) } else { walked };
-            if kind == READ + 1 { Ok(answer[4..].to_vec()) } else { Err(number(&answer) as i32) }
+            let walk = encode_numbers(&[(0, 4), (1, 4), (names.len() as u64, 2)]);
+            let names = names.iter().flat_map(|name| encode_with_length(2, name.as_bytes()));
+            let walked = server.respond(WALK, &walk.into_iter().chain(names).collect::<Vec<_>>());
+            let (kind, answer) = if walked.0 == WALK + 1 {
+                server.respond(READ, &encode_numbers(&[(1, 4), (3, 8), (99, 4)]))
+            } else {
+                walked
+            };
+            if kind == READ + 1 { Ok(answer[4..].to_vec()) } else { Err(little_endian_number(&answer) as i32) }
         };
         assert_eq!(read(&["..", "agent"]), Ok(b"gram".to_vec()));
         assert_eq!(read(&["..", "secret"]), Err(ENOENT));
         assert_eq!(read(&["../secret"]), Err(ENOENT));
         assert_eq!(read(&["out", "secret"]), Err(ENOTDIR));
         assert_eq!(read(&["out"]), Err(EINVAL));
-        assert_eq!(server.answer(OPEN, &numbers(&[(0, 4), (1, 4)])), (ERROR + 1, numbers(&[(EROFS as u64, 4)])));
-        let listed = server.answer(READDIR, &numbers(&[(0, 4), (1, 8), (999, 4)])).1;
+        assert_eq!(
+            server.respond(OPEN, &encode_numbers(&[(0, 4), (1, 4)])),
+            (ERROR + 1, encode_numbers(&[(EROFS as u64, 4)]))
+        );
+        let listed = server.respond(READDIR, &encode_numbers(&[(0, 4), (1, 8), (999, 4)])).1;
         assert!(listed.ends_with(b"\x03\0out") && listed.len() == 4 + 24 + 3, "{listed:?}");
     }
 }

@@ -2,17 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::virtio::number;
+use crate::device::virtio::little_endian_number;
 
 /// In bytes.
-pub(super) const HEADER: usize = 44;
+pub(super) const HEADER_BYTES: usize = 44;
 /// Bytes of each connection that are kept here until the host reads them.
-pub(super) const WINDOW: u32 = 256 << 10;
+pub(super) const WINDOW_BYTES: u32 = 256 << 10;
 /// All guests have the same address, because the host distinguishes them by their sockets. A copy therefore needs no
 /// new one.
-pub(super) const GUEST: u64 = 3;
-const HOST: u64 = 2;
-const STREAM: u64 = 1;
+pub(super) const GUEST_CID: u64 = 3;
+const HOST_CID: u64 = 2;
+const TYPE_STREAM: u64 = 1;
 /// Flags of a shutdown.
 pub(super) const RECEIVES_NO_MORE: u32 = 1;
 pub(super) const SENDS_NO_MORE: u32 = 2;
@@ -47,19 +47,33 @@ pub(super) struct Header {
 }
 
 impl Header {
-    pub(super) fn parse(bytes: &[u8; HEADER]) -> Self {
+    pub(super) fn parse(bytes: &[u8; HEADER_BYTES]) -> Self {
         use Operation::*;
-        let word = |at: usize| number(&bytes[at..at + 4]) as u32;
-        let is_ours = number(&bytes[8..16]) == HOST && number(&bytes[28..30]) == STREAM;
+        let word = |at: usize| little_endian_number(&bytes[at..at + 4]) as u32;
+        let is_stream_to_host =
+            little_endian_number(&bytes[8..16]) == HOST_CID && little_endian_number(&bytes[28..30]) == TYPE_STREAM;
         let all = [Request, Response, Reset, Shutdown, Data, CreditUpdate, CreditRequest];
-        let operation = all.into_iter().find(|known| is_ours && *known as u64 == number(&bytes[30..32]));
+        let operation =
+            all.into_iter().find(|known| is_stream_to_host && *known as u64 == little_endian_number(&bytes[30..32]));
         let ports = Ports { guest: word(16), host: word(20) };
         Header { ports, length: word(24), operation, flags: word(32), credit: (word(36), word(40)) }
     }
 }
 
 /// The header of a packet for the guest. The host has read `forwarded` bytes of the connection.
-pub(super) fn for_guest(ports: Ports, operation: Operation, length: u32, flags: u32, forwarded: u32) -> Vec<u8> {
-    let words = [ports.host, ports.guest, length, STREAM as u32 | (operation as u32) << 16, flags, WINDOW, forwarded];
-    [HOST, GUEST].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes)).collect()
+pub(super) fn header_for_guest(ports: Ports, operation: Operation, length: u32, flags: u32, forwarded: u32) -> Vec<u8> {
+    let words = [
+        ports.host,
+        ports.guest,
+        length,
+        TYPE_STREAM as u32 | (operation as u32) << 16,
+        flags,
+        WINDOW_BYTES,
+        forwarded,
+    ];
+    [HOST_CID, GUEST_CID]
+        .into_iter()
+        .flat_map(u64::to_le_bytes)
+        .chain(words.into_iter().flat_map(u32::to_le_bytes))
+        .collect()
 }

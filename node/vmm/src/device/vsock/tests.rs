@@ -1,21 +1,26 @@
-use super::packet::{RECEIVES_NO_MORE, SENDS_NO_MORE, WINDOW};
+use super::packet::{RECEIVES_NO_MORE, SENDS_NO_MORE, WINDOW_BYTES};
 use super::*;
 use crate::device::testing::{Driver, Host};
-use crate::device::virtio::number;
+use crate::device::virtio::little_endian_number;
 
-const AGENT: Ports = Ports { host: FIRST_PORT + 1, guest: 8443 };
+const AGENT: Ports = Ports { host: FIRST_HOST_SIDE_PORT + 1, guest: 8443 };
 
 /// Sends a packet from a guest whose buffer has this size, and has been read this far.
 fn send(driver: &mut Driver, ports: Ports, operation: Operation, size: u32, read: u32, payload: &[u8]) {
     let words = [ports.guest, ports.host, payload.len() as u32, 1 | (operation as u32) << 16, 0, size, read];
-    let header = [GUEST, 2].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes));
-    driver.ask(FROM_GUEST, &header.chain(payload.iter().copied()).collect::<Vec<_>>(), 0).unwrap().unwrap();
+    let header =
+        [GUEST_CID, 2].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes));
+    driver.ask(FROM_GUEST_QUEUE, &header.chain(payload.iter().copied()).collect::<Vec<_>>(), 0).unwrap().unwrap();
 }
 
 /// The operation, the flags and the payload of the next packet for the guest, which must be there.
 fn receive(driver: &mut Driver) -> (u64, u32, Vec<u8>) {
-    let packet = driver.ask(TO_GUEST, &[], 4096).unwrap().unwrap();
-    (number(&packet[30..32]), number(&packet[32..36]) as u32, packet[HEADER..].to_vec())
+    let packet = driver.ask(TO_GUEST_QUEUE, &[], 4096).unwrap().unwrap();
+    (
+        little_endian_number(&packet[30..32]),
+        little_endian_number(&packet[32..36]) as u32,
+        packet[HEADER_BYTES..].to_vec(),
+    )
 }
 
 fn read(client: &mut UnixStream) -> String {
@@ -45,14 +50,14 @@ fn the_guest_gets_what_it_has_space_for_and_then_the_end() {
     send(&mut driver, AGENT, Operation::CreditUpdate, 4, 4, &[]);
     assert_eq!(receive(&mut driver).2, b"er");
     assert_eq!(receive(&mut driver), (Operation::Shutdown as u64, RECEIVES_NO_MORE | SENDS_NO_MORE, vec![]));
-    assert_eq!(driver.work().unwrap().files.len(), 1, "only the listener is left");
+    assert_eq!(driver.work().unwrap().poll_fds.len(), 1, "only the listener is left");
 }
 
 #[test]
 fn a_guest_that_ignores_its_credit_loses_the_connection() {
     let (_host, mut driver, _client) = connected();
     // The socket takes some, too.
-    for _ in 0..4 * WINDOW as usize / MAX_PAYLOAD {
+    for _ in 0..4 * WINDOW_BYTES as usize / MAX_PAYLOAD {
         send(&mut driver, AGENT, Operation::Data, 4, 0, &[1; MAX_PAYLOAD]);
     }
     let mut packets = std::iter::repeat_with(|| receive(&mut driver).0);

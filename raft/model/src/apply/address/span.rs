@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Holder, release_address, store};
+use super::{InterfaceKey, release_address, store_addresses};
 use crate::command::Allocation;
 use crate::keys::{bridge, nic};
-use crate::network::free::Free;
+use crate::network::free::FreeAddresses;
 use crate::network::{Network, NicAddress, port, subnet};
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkKey, Rejected};
@@ -17,7 +17,7 @@ use crate::{ClusterState, NetworkKey, Rejected};
 const MAX_INTERFACES: usize = 32;
 
 /// Refuses new addresses for an instance that has too many interfaces on such bridges.
-pub(super) fn check_count(ports: &[port::Port<'_>]) -> Outcome {
+pub(super) fn check_interface_count(ports: &[port::Port<'_>]) -> Outcome {
     let assigned = || ports.iter().filter(|port| port.network.assigns_ipv4() && !port.filter.no_ipv4);
     if assigned().count() > MAX_INTERFACES && assigned().any(|port| port.address.is_none()) {
         let why = format!("at most {MAX_INTERFACES} interfaces can be on bridges that span the cluster");
@@ -29,8 +29,8 @@ pub(super) fn check_count(ports: &[port::Port<'_>]) -> Outcome {
 /// Returns the interfaces that still need an IPv4 address. `ports` and `interfaces` must be in the same order.
 fn interfaces_without_ipv4<'a>(
     ports: &[port::Port<'_>],
-    interfaces: &'a mut [(Holder, NicAddress)],
-) -> Vec<&'a mut (Holder, NicAddress)> {
+    interfaces: &'a mut [(InterfaceKey, NicAddress)],
+) -> Vec<&'a mut (InterfaceKey, NicAddress)> {
     let all = interfaces.iter_mut().zip(ports);
     all.filter_map(|(one, port)| (one.1.ipv4.is_none() && !port.filter.no_ipv4).then_some(one)).collect()
 }
@@ -40,26 +40,26 @@ fn interfaces_without_ipv4<'a>(
 pub(super) fn assign_missing(
     state: &ClusterState,
     ports: &[port::Port<'_>],
-    interfaces: &mut [(Holder, NicAddress)],
+    interfaces: &mut [(InterfaceKey, NicAddress)],
 ) -> Result<BTreeMap<NetworkKey, Ipv4Addr>, Rejected> {
     let reserved: BTreeSet<(NetworkKey, Ipv4Addr)> =
         interfaces.iter().filter_map(|(_, address)| Some((address.network.clone(), address.ipv4?))).collect();
-    let mut searches: BTreeMap<NetworkKey, Free<'_>> = BTreeMap::new();
-    let mut given = BTreeMap::new();
+    let mut searches: BTreeMap<NetworkKey, FreeAddresses<'_>> = BTreeMap::new();
+    let mut last_assigned = BTreeMap::new();
     for (_, address) in interfaces_without_ipv4(ports, interfaces) {
         let network = state.networks.get(&address.network).filter(|network| network.assigns_ipv4());
         let Some((network, subnet)) = network.zip(network.and_then(Network::subnet4)) else { continue };
-        let search = searches.entry(network.id()).or_insert_with(|| Free::new(network, subnet));
+        let search = searches.entry(network.id()).or_insert_with(|| FreeAddresses::new(network, subnet));
         let found = std::iter::from_fn(|| search.take(state)).find(|ip| !reserved.contains(&(network.id(), *ip)));
         let ip = found.ok_or_else(|| exhausted_error(network))?;
         address.ipv4 = Some(ip);
-        given.insert(network.id(), ip);
+        last_assigned.insert(network.id(), ip);
     }
-    Ok(given)
+    Ok(last_assigned)
 }
 
 fn exhausted_error(network: &Network) -> Rejected {
-    let has_ranges = network.text(bridge::IPV4_DHCP_RANGES.name()).is_some();
+    let has_ranges = network.config_value(bridge::IPV4_DHCP_RANGES.name()).is_some();
     let key = if has_ranges { bridge::IPV4_DHCP_RANGES.name() } else { bridge::IPV4_ADDRESS.name() };
     let why = format!("{} has too few IPv4 addresses for its instances: enlarge its {key}", network.name);
     invalid("network", why)
@@ -68,17 +68,22 @@ fn exhausted_error(network: &Network) -> Rejected {
 /// Reassigns all addresses on a bridge that was added, changed or removed. An interface gets its fixed address; failing
 /// that, its current or `leased` address if that is valid and free; failing that, a new address. After an error, the
 /// caller must discard the state.
-pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leased: &[Allocation]) -> Outcome {
+pub(in crate::apply) fn reassign_addresses(
+    state: &mut ClusterState,
+    id: &NetworkKey,
+    leased: &[Allocation],
+) -> Outcome {
     let held = state.addresses.iter().filter(|(_, address)| address.network == *id);
-    let held: Vec<(Holder, Option<Ipv4Addr>)> = held.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
+    let held: Vec<(InterfaceKey, Option<Ipv4Addr>)> =
+        held.map(|(holder, address)| (holder.clone(), address.ipv4)).collect();
     for (holder, _) in &held {
         release_address(state, holder);
     }
-    let Some(network) = state.networks.get(id).filter(|network| network.spans()) else { return Ok(()) };
+    let Some(network) = state.networks.get(id).filter(|network| network.spans_cluster()) else { return Ok(()) };
     let leased = leased.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
-    let before: BTreeMap<Holder, Option<Ipv4Addr>> = leased.chain(held).collect();
-    let ports = state.instances.values().flat_map(|instance| port::addressed(state, instance));
-    let mut ports: Vec<_> = ports.filter(|port| port.network.is(network)).collect();
+    let old_addresses: BTreeMap<InterfaceKey, Option<Ipv4Addr>> = leased.chain(held).collect();
+    let ports = state.instances.values().flat_map(|instance| port::addressed_ports_of(state, instance));
+    let mut ports: Vec<_> = ports.filter(|port| port.network.is_same_network(network)).collect();
     // If two members have leased the same address, a running guest has priority, and then the older instance.
     ports.sort_by_key(|port| (!port.instance.may_run(), port.instance.created_at));
     let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
@@ -92,12 +97,13 @@ pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leas
         }
         interfaces.push(((port.instance.id, port.device.clone()), address));
     }
-    let fits = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::usable4(network, net, *ip));
+    let fits = |ip: &Ipv4Addr| network.subnet4().is_some_and(|net| subnet::is_usable4(network, net, *ip));
     for (holder, address) in interfaces_without_ipv4(&ports, &mut interfaces) {
-        address.ipv4 = before.get(&*holder).copied().flatten().filter(|ip| fits(ip) && taken.insert((*ip).into()));
+        address.ipv4 =
+            old_addresses.get(&*holder).copied().flatten().filter(|ip| fits(ip) && taken.insert((*ip).into()));
     }
     let given = assign_missing(state, &ports, &mut interfaces)?;
-    store(state, interfaces, given);
+    store_addresses(state, interfaces, given);
     Ok(())
 }
 
@@ -105,9 +111,10 @@ pub(in crate::apply) fn renumber(state: &mut ClusterState, id: &NetworkKey, leas
 pub(in crate::apply) fn check_filters(state: &ClusterState, network: &Network) -> Outcome {
     for instance in state.instances.values() {
         for (name, device) in state.parsed_devices(&instance.project, &instance.spec) {
-            let on =
-                device.nic().filter(|one| state.network_on(&instance.project, one).is_some_and(|on| on.is(network)));
-            if on.is_some_and(|one| !one.fixes_ipv4() && (one.filter.ipv4 || one.logical.is_guarded())) {
+            let on = device.nic().filter(|one| {
+                state.network_of_nic(&instance.project, one).is_some_and(|on| on.is_same_network(network))
+            });
+            if on.is_some_and(|one| !one.fixes_ipv4() && (one.filter.ipv4 || one.managed.has_acls())) {
                 let instance = &instance.name;
                 let key = nic::IPV4_ADDRESS.name();
                 let why =

@@ -8,7 +8,7 @@ pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
     if state.instances.len() != state.instance_names.len() {
         violations.push("the index of names does not match the instances".into());
     }
-    if !state.instances.is_indexed() {
+    if !state.instances.is_index_consistent() {
         violations.push("the index by member does not match the instances".into());
     }
     for (id, instance) in state.instances.iter() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{job, key};
+use super::{job, name_key};
 use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, backup, copy_source, invalid, snapshot_stage};
 use crate::instance::Instance;
@@ -33,20 +33,20 @@ pub(in crate::apply) fn check_idle(state: &ClusterState, volumes: &[&CustomVolum
 /// retry.
 pub(in crate::apply) fn check(
     state: &ClusterState,
-    found: &Instance,
+    instance: &Instance,
     volumes: &[&CustomVolume],
     to: Option<NodeId>,
 ) -> Outcome {
-    state.cannot_move(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
+    state.volume_move_blocker(instance, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
 }
 
 /// Assigns the volumes to their new owner.
-pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&CustomVolume], owner: NodeId, epoch: Epoch) {
+pub(in crate::apply) fn change_owner(state: &mut ClusterState, volumes: &[&CustomVolume], owner: NodeId, epoch: Epoch) {
     for old in volumes {
         let new = CustomVolume { owner, epoch, ..(*old).clone() };
         state.volume_moves.remove(&new.id);
-        state.volume_names.remove(&key(old));
-        state.volume_names.insert(key(&new), new.id);
+        state.volume_names.remove(&name_key(old));
+        state.volume_names.insert(name_key(&new), new.id);
         backup::delete_all(state, new.id);
         state.volumes.insert(new.id, new);
     }
@@ -60,7 +60,7 @@ pub(in crate::apply) fn continue_from_copy(
     why: &str,
 ) {
     job::end(state, volume.id, volume.job.number, Some(&why.to_owned()));
-    snapshot_stage::forget_lost(state, volume.id, snapshots);
+    snapshot_stage::remove_lost(state, volume.id, snapshots);
 }
 
 /// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both
@@ -80,8 +80,8 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
             violations.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
             continue;
         };
-        let Some(mover) = state.moving_with(*id) else { continue };
-        if !volume.is_ready() || !state.instances_with(volume).any(|user| user.id == mover.id) {
+        let Some(mover) = state.instance_moving_volume(*id) else { continue };
+        if !volume.is_ready() || !state.instances_using(volume).any(|user| user.id == mover.id) {
             violations
                 .push(format!("instance {} carries storage volume {}, and cannot use it", mover.name, volume.name));
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{find, mark_for_deletion, user};
+use super::{find_volume_mut, mark_for_deletion, user};
 use crate::apply::copy_source::check_not_being_copied;
 use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, backup_target, invalid, not_found, snapshot_stage};
@@ -63,7 +63,7 @@ fn check_moves_all_snapshots(state: &ClusterState, copy: &CopyOf) -> Outcome {
 /// Marks a volume as ready. If it is the target of a move, it replaces the source for all instances and profiles, and
 /// the source is deleted. After an error, the caller must discard the state.
 pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
-    let volume = find(state, id)?;
+    let volume = find_volume_mut(state, id)?;
     volume.stage = Stage::Ready;
     let volume = volume.clone();
     snapshot_stage::end_job(state, id, true);

@@ -1,6 +1,6 @@
 //! Work that replaces the content of a storage volume.
 
-use super::{copy, find, snapshot, user};
+use super::{copy, find_volume_mut, snapshot, user};
 use crate::apply::lookup::find_available_volume;
 use crate::apply::{Outcome, copy_source, invalid, not_found, snapshot_stage};
 use crate::snapshot::{Snapshot, Stage, VolumeSpec};
@@ -35,8 +35,9 @@ pub(super) fn begin(
     }
     let mut after = state.clone();
     snapshot_stage::mark_obsolete(&mut after, id, obsolete);
-    let incoming = snapshot::incoming(&after, id, snapshots)?;
-    find(&mut after, id)?.job = JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
+    let incoming = snapshot::incoming_snapshots(&after, id, snapshots)?;
+    find_volume_mut(&mut after, id)?.job =
+        JobRecord { number: found.job.number + 1, work: Some(work.clone()), failed: None };
     snapshot::insert(&mut after, incoming);
     *state = after;
     Ok(())

@@ -1,6 +1,6 @@
 //! Reports from the owner of a storage volume.
 
-use super::{copy, find, job, remove};
+use super::{copy, find_volume_mut, job, remove};
 use crate::apply::{Outcome, snapshot_stage};
 use crate::volume::{Report, Stage};
 use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
@@ -10,7 +10,7 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
     if *report == Report::Gone && state.volume_tombstones.contains_key(&id) {
         return Ok(());
     }
-    let volume = find(state, id)?;
+    let volume = find_volume_mut(state, id)?;
     if volume.epoch != epoch {
         return Err(Rejected::Stale(format!("storage volume {id} is at epoch {}, not {epoch}", volume.epoch)));
     }
@@ -19,7 +19,7 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
             let mut after = state.clone();
             match copy::complete(&mut after, id) {
                 Ok(()) => *state = after,
-                Err(why) => find(state, id)?.stage = Stage::Failed { reason: why.to_string() },
+                Err(why) => find_volume_mut(state, id)?.stage = Stage::Failed { reason: why.to_string() },
             }
         }
         Report::Failed { reason } if volume.stage == Stage::Pending => {
@@ -35,7 +35,7 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
         Report::NotTaken { snapshot, reason } => {
             snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Failed { reason: reason.clone() }, 0);
         }
-        Report::Removed(snapshot) => snapshot_stage::forget(state, (id, *snapshot)),
+        Report::Removed(snapshot) => snapshot_stage::remove_deleted(state, (id, *snapshot)),
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! Rules for shared volumes: their holders and sizes. The volumes of an instance are always held by its member.
 
-use super::{attached_move, key};
+use super::{attached_move, name_key};
 use crate::apply::lookup::check_member_active;
 use crate::apply::{Outcome, invalid, not_found};
 use crate::instance::Instance;
 use crate::keys::disk::SOURCE;
-use crate::volume::{CustomVolume, DISK_SIZE};
+use crate::volume::{CustomVolume, DEFAULT_DISK_SIZE};
 use crate::{ClusterState, Epoch, NodeId, Rejected, VolumeId};
 
 /// Assigns a shared volume that no instance uses to another member.
@@ -25,7 +25,7 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, to
 pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
     if volume.holds_name() {
-        attached_move::arrive(state, &[volume], owner, epoch);
+        attached_move::change_owner(state, &[volume], owner, epoch);
     } else {
         state.volume_moves.remove(&volume.id);
         state.volumes.insert(volume.id, CustomVolume { owner, epoch, ..volume.clone() });
@@ -34,10 +34,11 @@ pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomV
 
 /// Assigns shared volumes to the members of their instances, for the instances that have changed since `before`. After
 /// an error, the caller must discard the state.
-pub(in crate::apply) fn move_to_instances(state: &mut ClusterState, before: &ClusterState) -> Outcome {
+pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, before: &ClusterState) -> Outcome {
     let changed = state.instances.changed_since(&before.instances);
     for id in changed.unwrap_or_else(|| state.instances.keys().copied().collect()) {
-        while let Some((device, volume, node)) = state.instances.get(&id).and_then(|found| held_elsewhere(state, found))
+        while let Some((device, volume, node)) =
+            state.instances.get(&id).and_then(|found| find_volume_held_elsewhere(state, found))
         {
             if state.user_on_holder(&volume).is_some() {
                 let holder = state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
@@ -56,7 +57,7 @@ pub(in crate::apply) fn move_to_instances(state: &mut ClusterState, before: &Clu
 
 /// Finds a shared volume of the instance that another member holds. Returns the device name, the volume, and the
 /// instance's member.
-fn held_elsewhere(state: &ClusterState, instance: &Instance) -> Option<(String, CustomVolume, NodeId)> {
+fn find_volume_held_elsewhere(state: &ClusterState, instance: &Instance) -> Option<(String, CustomVolume, NodeId)> {
     let (node, _) = instance.placement.owner()?;
     let disks = state.volume_disks(&instance.project, &instance.spec).into_iter();
     disks.filter(|(_, disk)| state.is_shared_pool(&disk.pool)).find_map(|(device, disk)| {
@@ -67,19 +68,22 @@ fn held_elsewhere(state: &ClusterState, instance: &Instance) -> Option<(String, 
 
 /// Whether a file system would shrink. Shrinking could fail on the holder, and the project's quota would then count
 /// less than the volume can store.
-pub(super) fn shrinks(old: Option<u64>, new: Option<u64>) -> bool {
-    new.is_some_and(|new| new > 0 && new < old.filter(|old| *old > 0).unwrap_or(DISK_SIZE))
+pub(super) fn would_shrink(old: Option<u64>, new: Option<u64>) -> bool {
+    new.is_some_and(|new| new > 0 && new < old.filter(|old| *old > 0).unwrap_or(DEFAULT_DISK_SIZE))
 }
 
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for instance in state.instances.values() {
-        if let Some((_, volume, _)) = held_elsewhere(state, instance) {
+        if let Some((_, volume, _)) = find_volume_held_elsewhere(state, instance) {
             violations
                 .push(format!("another member holds storage volume {} of instance {}", volume.name, instance.name));
         }
     }
     for volume in state.volumes.values().filter(|volume| volume.holds_name() && state.is_shared_pool(&volume.pool)) {
-        if state.volumes_named(&volume.pool, &volume.project, &volume.name).any(|other| key(other) != key(volume)) {
+        if state
+            .volumes_named(&volume.pool, &volume.project, &volume.name)
+            .any(|other| name_key(other) != name_key(volume))
+        {
             violations.push(format!("two volumes in shared pool {} are called {}", volume.pool, volume.name));
         }
     }

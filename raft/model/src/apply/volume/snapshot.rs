@@ -4,40 +4,44 @@ use std::collections::BTreeSet;
 
 use crate::apply::lookup::find_available_volume;
 use crate::apply::snapshot_stage::check_name_free;
-use crate::apply::{Outcome, exists, invalid, not_found};
+use crate::apply::{Outcome, already_exists, invalid, not_found};
 use crate::snapshot::{Snapshot, Stage, VolumeSpec};
 use crate::{ClusterState, Rejected, SnapshotId, SnapshotName, Timestamp, VolumeId};
 
 type Key = (VolumeId, SnapshotId);
 
 /// Requests a snapshot. It gets the configuration that the volume has now.
-pub(super) fn add(state: &mut ClusterState, wanted: &Snapshot<VolumeSpec>) -> Outcome {
-    let key = (wanted.volume, wanted.id);
+pub(super) fn add(state: &mut ClusterState, requested: &Snapshot<VolumeSpec>) -> Outcome {
+    let key = (requested.volume, requested.id);
     if let Some(same) = state.volume_snapshots.get(&key) {
         // The proposer retries because the first reply was lost.
-        return if same.created_at == wanted.created_at { Ok(()) } else { Err(exists("snapshot id", wanted.id)) };
+        return if same.created_at == requested.created_at {
+            Ok(())
+        } else {
+            Err(already_exists("snapshot id", requested.id))
+        };
     }
-    let volume = find_available_volume(state, wanted.volume)?;
-    check_new(state, wanted)?;
-    let spec = VolumeSpec { config: volume.config, ..wanted.spec.clone() };
-    let fresh = Snapshot { spec, stage: Stage::Pending, size: 0, ..wanted.clone() };
+    let volume = find_available_volume(state, requested.volume)?;
+    check_new(state, requested)?;
+    let spec = VolumeSpec { config: volume.config, ..requested.spec.clone() };
+    let fresh = Snapshot { spec, stage: Stage::Pending, size: 0, ..requested.clone() };
     state.volume_snapshots.insert(key, fresh);
     Ok(())
 }
 
 /// Checks that the id is new, and the name free.
-fn check_new(state: &ClusterState, wanted: &Snapshot<VolumeSpec>) -> Outcome {
-    let id = wanted.id;
+fn check_new(state: &ClusterState, snapshot: &Snapshot<VolumeSpec>) -> Outcome {
+    let id = snapshot.id;
     if state.snapshot_tombstones.contains_key(&id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));
     }
-    if state.volume_snapshots.contains_key(&(wanted.volume, id)) {
-        return Err(exists("snapshot id", id));
+    if state.volume_snapshots.contains_key(&(snapshot.volume, id)) {
+        return Err(already_exists("snapshot id", id));
     }
-    check_name_free(state, wanted.volume, &wanted.name)
+    check_name_free(state, snapshot.volume, &snapshot.name)
 }
 
-fn find(state: &mut ClusterState, key: Key) -> Result<&mut Snapshot<VolumeSpec>, Rejected> {
+fn find_snapshot_mut(state: &mut ClusterState, key: Key) -> Result<&mut Snapshot<VolumeSpec>, Rejected> {
     state.volume_snapshots.get_mut(&key).ok_or_else(|| not_found("snapshot", key.1))
 }
 
@@ -48,7 +52,7 @@ pub(super) fn update(
     description: &str,
     expires_at: Timestamp,
 ) -> Outcome {
-    let found = find(state, key)?;
+    let found = find_snapshot_mut(state, key)?;
     if !found.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
@@ -60,7 +64,7 @@ pub(super) fn update(
         }
         check_name_free(state, key.0, name)?;
     }
-    let found = find(state, key)?;
+    let found = find_snapshot_mut(state, key)?;
     found.name = name.clone();
     found.spec.description = description.to_owned();
     found.expires_at = expires_at;
@@ -68,7 +72,7 @@ pub(super) fn update(
 }
 
 /// Returns the snapshots that will arrive with the content of a volume.
-pub(super) fn incoming(
+pub(super) fn incoming_snapshots(
     state: &ClusterState,
     volume: VolumeId,
     snapshots: &[Snapshot<VolumeSpec>],

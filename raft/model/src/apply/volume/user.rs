@@ -14,7 +14,7 @@ use crate::keys::volume::SECURITY_SHARED;
 use crate::volume::{Content, CustomVolume, Volume};
 use crate::{ClusterState, InstanceId, NodeId, ProjectName, Rejected};
 
-fn wrong(key: &str, why: String) -> InvalidKey {
+fn key_error(key: &str, why: String) -> InvalidKey {
     InvalidKey { key: key.to_owned(), why }
 }
 
@@ -23,12 +23,14 @@ fn check_content_type(volume: &CustomVolume, disk: &VolumeDisk) -> Result<(), In
     let name = &volume.name;
     match (volume.content, &disk.path) {
         (Content::Files, Some(_)) => Ok(()),
-        (Content::Files, None) => Err(wrong(PATH.name(), format!("is missing: it says where to mount volume {name}"))),
-        (Content::Block | Content::Iso, Some(_)) => {
-            Err(wrong(PATH.name(), format!("is for file systems: virtual machines have volume {name} as a disk")))
+        (Content::Files, None) => {
+            Err(key_error(PATH.name(), format!("is missing: it says where to mount volume {name}")))
         }
-        (Content::Block | Content::Iso, None) if !disk.within.is_empty() => {
-            Err(wrong(SOURCE.name(), format!("volume {name} has no folders of its own: leave out the path in it")))
+        (Content::Block | Content::Iso, Some(_)) => {
+            Err(key_error(PATH.name(), format!("is for file systems: virtual machines have volume {name} as a disk")))
+        }
+        (Content::Block | Content::Iso, None) if !disk.subpath.is_empty() => {
+            Err(key_error(SOURCE.name(), format!("volume {name} has no folders of its own: leave out the path in it")))
         }
         (Content::Block | Content::Iso, None) => Ok(()),
     }
@@ -56,12 +58,12 @@ pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, 
     let owner = instance.placement.owner().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
         let refused = |wrong: InvalidKey| invalid(&format!("devices.{device}.{}", wrong.key), wrong.why);
-        let named = state.volumes_named(&disk.pool, &instance.project, &disk.volume);
-        let named: Vec<&CustomVolume> = named.filter(|volume| volume.is_ready()).collect();
-        let Some(first) = named.first() else { return Err(not_found("storage volume", &disk.volume)) };
-        let mut here = named
+        let candidates = state.volumes_named(&disk.pool, &instance.project, &disk.volume);
+        let candidates: Vec<&CustomVolume> = candidates.filter(|volume| volume.is_ready()).collect();
+        let Some(first) = candidates.first() else { return Err(not_found("storage volume", &disk.volume)) };
+        let mut here = candidates
             .iter()
-            .filter(|volume| owner.is_none_or(|node| Volume::custom(state, volume).reachable_from(node)))
+            .filter(|volume| owner.is_none_or(|node| Volume::custom(state, volume).is_reachable_from(node)))
             .peekable();
         if here.peek().is_none() {
             let volume = &first.name;
@@ -73,16 +75,16 @@ pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, 
                  volume move {pool}/{volume} {pool}/{volume} --destination-target {here}` brings it there",
                 instance.name
             );
-            return Err(refused(wrong(SOURCE.name(), why)));
+            return Err(refused(key_error(SOURCE.name(), why)));
         }
         for volume in here {
             check_content_type(volume, &disk).map_err(refused)?;
-            if runs && let Some(why) = state.volume_busy(volume) {
+            if runs && let Some(why) = state.volume_busy_reason(volume) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
             let is_apart =
                 |mover: &&Instance| mover.id != instance.id && !mover.pending.moves_with.contains(&instance.id);
-            if let Some(mover) = state.moving_with(volume.id).filter(is_apart) {
+            if let Some(mover) = state.instance_moving_volume(volume.id).filter(is_apart) {
                 let volume = &volume.name;
                 let mover = &mover.name;
                 return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
@@ -101,9 +103,9 @@ fn member_name(state: &ClusterState, node: NodeId) -> &str {
 /// substitute.
 pub(in crate::apply) fn check_none_left_behind(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
     let Some(((from, _), (to, _))) = old.placement.owner().zip(new.placement.owner()) else { return Ok(()) };
-    let had = state.volume_disks(&old.project, &old.spec);
+    let old_disks = state.volume_disks(&old.project, &old.spec);
     for (device, disk) in state.volume_disks(&new.project, &new.spec) {
-        let is_kept = had.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
+        let is_kept = old_disks.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
         if !is_kept {
             continue;
         }
@@ -131,7 +133,7 @@ pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new: Op
     if volume.content != Content::Block || SECURITY_SHARED.of(&volume.config) {
         return Ok(());
     }
-    let mut users = state.instances_with(volume).filter(|user| new.is_none_or(|new| new.id != user.id));
+    let mut users = state.instances_using(volume).filter(|user| new.is_none_or(|new| new.id != user.id));
     let first = new.or_else(|| users.next());
     match first.zip(users.next()) {
         Some((one, other)) => Err(Rejected::Busy(format!(
@@ -144,9 +146,9 @@ pub(super) fn check_sharing(state: &ClusterState, volume: &CustomVolume, new: Op
 
 /// Refuses to overwrite or move a volume while a guest uses it.
 pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> Outcome {
-    for user in state.instances_with(volume) {
+    for user in state.instances_using(volume) {
         if let Placement::Moving(to) = &user.placement {
-            return Err(to.busy(&user.name));
+            return Err(to.busy_error(&user.name));
         }
         if user.may_run() {
             let volume = &volume.name;
@@ -161,8 +163,8 @@ pub(super) fn check_not_in_use(state: &ClusterState, volume: &CustomVolume) -> O
 /// caller must discard the state.
 pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: &CustomVolume) -> Outcome {
     check_not_in_use(state, old)?;
-    let users: Vec<Instance> = state.instances_with(old).cloned().collect();
-    let mut profiles: Vec<_> = state.profiles_with(old).cloned().collect();
+    let users: Vec<Instance> = state.instances_using(old).cloned().collect();
+    let mut profiles: Vec<_> = state.profiles_using(old).cloned().collect();
     if old.project != new.project {
         let user = users.first().map(|user| format!("instance {}", user.name));
         let user = user.or_else(|| profiles.first().map(|profile| format!("profile {}", profile.name)));
@@ -187,20 +189,20 @@ pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: 
     }
     let mut affected: BTreeSet<InstanceId> = users.iter().map(|user| user.id).collect();
     for mut profile in profiles {
-        replace(&mut profile.devices, old, new);
+        replace_volume_references(&mut profile.devices, old, new);
         profile.generation = profile.generation.next();
         affected.extend(state.profile_users(&profile.project, &profile.name).map(|user| user.id));
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
     }
     for user in users.iter().filter(|user| !has_namesakes || user.placement.owner().is_some()) {
         let Some(mut instance) = state.instances.get_mut(&user.id) else { continue };
-        if replace(&mut instance.spec.devices, old, new) {
+        if replace_volume_references(&mut instance.spec.devices, old, new) {
             instance.generation = instance.generation.next();
         }
         drop(instance);
         let snapshots: Vec<_> = state.snapshots_of(user.id).cloned().collect();
         for mut snapshot in snapshots {
-            if replace(&mut snapshot.spec.devices, old, new) {
+            if replace_volume_references(&mut snapshot.spec.devices, old, new) {
                 state.snapshots.insert((snapshot.instance(), snapshot.id), snapshot);
             }
         }
@@ -209,7 +211,7 @@ pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: 
         crate::apply::renamed::volume(state, old, new);
     }
     for id in affected {
-        state.instances.touch(id);
+        state.instances.mark_changed(id);
         if let Some(instance) = state.instances.get(&id) {
             check_usable(state, instance, false)?;
         }
@@ -218,7 +220,7 @@ pub(super) fn redirect_users(state: &mut ClusterState, old: &CustomVolume, new: 
 }
 
 /// Replaces references to a volume in `devices`. Returns whether there were any.
-fn replace(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> bool {
+fn replace_volume_references(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> bool {
     let mut found = false;
     for properties in devices.values_mut().filter(|device| is_volume(device, &old.pool, &old.name)) {
         set_volume(properties, &new.pool, &new.name);
@@ -228,7 +230,7 @@ fn replace(devices: &mut Devices, old: &CustomVolume, new: &CustomVolume) -> boo
 }
 
 /// Names an instance or a profile in a project that uses a storage volume.
-pub(super) fn in_project(state: &ClusterState, project: &ProjectName) -> Option<String> {
+pub(super) fn describe_user_in_project(state: &ClusterState, project: &ProjectName) -> Option<String> {
     let has_volume = |devices: &Devices| {
         let mut parsed = devices.values().filter_map(|properties| device::parse(properties).ok());
         parsed.any(|device| device.volume().is_some())
@@ -245,7 +247,7 @@ pub(super) fn in_project(state: &ClusterState, project: &ProjectName) -> Option<
 
 /// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
 /// instances without an owner, may name a volume that was lost with its member.
-pub(super) fn check(state: &ClusterState, violations: &mut Vec<String>) {
+pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for instance in state.instances.values().filter(|instance| instance.placement.owner().is_some()) {
         if let Err(why) = check_usable(state, instance, false) {
             violations.push(format!("instance {} lacks a storage volume: {why}", instance.name));

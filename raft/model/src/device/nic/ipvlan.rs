@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use basalt_schema::keys::{InvalidKey, Key, nic};
 
-use crate::device::{Properties, bad};
+use crate::device::{Properties, key_error};
 
 /// Settings of an ipvlan interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Ipvlan {
     /// Parses an interface that is attached to the host interface `parent`.
     pub(super) fn parse(parent: String, properties: &Properties) -> Result<Self, InvalidKey> {
         let is_routed = nic::MODE.checked(properties)? == "l3s";
-        let link = super::vlans::link(parent, properties)?;
+        let link = super::vlans::host_link_name(parent, properties)?;
         let ipv4_gateway = Gateway::parse(&nic::IPV4_GATEWAY, properties, is_routed)?;
         let ipv6_gateway = Gateway::parse(&nic::IPV6_GATEWAY, properties, is_routed)?;
         for (gateway, key, address) in [
@@ -40,7 +40,7 @@ impl Ipvlan {
             (ipv6_gateway, nic::IPV6_GATEWAY, nic::IPV6_ADDRESS.text(properties)),
         ] {
             if matches!(gateway, Gateway::Address(_)) && address.is_none() {
-                return Err(bad(key.name(), "needs an address of the instance, too"));
+                return Err(key_error(key.name(), "needs an address of the instance, too"));
             }
         }
         Ok(Ipvlan { link, is_routed, ipv4_gateway, ipv6_gateway })
@@ -58,8 +58,10 @@ impl Gateway {
             // `auto` is the default, and means no gateway in mode `l2`.
             ("auto", _) if key.text(properties).is_none() => Ok(Gateway::None),
             (_, Ok(ip)) if !is_routed && is_of_key(ip) => Ok(Gateway::Address(ip)),
-            _ if is_routed => Err(bad(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2")),
-            _ => Err(bad(key.name(), "must be an address of its IP version, or none, with mode=l2")),
+            _ if is_routed => {
+                Err(key_error(key.name(), "must be auto or none, except with nictype=ipvlan and mode=l2"))
+            }
+            _ => Err(key_error(key.name(), "must be an address of its IP version, or none, with mode=l2")),
         }
     }
 }

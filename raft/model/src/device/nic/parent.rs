@@ -6,7 +6,7 @@ use basalt_schema::keys::{InvalidKey, nic};
 use basalt_schema::level::LEVEL_9;
 
 use super::{Gateway, Ipvlan, vlans};
-use crate::device::{Need, Properties, Reference, bad, parsed};
+use crate::device::{Properties, Reference, Requirement, key_error, parse_value};
 
 /// What an interface is attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,10 +38,10 @@ pub struct Routed {
 }
 
 /// Keys of all interfaces.
-const COMMON: &[&str] = &[nic::TYPE.name(), nic::NICTYPE.name(), nic::NAME.name(), nic::MTU.name()];
+const COMMON_KEYS: &[&str] = &[nic::TYPE.name(), nic::NICTYPE.name(), nic::NAME.name(), nic::MTU.name()];
 /// Additional keys of `nictype=p2p`. The following constants list those of the other types.
-const POINT_TO_POINT: &[&str] = &[nic::BOOT_PRIORITY.name(), nic::HWADDR.name(), nic::IO_BUS.name()];
-const IPVLAN: &[&str] = &[
+const POINT_TO_POINT_KEYS: &[&str] = &[nic::BOOT_PRIORITY.name(), nic::HWADDR.name(), nic::IO_BUS.name()];
+const IPVLAN_KEYS: &[&str] = &[
     nic::PARENT.name(),
     nic::MODE.name(),
     nic::VLAN.name(),
@@ -50,9 +50,9 @@ const IPVLAN: &[&str] = &[
     nic::IPV6_ADDRESS.name(),
     nic::IPV6_GATEWAY.name(),
 ];
-const MACVLAN: &[&str] = &[nic::HWADDR.name(), nic::PARENT.name(), nic::VLAN.name()];
-const PHYSICAL: &[&str] = &[nic::PARENT.name()];
-const ROUTED: &[&str] = &[
+const MACVLAN_KEYS: &[&str] = &[nic::HWADDR.name(), nic::PARENT.name(), nic::VLAN.name()];
+const PHYSICAL_KEYS: &[&str] = &[nic::PARENT.name()];
+const ROUTED_KEYS: &[&str] = &[
     nic::HWADDR.name(),
     nic::PARENT.name(),
     nic::IPV4_ADDRESS.name(),
@@ -61,14 +61,14 @@ const ROUTED: &[&str] = &[
     nic::IPV6_GATEWAY.name(),
 ];
 /// Keys of all interfaces that have a peer interface on the host.
-const RATES: &[&str] = &[nic::LIMITS_EGRESS.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_MAX.name()];
+const RATE_KEYS: &[&str] = &[nic::LIMITS_EGRESS.name(), nic::LIMITS_INGRESS.name(), nic::LIMITS_MAX.name()];
 /// Keys that interfaces on managed networks and on bridges do not accept.
-const GATEWAY_AND_MODE: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GATEWAY.name(), nic::MODE.name()];
+const GATEWAY_AND_MODE_KEYS: &[&str] = &[nic::IPV4_GATEWAY.name(), nic::IPV6_GATEWAY.name(), nic::MODE.name()];
 /// Keys that interfaces on managed networks do not accept.
-const VLANS: &[&str] = &[nic::VLAN.name(), nic::VLAN_TAGGED.name()];
+const VLAN_KEYS: &[&str] = &[nic::VLAN.name(), nic::VLAN_TAGGED.name()];
 
 /// Only a container has a network namespace, in which the member sets up such interfaces.
-const NAMESPACE: Need = Need {
+const NAMESPACE_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Interfaces,
     key: nic::NICTYPE.name(),
     refusal: "must be bridged or p2p for a virtual machine",
@@ -76,46 +76,49 @@ const NAMESPACE: Need = Need {
 
 impl Parent {
     pub(super) fn parse(properties: &Properties) -> Result<Self, InvalidKey> {
-        let network = parsed(properties, &nic::NETWORK)?;
+        let network = parse_value(properties, &nic::NETWORK)?;
         let parent = match (nic::NICTYPE.text(properties), network, nic::PARENT.text(properties)) {
             (None, Some(network), None) => Parent::Network(network),
-            (Some(_), Some(_), _) => return Err(bad(nic::NICTYPE.name(), "may not be given together with network")),
+            (Some(_), Some(_), _) => {
+                return Err(key_error(nic::NICTYPE.name(), "may not be given together with network"));
+            }
             (Some(nictype), None, _) => Parent::of_type(nictype, properties)?,
             (None, Some(_), Some(_)) => {
-                return Err(bad(nic::PARENT.name(), "may not be given together with network"));
+                return Err(key_error(nic::PARENT.name(), "may not be given together with network"));
             }
             (None, None, _) => {
                 let why = "is missing: name a managed network, or give nictype and parent";
-                return Err(bad(nic::NETWORK.name(), why));
+                return Err(key_error(nic::NETWORK.name(), why));
             }
         };
-        let useless = properties.iter().find(|(key, value)| !value.is_empty() && !parent.has(key));
+        let useless = properties.iter().find(|(key, value)| !value.is_empty() && !parent.accepts_key(key));
         let Some((key, _)) = useless else { return Ok(parent) };
         let why = match nic::NICTYPE.text(properties) {
-            Some(nictype) if VLANS.contains(&key.as_str()) => {
+            Some(nictype) if VLAN_KEYS.contains(&key.as_str()) => {
                 format!("does not work with nictype={nictype}: create the VLAN's interface, and name that as parent")
             }
             Some(nictype) => format!("does not work with nictype={nictype}"),
             None => "does not work on managed networks".into(),
         };
-        Err(bad(key, why))
+        Err(key_error(key, why))
     }
 
     fn of_type(nictype: &str, properties: &Properties) -> Result<Self, InvalidKey> {
         match nictype {
-            "bridged" => Ok(Parent::Bridge(interface(properties, "nictype=bridged needs a bridge")?)),
+            "bridged" => Ok(Parent::Bridge(parse_parent_interface(properties, "nictype=bridged needs a bridge")?)),
             "p2p" => Ok(Parent::PointToPoint),
             "ipvlan" => {
-                let parent = interface(properties, "nictype=ipvlan needs an interface of the member")?;
+                let parent = parse_parent_interface(properties, "nictype=ipvlan needs an interface of the member")?;
                 Ok(Parent::Ipvlan(Ipvlan::parse(parent, properties)?))
             }
             "macvlan" => {
-                let parent = interface(properties, "nictype=macvlan needs an interface of the member")?;
-                Ok(Parent::Macvlan(vlans::link(parent, properties)?))
+                let parent = parse_parent_interface(properties, "nictype=macvlan needs an interface of the member")?;
+                Ok(Parent::Macvlan(vlans::host_link_name(parent, properties)?))
             }
-            "physical" => {
-                Ok(Parent::Physical(interface(properties, "nictype=physical needs an interface of the member")?))
-            }
+            "physical" => Ok(Parent::Physical(parse_parent_interface(
+                properties,
+                "nictype=physical needs an interface of the member",
+            )?)),
             "routed" => Ok(Parent::Routed(Routed {
                 parent: nic::PARENT.text(properties).map(validate_interface_name).transpose()?,
                 ipv4_gateway: Gateway::parse(&nic::IPV4_GATEWAY, properties, true)? == Gateway::Member,
@@ -123,24 +126,24 @@ impl Parent {
             })),
             other => {
                 let why = format!("{other:?} is not supported; use bridged, ipvlan, macvlan, p2p, physical or routed");
-                Err(bad(nic::NICTYPE.name(), why))
+                Err(key_error(nic::NICTYPE.name(), why))
             }
         }
     }
 
     /// Whether interfaces with this parent accept `key`. On networks and bridges, further checks depend on the network.
-    fn has(&self, key: &str) -> bool {
+    fn accepts_key(&self, key: &str) -> bool {
         let more = match self {
-            Parent::Network(_) => return !GATEWAY_AND_MODE.contains(&key) && !VLANS.contains(&key),
-            Parent::Bridge(_) => return !GATEWAY_AND_MODE.contains(&key),
-            Parent::PointToPoint => POINT_TO_POINT,
-            Parent::Ipvlan(_) => IPVLAN,
-            Parent::Macvlan(_) => MACVLAN,
-            Parent::Physical(_) => PHYSICAL,
-            Parent::Routed(_) => ROUTED,
+            Parent::Network(_) => return !GATEWAY_AND_MODE_KEYS.contains(&key) && !VLAN_KEYS.contains(&key),
+            Parent::Bridge(_) => return !GATEWAY_AND_MODE_KEYS.contains(&key),
+            Parent::PointToPoint => POINT_TO_POINT_KEYS,
+            Parent::Ipvlan(_) => IPVLAN_KEYS,
+            Parent::Macvlan(_) => MACVLAN_KEYS,
+            Parent::Physical(_) => PHYSICAL_KEYS,
+            Parent::Routed(_) => ROUTED_KEYS,
         };
-        let is_rate = self.has_host_peer() && RATES.contains(&key);
-        COMMON.contains(&key) || more.contains(&key) || is_rate || nic::USER.rest(key).is_some()
+        let is_rate = self.has_host_peer() && RATE_KEYS.contains(&key);
+        COMMON_KEYS.contains(&key) || more.contains(&key) || is_rate || nic::USER.wildcard_part(key).is_some()
     }
 
     pub(super) fn reference(&self) -> Reference<'_> {
@@ -166,10 +169,12 @@ impl Parent {
     }
 
     /// Returns the engine ability that such interfaces require, if not all engines have it.
-    pub(super) fn need(&self) -> Option<&'static Need> {
+    pub(super) fn requirement(&self) -> Option<&'static Requirement> {
         match self {
             Parent::Network(_) | Parent::Bridge(_) | Parent::PointToPoint => None,
-            Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => Some(&NAMESPACE),
+            Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => {
+                Some(&NAMESPACE_REQUIREMENT)
+            }
         }
     }
 
@@ -196,12 +201,12 @@ impl Parent {
 }
 
 /// Returns the host interface that the key `parent` names. `need` is the explanation if it is missing.
-fn interface(properties: &Properties, need: &str) -> Result<String, InvalidKey> {
+fn parse_parent_interface(properties: &Properties, need: &str) -> Result<String, InvalidKey> {
     let name = nic::PARENT.text(properties);
-    validate_interface_name(name.ok_or_else(|| bad(nic::PARENT.name(), format!("is missing: {need}")))?)
+    validate_interface_name(name.ok_or_else(|| key_error(nic::PARENT.name(), format!("is missing: {need}")))?)
 }
 
 /// Validates an interface name by the kernel's rules, because it is written into an engine's configuration.
 fn validate_interface_name(name: &str) -> Result<String, InvalidKey> {
-    NetworkName::new(name).map(String::from).map_err(|e| bad(nic::PARENT.name(), e.why))
+    NetworkName::new(name).map(String::from).map_err(|e| key_error(nic::PARENT.name(), e.why))
 }

@@ -7,7 +7,7 @@ use basalt_schema::keys::{InvalidKey, nic};
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
-use crate::device::{Properties, bad};
+use crate::device::{Properties, key_error};
 
 /// The highest valid VLAN ID.
 const MAX_VLAN_ID: u16 = 4094;
@@ -23,13 +23,13 @@ pub struct Vlans {
 impl Vlans {
     pub(super) fn parse(properties: &Properties, filter: Filter) -> Result<Self, InvalidKey> {
         let untagged = nic::VLAN.checked(properties)?;
-        let tagged = nic::VLAN_TAGGED.text(properties).map(numbers).transpose();
-        let tagged = tagged.map_err(|why| bad(nic::VLAN_TAGGED.name(), why))?.unwrap_or_default();
+        let tagged = nic::VLAN_TAGGED.text(properties).map(parse_vlan_ids).transpose();
+        let tagged = tagged.map_err(|why| key_error(nic::VLAN_TAGGED.name(), why))?.unwrap_or_default();
         if untagged.is_some_and(|vlan| tagged.contains(&vlan)) {
-            return Err(bad(nic::VLAN_TAGGED.name(), "holds the number in vlan, whose packets have no tag"));
+            return Err(key_error(nic::VLAN_TAGGED.name(), "holds the number in vlan, whose packets have no tag"));
         }
         if !tagged.is_empty() && (filter.ipv4 || filter.ipv6) {
-            return Err(bad(
+            return Err(key_error(
                 nic::VLAN_TAGGED.name(),
                 "does not work with filters of IP addresses, which drop all tags",
             ));
@@ -44,14 +44,14 @@ impl Vlans {
 }
 
 /// Returns the host interface to attach to: `parent`, or its VLAN interface if `vlan` is set.
-pub(super) fn link(parent: String, properties: &Properties) -> Result<String, InvalidKey> {
+pub(super) fn host_link_name(parent: String, properties: &Properties) -> Result<String, InvalidKey> {
     let Some(number) = nic::VLAN.checked(properties)? else { return Ok(parent) };
     let link = NetworkName::new(format!("{parent}.{number}"));
-    link.map(String::from).map_err(|e| bad(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))
+    link.map(String::from).map_err(|e| key_error(nic::VLAN.name(), format!("the interface {} {}", e.given, e.why)))
 }
 
 /// Parses VLANs such as `10,20-29`.
-fn numbers(text: &str) -> Result<BTreeSet<u16>, String> {
+fn parse_vlan_ids(text: &str) -> Result<BTreeSet<u16>, String> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let ends = first.trim().parse::<u16>().ok().zip(last.trim().parse::<u16>().ok());

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use basalt_schema::keys::parse;
 use serde::{Deserialize, Serialize};
 
-use crate::device::disk::is_plain;
+use crate::device::disk::is_absolute_without_parent;
 
 /// An address with its ports, or a unix socket. Stored as users write it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub enum Socket {
 }
 
 /// Longest path that fits into the address of a unix socket.
-const MAX_PATH: usize = 107;
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 impl Endpoint {
     /// Returns the address and its ports; `None` for a unix socket.
@@ -59,7 +59,7 @@ impl Endpoint {
     }
 
     /// Returns the number of sockets.
-    pub fn count(&self) -> usize {
+    pub fn socket_count(&self) -> usize {
         self.ports().map_or(1, |ports| ports.ranges.iter().map(|(first, last)| usize::from(last - first) + 1).sum())
     }
 
@@ -83,9 +83,9 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is not tcp:ADDRESS:PORTS, udp:ADDRESS:PORTS, unix:/path or unix:@name");
         let ports = |address: &str| -> Result<Ports, String> {
-            let parts = address.rsplit_once(':').and_then(|(ip, list)| Some((self::ip(ip)?, list)));
+            let parts = address.rsplit_once(':').and_then(|(ip, list)| Some((parse_ip(ip)?, list)));
             let (ip, list) = parts.ok_or_else(wrong)?;
-            Ok(Ports { ip, ranges: parse::ports(list)? })
+            Ok(Ports { ip, ranges: parse::parse_ports(list)? })
         };
         match text.split_once(':') {
             Some(("tcp", address)) => ports(address).map(Endpoint::Tcp),
@@ -97,7 +97,7 @@ impl FromStr for Endpoint {
 }
 
 /// Parses the address part of an endpoint, in which an IPv6 address has brackets.
-fn ip(text: &str) -> Option<IpAddr> {
+fn parse_ip(text: &str) -> Option<IpAddr> {
     match text.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
         None => text.parse::<Ipv4Addr>().ok().map(IpAddr::V4),
@@ -106,8 +106,8 @@ fn ip(text: &str) -> Option<IpAddr> {
 
 fn is_socket(path: &str) -> bool {
     let named = path.strip_prefix('@').is_some_and(|name| !name.is_empty());
-    let is_file = is_plain(path) && !path.ends_with('/');
-    (named || is_file) && path.len() <= MAX_PATH && !path.contains(char::is_control)
+    let is_file = is_absolute_without_parent(path) && !path.ends_with('/');
+    (named || is_file) && path.len() <= MAX_SOCKET_PATH_BYTES && !path.contains(char::is_control)
 }
 
 impl TryFrom<Stored> for Endpoint {
@@ -202,8 +202,8 @@ mod tests {
         let endpoint: Endpoint = "udp:[::1]:90,80-82".parse().unwrap();
         let shown: Vec<String> = endpoint.sockets().iter().map(Socket::to_string).collect();
         assert_eq!(shown, ["udp:[::1]:90", "udp:[::1]:80", "udp:[::1]:81", "udp:[::1]:82"]);
-        assert_eq!(endpoint.count(), 4);
-        assert_eq!("tcp:0.0.0.0:1-65535".parse::<Endpoint>().unwrap().count(), 65535);
-        assert_eq!("unix:@web".parse::<Endpoint>().unwrap().count(), 1);
+        assert_eq!(endpoint.socket_count(), 4);
+        assert_eq!("tcp:0.0.0.0:1-65535".parse::<Endpoint>().unwrap().socket_count(), 65535);
+        assert_eq!("unix:@web".parse::<Endpoint>().unwrap().socket_count(), 1);
     }
 }

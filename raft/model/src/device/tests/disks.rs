@@ -24,7 +24,7 @@ fn only_directories_in_containers_have_mount_options() {
     let none = MountOptions::default();
     let noexec = vec![MountFlag::NoExec];
     for (pair, options) in [
-        (("recursive", "false"), MountOptions { is_single: true, ..none.clone() }),
+        (("recursive", "false"), MountOptions { is_non_recursive: true, ..none.clone() }),
         (("raw.mount.options", "noexec"), MountOptions { flags: noexec, ..none.clone() }),
         (("shift", "true"), MountOptions { shift: true, ..none.clone() }),
         (("propagation", "private"), MountOptions { propagation: Some("private"), ..none.clone() }),

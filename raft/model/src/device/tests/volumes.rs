@@ -14,7 +14,7 @@ fn a_disk_with_a_pool_is_a_volume_or_a_part_of_it() {
     let whole = VolumeDisk {
         pool: PoolName::new("p").unwrap(),
         volume: VolumeName::new("old data").unwrap(),
-        within: String::new(),
+        subpath: String::new(),
         path: Some("/mnt".into()),
         readonly: false,
         required: true,
@@ -22,7 +22,7 @@ fn a_disk_with_a_pool_is_a_volume_or_a_part_of_it() {
     };
     let path = ("path", "/mnt");
     assert_eq!(volume(&[path, ("source", "old data")]), Ok(whole.clone()));
-    let part = VolumeDisk { within: "a/b".into(), readonly: true, required: false, ..whole.clone() };
+    let part = VolumeDisk { subpath: "a/b".into(), readonly: true, required: false, ..whole.clone() };
     let read = volume(&[path, ("source", "old data/a/b/"), ("readonly", "true"), ("required", "false")]);
     assert_eq!(read, Ok(part));
     assert_eq!(volume(&[("source", "old data")]), Ok(VolumeDisk { path: None, ..whole }));

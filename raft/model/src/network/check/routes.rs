@@ -15,17 +15,18 @@ use crate::rejected::{Outcome, invalid};
 pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     let overlap = |a: &IpNet, b: &IpNet| a.contains(b) || b.contains(a);
     let routes = network.routes();
-    let others = state.networks.values().filter(|other| other.kind == NetworkKind::Bridge && !other.is(network));
+    let others =
+        state.networks.values().filter(|other| other.kind == NetworkKind::Bridge && !other.is_same_network(network));
     for other in others.chain([network]) {
         let theirs = other.routes();
-        let taken: Vec<IpNet> = if other.is(network) {
+        let taken: Vec<IpNet> = if other.is_same_network(network) {
             network.subnets().collect()
         } else {
             other.subnets().chain(theirs.iter().copied()).collect()
         };
-        let whose = || other.shown_to(network);
+        let whose = || other.describe_for(network);
         if let Some(net) = routes.iter().find(|net| taken.iter().any(|taken| overlap(net, taken))) {
-            return Err(invalid(key(net), format!("{net} overlaps a subnet of {}", whose())));
+            return Err(invalid(routes_key(net), format!("{net} overlaps a subnet of {}", whose())));
         }
         if let Some(net) = network.subnets().find(|net| theirs.iter().any(|routed| overlap(net, routed))) {
             let key = network.gateway_key(net.addr().is_ipv4());
@@ -39,21 +40,24 @@ pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outco
 /// cluster could lose its quorum.
 pub(super) fn check_no_member_address(state: &ClusterState, network: &Network) -> Outcome {
     for net in network.routes() {
-        if let Some((member, ip)) = member_in(state, &net) {
-            return Err(invalid(key(&net), format!("{net} contains {ip}, an address of member {}", member.name)));
+        if let Some((member, ip)) = find_member_in_subnet(state, &net) {
+            return Err(invalid(
+                routes_key(&net),
+                format!("{net} contains {ip}, an address of member {}", member.name),
+            ));
         }
     }
     Ok(())
 }
 
 /// Returns a member that is reached at an address in the subnet, and that address.
-pub(crate) fn member_in<'a>(state: &'a ClusterState, net: &IpNet) -> Option<(&'a Member, IpAddr)> {
+pub(crate) fn find_member_in_subnet<'a>(state: &'a ClusterState, net: &IpNet) -> Option<(&'a Member, IpAddr)> {
     state.members.values().find_map(|member| {
         let mut own = member.addresses().map(|address| address.ip());
         Some((member, own.find(|ip| net.contains(ip))?))
     })
 }
 
-fn key(net: &IpNet) -> &'static str {
+fn routes_key(net: &IpNet) -> &'static str {
     if net.addr().is_ipv4() { bridge::IPV4_ROUTES.name() } else { bridge::IPV6_ROUTES.name() }
 }

@@ -13,7 +13,7 @@ use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkName};
 
 /// Checks the IPv4 address and prefix length of a bridge.
-pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
+pub fn check_subnet4(net: Ipv4Net) -> Result<(), String> {
     let own = net.addr();
     let prefix = net.prefix_len();
     require((8..=30).contains(&prefix), || format!("{net}: the prefix length must be between 8 and 30"))?;
@@ -22,7 +22,7 @@ pub fn subnet4(net: Ipv4Net) -> Result<(), String> {
 }
 
 /// Checks the IPv6 address and prefix length of a bridge. `uses_slaac` means that clients choose their own addresses.
-pub fn subnet6(net: Ipv6Net, uses_slaac: bool) -> Result<(), String> {
+pub fn check_subnet6(net: Ipv6Net, uses_slaac: bool) -> Result<(), String> {
     let own = net.addr();
     let prefix = net.prefix_len();
     let usable = !own.is_multicast() && !own.is_unicast_link_local() && !own.is_loopback();
@@ -32,18 +32,18 @@ pub fn subnet6(net: Ipv6Net, uses_slaac: bool) -> Result<(), String> {
 }
 
 /// Checks that DHCP can assign a range of addresses in the subnet.
-pub fn range4(subnet: Ipv4Net, first: Ipv4Addr, last: Ipv4Addr) -> Result<(), String> {
+pub fn check_range4(subnet: Ipv4Net, first: Ipv4Addr, last: Ipv4Addr) -> Result<(), String> {
     let good = first <= last && subnet.contains(&first) && subnet.contains(&last);
     require(good, || format!("range {first}-{last} is not inside {}", subnet.trunc()))
 }
 
 /// Checks that the gateway that DHCP announces is in the subnet.
-pub fn gateway4(subnet: Ipv4Net, gateway: Ipv4Addr) -> Result<(), String> {
+pub fn check_gateway4(subnet: Ipv4Net, gateway: Ipv4Addr) -> Result<(), String> {
     require(subnet.contains(&gateway), || format!("gateway {gateway} is not in {}", subnet.trunc()))
 }
 
 /// Parses routes that DHCP announces: a comma-separated list of alternating subnets and gateways.
-pub fn routes4(text: &str) -> Result<Vec<(Ipv4Net, Ipv4Addr)>, String> {
+pub fn parse_routes4(text: &str) -> Result<Vec<(Ipv4Net, Ipv4Addr)>, String> {
     let parts: Vec<&str> = text.split(',').map(str::trim).collect();
     let route = |pair: &[&str]| match pair {
         [net, gateway] => Some((net.parse().ok()?, gateway.parse().ok()?)),
@@ -62,7 +62,7 @@ pub struct ExternalInterface {
 }
 
 /// Parses the external interfaces of a bridge: comma-separated names, or `NAME/PARENT/VLAN`.
-pub fn external(text: &str) -> Result<Vec<ExternalInterface>, String> {
+pub fn parse_external_interfaces(text: &str) -> Result<Vec<ExternalInterface>, String> {
     let name = |text: &str| NetworkName::new(text).ok().filter(|name| name.as_str() != "lo");
     let interface = |part: &str| match part.split('/').collect::<Vec<_>>().as_slice() {
         [own] => Some(ExternalInterface { name: name(own)?, vlan: None }),
@@ -79,7 +79,7 @@ pub fn external(text: &str) -> Result<Vec<ExternalInterface>, String> {
 }
 
 /// Checks the MTU of a bridge, with or without IPv6.
-pub fn mtu(mtu: u64, ipv6: bool) -> Result<(), String> {
+pub fn check_mtu(mtu: u64, ipv6: bool) -> Result<(), String> {
     let least = if ipv6 { 1280 } else { 68 };
     require((least..=65_535).contains(&mtu), || format!("MTU {mtu} is not between {least} and 65535"))
 }
@@ -100,19 +100,19 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Opt
     let address = bridge::IPV4_ADDRESS.name();
     if let Some(subnet) = network.subnet4() {
         if changed(&[address]) {
-            wrong(address, subnet4(subnet))?;
+            wrong(address, check_subnet4(subnet))?;
         }
         let ranges = bridge::IPV4_DHCP_RANGES.name();
         if changed(&[address, ranges]) {
             let mut all = network.ranges(&bridge::IPV4_DHCP_RANGES).into_iter();
-            wrong(ranges, all.try_for_each(|(first, last)| range4(subnet, first, last)))?;
+            wrong(ranges, all.try_for_each(|(first, last)| check_range4(subnet, first, last)))?;
         }
         let gateway = bridge::IPV4_DHCP_GATEWAY.name();
         if let Some(text) = bridge::IPV4_DHCP_GATEWAY.text(config)
             && changed(&[address, gateway])
         {
             let parsed = text.parse().map_err(|_| format!("{text:?} is not an IPv4 address"));
-            wrong(gateway, parsed.and_then(|ip| gateway4(subnet, ip)))?;
+            wrong(gateway, parsed.and_then(|ip| check_gateway4(subnet, ip)))?;
         }
     }
     check_formats(network, &changed)?;
@@ -131,10 +131,10 @@ pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Opt
         let dhcp = &bridge::IPV6_DHCP;
         let stateful = &bridge::IPV6_DHCP_STATEFUL;
         if changed(&[address, dhcp.name(), stateful.name()]) {
-            wrong(address, subnet6(subnet, dhcp.of(config) && !stateful.of(config)))?;
+            wrong(address, check_subnet6(subnet, dhcp.of(config) && !stateful.of(config)))?;
         }
         if changed(&[address, bridge::BRIDGE_MTU.name()]) {
-            wrong(bridge::BRIDGE_MTU.name(), mtu(bridge::BRIDGE_MTU.of(config), true))?;
+            wrong(bridge::BRIDGE_MTU.name(), check_mtu(bridge::BRIDGE_MTU.of(config), true))?;
         }
     }
     Ok(())
@@ -145,12 +145,15 @@ fn check_formats(network: &Network, changed: &impl Fn(&[&str]) -> bool) -> Outco
     let config = &network.config;
     let v4 = |text: &str| require(text.parse::<Ipv4Addr>().is_ok(), || format!("{text:?} is not an IPv4 address"));
     let v6 = |text: &str| require(text.parse::<Ipv6Addr>().is_ok(), || format!("{text:?} is not an IPv6 address"));
-    let external = |text: &str| external(text).map(drop);
+    let external = |text: &str| parse_external_interfaces(text).map(drop);
     let found = [
         (bridge::BRIDGE_EXTERNAL_INTERFACES.name(), bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).map(external)),
         (bridge::IPV4_NAT_ADDRESS.name(), bridge::IPV4_NAT_ADDRESS.text(config).map(v4)),
         (bridge::IPV6_NAT_ADDRESS.name(), bridge::IPV6_NAT_ADDRESS.text(config).map(v6)),
-        (bridge::IPV4_DHCP_ROUTES.name(), bridge::IPV4_DHCP_ROUTES.text(config).map(|text| routes4(text).map(drop))),
+        (
+            bridge::IPV4_DHCP_ROUTES.name(),
+            bridge::IPV4_DHCP_ROUTES.text(config).map(|text| parse_routes4(text).map(drop)),
+        ),
     ];
     let wrong = |(key, verdict): (&'static str, Option<Result<(), String>>)| Some((key, verdict?.err()?));
     match found.into_iter().filter(|(key, _)| changed(&[*key])).find_map(wrong) {

@@ -31,7 +31,7 @@ struct Interface<'a> {
 
 impl<'a> Interface<'a> {
     fn new(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Option<Self> {
-        let network = state.network_on(project, nic)?;
+        let network = state.network_of_nic(project, nic)?;
         let ips = if network.kind == NetworkKind::Bridge { nic.addresses().collect() } else { Vec::new() };
         Some(Interface { device: device.to_owned(), network, mac: nic.mac, ips })
     }
@@ -55,13 +55,13 @@ impl<'a> Interface<'a> {
         self.mac.map(Address::Mac).into_iter().chain(self.ips.iter().copied().map(Address::Ip))
     }
 
-    fn has(&self, address: Address) -> bool {
+    fn has_address(&self, address: Address) -> bool {
         self.addresses().any(|own| own == address)
     }
 
     /// Returns the EUI-64 address that is derived from a MAC address on a bridge, or the reverse. An interface that has
     /// the MAC address uses both.
-    fn counterpart(&self, address: Address) -> Option<Address> {
+    fn eui64_counterpart(&self, address: Address) -> Option<Address> {
         if self.network.kind != NetworkKind::Bridge {
             return None;
         }
@@ -79,7 +79,7 @@ impl<'a> Interface<'a> {
 
     /// Checks that the bridge can assign the address. A bridge without a subnet assigns none; there, addresses only
     /// say what the interface may send.
-    fn check_fit(&self, ip: IpAddr) -> Outcome {
+    fn check_in_subnet(&self, ip: IpAddr) -> Outcome {
         let fit = match ip {
             IpAddr::V4(ip) if self.network.subnet4().is_some() => check_fixed_addresses(self.network, Some(ip), None),
             IpAddr::V6(ip) if self.network.subnet6().is_some() => check_fixed_addresses(self.network, None, Some(ip)),
@@ -89,7 +89,7 @@ impl<'a> Interface<'a> {
     }
 
     /// Refuses the addresses that routers of logical networks get on this bridge.
-    fn check_reserved(&self, ip: IpAddr) -> Outcome {
+    fn check_not_reserved(&self, ip: IpAddr) -> Outcome {
         let routers = self.network.ranges(&bridge::IPV4_OVN_RANGES);
         if routers.iter().any(|(first, last)| (IpAddr::V4(*first)..=IpAddr::V4(*last)).contains(&ip)) {
             let field = format!("devices.{}.{}", self.device, nic::IPV4_ADDRESS);
@@ -108,27 +108,29 @@ pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
     }
     let known = before.instances.get(&instance.id).map(|known| Interface::all(before, known)).unwrap_or_default();
     let known: BTreeMap<&str, &Interface<'_>> = known.iter().map(|old| (old.device.as_str(), old)).collect();
-    let now = Interface::all(after, instance);
+    let new_interfaces = Interface::all(after, instance);
     let mut holders: BTreeMap<(NetworkKey, Address), usize> = BTreeMap::new();
-    for interface in &now {
+    for interface in &new_interfaces {
         for address in interface.addresses() {
             *holders.entry((interface.network.id(), address)).or_default() += 1;
         }
     }
     let mut profiles = None;
-    for interface in &now {
+    for interface in &new_interfaces {
         let Interface { device, network, .. } = interface;
-        let old = known.get(device.as_str()).filter(|old| old.network.is(network));
-        for address in interface.addresses().filter(|address| !old.is_some_and(|old| old.has(*address))) {
+        let old = known.get(device.as_str()).filter(|old| old.network.is_same_network(network));
+        for address in interface.addresses().filter(|address| !old.is_some_and(|old| old.has_address(*address))) {
             if let Address::Ip(ip) = address {
-                interface.check_fit(ip)?;
-                interface.check_reserved(ip)?;
+                interface.check_in_subnet(ip)?;
+                interface.check_not_reserved(ip)?;
             }
-            let twice = holders.get(&(network.id(), address)).is_some_and(|holders| *holders > 1);
-            let profiles = profiles.get_or_insert_with(|| in_profiles(after));
-            let counterpart = if after.feature_level >= LEVEL_10 { interface.counterpart(address) } else { None };
+            let is_duplicate = holders.get(&(network.id(), address)).is_some_and(|holders| *holders > 1);
+            let profiles = profiles.get_or_insert_with(|| addresses_in_profiles(after));
+            let counterpart = if after.feature_level >= LEVEL_10 { interface.eui64_counterpart(address) } else { None };
             let mut both = counterpart.into_iter().chain([address]);
-            if twice || both.any(|address| is_used_by_other_instance(after, profiles, instance, network, address)) {
+            if is_duplicate
+                || both.any(|address| is_used_by_other_instance(after, profiles, instance, network, address))
+            {
                 let why = format!("devices.{device}: another interface on network {} has {address}", network.name);
                 return Err(Rejected::Taken(why));
             }
@@ -141,25 +143,26 @@ pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
 impl ClusterState {
     /// Whether a new interface with these properties could keep the address in `key`: it fits the network, and no other
     /// interface or profile has it. A hardware address must be free on all networks.
-    pub fn can_fix_address(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
+    pub fn can_keep_fixed_address(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
         let only: Properties = properties.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
         let Some(address) = in_device(&only).next() else { return true };
-        if in_profiles(self).contains_key(&address) {
+        if addresses_in_profiles(self).contains_key(&address) {
             return false;
         }
         let mut holders = self.instances.with_address(address);
         let (Address::Ip(ip), Some(new)) = (address, Interface::of_device(self, project, "", properties)) else {
             return holders.next().is_none();
         };
-        let has_it =
-            |other: &Instance| Interface::all(self, other).iter().any(|i| i.network.is(new.network) && i.has(address));
+        let has_it = |other: &Instance| {
+            Interface::all(self, other).iter().any(|i| i.network.is_same_network(new.network) && i.has_address(address))
+        };
         let is_taken = self.address_holders.contains_key(&(new.network.id(), ip)) || holders.any(has_it);
-        !is_taken && new.check_fit(ip).is_ok() && new.check_reserved(ip).is_ok()
+        !is_taken && new.check_in_subnet(ip).is_ok() && new.check_not_reserved(ip).is_ok()
     }
 }
 
 /// Returns the addresses that are fixed in profiles, each with the profiles that contain it.
-fn in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
+fn addresses_in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
     let mut found: BTreeMap<Address, Vec<&Profile>> = BTreeMap::new();
     for profile in state.profiles.values() {
         for address in profile.devices.values().flat_map(in_device) {
@@ -180,21 +183,23 @@ fn is_used_by_other_instance(
     let shared = profiles.get(&address).into_iter().flatten();
     let users = shared.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
     let mut others = state.instances.with_address(address).chain(users).filter(|other| other.id != instance.id);
-    others.any(|other| Interface::all(state, other).iter().any(|i| i.network.is(network) && i.has(address)))
+    others.any(|other| {
+        Interface::all(state, other).iter().any(|i| i.network.is_same_network(network) && i.has_address(address))
+    })
 }
 
 /// Checks that the fixed addresses of a profile's devices fit their networks, except for those that are already
-/// `present` on the same network.
-pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
+/// `old_devices` on the same network.
+pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, old_devices: &Devices) -> Outcome {
     if state.feature_level < LEVEL_9 {
         return Ok(());
     }
     for (name, properties) in &profile.devices {
         let Some(interface) = Interface::of_device(state, &profile.project, name, properties) else { continue };
-        let old = present.get(name).and_then(|old| Interface::of_device(state, &profile.project, name, old));
-        let old = old.filter(|old| old.network.is(interface.network));
+        let old = old_devices.get(name).and_then(|old| Interface::of_device(state, &profile.project, name, old));
+        let old = old.filter(|old| old.network.is_same_network(interface.network));
         let mut new = interface.ips.iter().filter(|ip| !old.as_ref().is_some_and(|old| old.ips.contains(ip)));
-        new.try_for_each(|ip| interface.check_fit(*ip))?;
+        new.try_for_each(|ip| interface.check_in_subnet(*ip))?;
     }
     Ok(())
 }
@@ -224,10 +229,10 @@ pub(crate) fn has_unusable_address(
 ) -> bool {
     let interface = device.nic().and_then(|nic| Interface::new(state, project, "", nic));
     let interface = interface.filter(|interface| interface.network.has_id(network));
-    interface.is_some_and(|interface| interface.ips.iter().any(|ip| interface.check_fit(*ip).is_err()))
+    interface.is_some_and(|interface| interface.ips.iter().any(|ip| interface.check_in_subnet(*ip).is_err()))
 }
 
 fn check_device_addresses(state: &ClusterState, project: &ProjectName, name: &str, properties: &Properties) -> Outcome {
     let interface = Interface::of_device(state, project, name, properties);
-    interface.map_or(Ok(()), |interface| interface.ips.iter().try_for_each(|ip| interface.check_fit(*ip)))
+    interface.map_or(Ok(()), |interface| interface.ips.iter().try_for_each(|ip| interface.check_in_subnet(*ip)))
 }

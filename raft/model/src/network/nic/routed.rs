@@ -17,22 +17,24 @@ use crate::{ClusterState, Rejected};
 /// Checks the routed addresses that a change adds to an instance. Refuses an address of a bridge, a member or another
 /// interface. The error does not name the other interface.
 pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
-    let now = addresses(after, instance);
-    if now.is_empty() {
+    let new_addresses = routed_addresses(after, instance);
+    if new_addresses.is_empty() {
         return Ok(());
     }
-    let known = before.instances.get(&instance.id).map(|known| addresses(before, known)).unwrap_or_default();
-    for (device, ip) in now.iter().filter(|one| !known.contains(one)) {
+    let known = before.instances.get(&instance.id).map(|known| routed_addresses(before, known)).unwrap_or_default();
+    for (device, ip) in new_addresses.iter().filter(|one| !known.contains(one)) {
         let key = if ip.is_ipv4() { nic::IPV4_ADDRESS.name() } else { nic::IPV6_ADDRESS.name() };
         let field = format!("devices.{device}.{key}");
         let has_it = |n: &&Network| n.kind == NetworkKind::Bridge && n.subnets().any(|net| net.contains(ip));
         if let Some(network) = after.networks.values().find(has_it) {
             return Err(invalid(&field, format!("{ip} is in the subnet of network {}", network.name)));
         }
-        if check::member_in(after, &(*ip).into()).is_some() {
+        if check::find_member_in_subnet(after, &(*ip).into()).is_some() {
             return Err(invalid(&field, format!("{ip} is an address of a member")));
         }
-        if now.iter().filter(|(_, other)| other == ip).count() > 1 || is_used_by_other_instance(after, instance, *ip) {
+        if new_addresses.iter().filter(|(_, other)| other == ip).count() > 1
+            || is_used_by_other_instance(after, instance, *ip)
+        {
             return Err(Rejected::Taken(format!("{field}: another interface has {ip}")));
         }
     }
@@ -40,7 +42,7 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
 }
 
 /// Returns the addresses that are routed to an instance, each with its device.
-fn addresses(state: &ClusterState, instance: &Instance) -> Vec<(String, IpAddr)> {
+fn routed_addresses(state: &ClusterState, instance: &Instance) -> Vec<(String, IpAddr)> {
     let of = |(name, device): (String, Device)| {
         let nic = device.nic().filter(|nic| nic.parent.is_routed())?;
         Some(nic.addresses().map(|ip| (name.clone(), ip)).collect::<Vec<_>>())
@@ -54,5 +56,5 @@ fn is_used_by_other_instance(state: &ClusterState, instance: &Instance, ip: IpAd
     let sharing = state.profiles.values().filter(|p| p.devices.values().flat_map(in_device).any(|one| one == address));
     let users = sharing.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
     let mut others = state.instances.with_address(address).chain(users).filter(|other| other.id != instance.id);
-    others.any(|other| addresses(state, other).iter().any(|(_, theirs)| *theirs == ip))
+    others.any(|other| routed_addresses(state, other).iter().any(|(_, theirs)| *theirs == ip))
 }

@@ -29,26 +29,26 @@ pub struct Route<'a> {
 impl ClusterState {
     /// Returns the routes of an instance's interfaces on bridges.
     pub fn bridge_routes(&self, instance: &Instance) -> Vec<Route<'_>> {
-        interfaces(self, instance)
+        interfaces_if_routed(self, instance)
             .iter()
             .flat_map(|(name, nic)| routes_of_nic(self, &instance.project, name, nic))
             .collect()
     }
 
     /// Whether a new interface with these properties could keep the routes in `key`.
-    pub fn can_route(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
+    pub fn can_keep_routes(&self, project: &ProjectName, properties: &Properties, key: &str) -> bool {
         let device = device::parse(properties).ok();
         let routes = device
             .as_ref()
             .and_then(|device| Some(routes_of_nic(self, project, "", device.nic()?)))
             .unwrap_or_default();
-        let claimed = LazyCell::new(|| claimed(self, None));
-        routes.iter().filter(|route| route.key() == key).all(|route| route.check(self, &claimed).is_ok())
+        let claimed = LazyCell::new(|| routed_subnets(self, None));
+        routes.iter().filter(|route| route.config_key() == key).all(|route| route.check(self, &claimed).is_ok())
     }
 }
 
 impl Route<'_> {
-    fn key(&self) -> &'static str {
+    fn config_key(&self) -> &'static str {
         if self.subnet.addr().is_ipv4() { IPV4_ROUTES.name() } else { IPV6_ROUTES.name() }
     }
 
@@ -56,18 +56,18 @@ impl Route<'_> {
     /// project.
     fn check(&self, state: &ClusterState, claimed: &[IpNet]) -> Outcome {
         let Route { bridge, subnet, device } = self;
-        let field = format!("devices.{device}.{}", self.key());
+        let field = format!("devices.{device}.{}", self.config_key());
         let overlaps = |other: IpNet| subnet.contains(&other) || other.contains(subnet);
         let uses_it = |network: &Network| {
-            let is_other_bridge = network.kind == NetworkKind::Bridge && !network.is(bridge);
+            let is_other_bridge = network.kind == NetworkKind::Bridge && !network.is_same_network(bridge);
             (network.kind != NetworkKind::Physical && network.subnets().any(overlaps))
                 || (is_other_bridge && network.routes().into_iter().any(overlaps))
-                || network.listening().map(IpNet::from).any(overlaps)
+                || network.listen_addresses().map(IpNet::from).any(overlaps)
         };
         let v4 = subnet.addr().is_ipv4();
         if !bridge.subnets().any(|own| own.addr().is_ipv4() == v4) {
             Err(invalid(&field, format!("needs {} of network {}", bridge.gateway_key(v4), bridge.name)))
-        } else if check::member_in(state, subnet).is_some() {
+        } else if check::find_member_in_subnet(state, subnet).is_some() {
             Err(invalid(&field, format!("{subnet} contains an address of a member")))
         } else if state.networks.values().any(uses_it) {
             Err(invalid(&field, format!("{subnet} overlaps a subnet, a route or a listen address of a network")))
@@ -83,7 +83,7 @@ impl Route<'_> {
 pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
     let mut known = before.instances.get(&instance.id).map(|known| before.bridge_routes(known)).unwrap_or_default();
     let (old, new): (Vec<_>, Vec<_>) = after.bridge_routes(instance).into_iter().partition(|route| {
-        let same = known.iter().position(|old| old.subnet == route.subnet && old.bridge.is(route.bridge));
+        let same = known.iter().position(|old| old.subnet == route.subnet && old.bridge.is_same_network(route.bridge));
         same.map(|at| known.swap_remove(at)).is_some()
     });
     if new.is_empty() {
@@ -95,24 +95,24 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState, instance: &Inst
             format!("at most {MAX_ROUTES} subnets can be routed to an instance on bridges"),
         ));
     }
-    let mut claimed = claimed(after, Some(instance.id));
+    let mut claimed = routed_subnets(after, Some(instance.id));
     claimed.extend(old.iter().map(|route| route.subnet));
     new.iter().try_for_each(|route| route.check(after, &claimed).map(|()| claimed.push(route.subnet)))
 }
 
 fn routes_of_nic<'a>(state: &'a ClusterState, project: &ProjectName, device: &str, nic: &Nic) -> Vec<Route<'a>> {
-    let bridge = state.network_on(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
+    let bridge = state.network_of_nic(project, nic).filter(|network| network.kind == NetworkKind::Bridge);
     let route = |subnet: &IpNet| Some(Route { bridge: bridge?, subnet: *subnet, device: device.to_owned() });
-    nic.logical.routes.iter().filter_map(route).collect()
+    nic.managed.routes.iter().filter_map(route).collect()
 }
 
 /// Returns the subnets that members and uplinks route to instances.
-fn claimed(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
+fn routed_subnets(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
     let mut all = Vec::new();
     for instance in state.instances.values().filter(|instance| Some(instance.id) != except) {
-        for (name, nic) in interfaces(state, instance) {
+        for (name, nic) in interfaces_if_routed(state, instance) {
             all.extend(routes_of_nic(state, &instance.project, &name, &nic).iter().map(|route| route.subnet));
-            all.extend(nic.logical.external_routes);
+            all.extend(nic.managed.external_routes);
         }
     }
     all
@@ -120,7 +120,7 @@ fn claimed(state: &ClusterState, except: Option<InstanceId>) -> Vec<IpNet> {
 
 /// Returns the interfaces of an instance, or none if it has no routes. That avoids parsing the devices of most
 /// instances.
-fn interfaces(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
+fn interfaces_if_routed(state: &ClusterState, instance: &Instance) -> Vec<(String, Nic)> {
     if !state.has_device_key(instance, ROUTE_KEYS) {
         return Vec::new();
     }

@@ -14,20 +14,20 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::Zone;
-use super::entry::{Data, TTL};
+use super::entry::{DEFAULT_TTL, Data};
 use crate::instance::{Instance, Intent};
 use crate::network::{Network, NetworkKind, port};
 use crate::{ClusterState, Mac, NetworkKey, ProjectName, ZoneName};
 
 /// Addresses observed on interfaces of running guests.
-pub type Seen = BTreeMap<Mac, Vec<IpAddr>>;
+pub type ObservedAddresses = BTreeMap<Mac, Vec<IpAddr>>;
 
 /// Maximum number of observed addresses to publish per interface; a guest may give itself any number.
 const MAX_OBSERVED_ADDRESSES: usize = 8;
 
 /// One resource record. All names, including those in the data, are absolute, in lower case and without trailing dot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rr {
+pub struct ResourceRecord {
     pub name: String,
     pub data: Data,
     /// In seconds.
@@ -61,23 +61,25 @@ impl Host<'_> {
 }
 
 /// Returns all records of the zone except its SOA, sorted and without duplicates.
-pub fn content(state: &ClusterState, zone: &Zone, seen: &Seen) -> Vec<Rr> {
+pub fn content(state: &ClusterState, zone: &Zone, observed: &ObservedAddresses) -> Vec<ResourceRecord> {
     let apex = zone.name.as_str();
-    let own = zone.nameservers().into_iter().map(|ns| rr(apex, TTL, Data::Ns(ns.to_ascii_lowercase())));
+    let own =
+        zone.nameservers().into_iter().map(|ns| resource_record(apex, DEFAULT_TTL, Data::Ns(ns.to_ascii_lowercase())));
     let records = zone.records.values().flat_map(|record| {
         let name = match record.name.as_str() {
             "@" => apex.to_owned(),
             label => format!("{label}.{apex}"),
         };
-        let entries = record.entries.iter().filter_map(|entry| Some((entry.lifetime(), entry.data().ok()?)));
-        entries.map(move |(ttl, data)| rr(&name, ttl, absolute(data, apex))).collect::<Vec<_>>()
+        let entries = record.entries.iter().filter_map(|entry| Some((entry.effective_ttl(), entry.data().ok()?)));
+        entries.map(move |(ttl, data)| resource_record(&name, ttl, with_absolute_names(data, apex))).collect::<Vec<_>>()
     });
-    let mut all: Vec<Rr> = own.chain(records).collect();
+    let mut all: Vec<ResourceRecord> = own.chain(records).collect();
     // A CNAME is the only record of its name (RFC 1034, 3.6.2). One that a user added replaces generated records.
     let aliases: BTreeSet<String> =
         all.iter().filter(|rr| matches!(rr.data, Data::Cname(_))).map(|rr| rr.name.clone()).collect();
-    let found = hosts(state, zone, seen);
-    let generated = found.iter().flat_map(|host| [forward(zone, host), reverse(state, zone, host)]).flatten();
+    let found = hosts(state, zone, observed);
+    let generated =
+        found.iter().flat_map(|host| [forward_record(zone, host), reverse_record(state, zone, host)]).flatten();
     all.extend(generated.filter(|rr| !aliases.contains(&rr.name)));
     unify_ttls(&mut all);
     all.sort();
@@ -85,24 +87,24 @@ pub fn content(state: &ClusterState, zone: &Zone, seen: &Seen) -> Vec<Rr> {
     all
 }
 
-fn rr(name: &str, ttl: u32, data: Data) -> Rr {
-    Rr { name: name.to_owned(), ttl, data }
+fn resource_record(name: &str, ttl: u32, data: Data) -> ResourceRecord {
+    ResourceRecord { name: name.to_owned(), ttl, data }
 }
 
 /// Gives records of the same name and type the same time to live (RFC 2181, 5.2): the shortest.
-fn unify_ttls(all: &mut [Rr]) {
+fn unify_ttls(all: &mut [ResourceRecord]) {
     let mut shortest: BTreeMap<(String, u16), u32> = BTreeMap::new();
     for rr in all.iter() {
-        let ttl = shortest.entry((rr.name.clone(), rr.data.number())).or_insert(rr.ttl);
+        let ttl = shortest.entry((rr.name.clone(), rr.data.type_number())).or_insert(rr.ttl);
         *ttl = rr.ttl.min(*ttl);
     }
     for rr in all {
-        rr.ttl = shortest.get(&(rr.name.clone(), rr.data.number())).copied().unwrap_or(rr.ttl);
+        rr.ttl = shortest.get(&(rr.name.clone(), rr.data.type_number())).copied().unwrap_or(rr.ttl);
     }
 }
 
 /// Makes names in user data absolute. They are relative to the zone unless they end in a dot.
-fn absolute(data: Data, apex: &str) -> Data {
+fn with_absolute_names(data: Data, apex: &str) -> Data {
     let name = |name: String| match (name.as_str(), name.strip_suffix('.')) {
         ("@", _) => apex.to_owned(),
         (_, Some(absolute)) => absolute.to_owned(),
@@ -118,7 +120,7 @@ fn absolute(data: Data, apex: &str) -> Data {
     }
 }
 
-fn forward(zone: &Zone, host: &Host<'_>) -> Option<Rr> {
+fn forward_record(zone: &Zone, host: &Host<'_>) -> Option<ResourceRecord> {
     if !host.network.forward_zones().contains(&zone.name) {
         return None;
     }
@@ -126,22 +128,22 @@ fn forward(zone: &Zone, host: &Host<'_>) -> Option<Rr> {
         IpAddr::V4(ip) => Data::A(ip),
         IpAddr::V6(ip) => Data::Aaaa(ip),
     };
-    Some(rr(&host.name(&zone.name, &zone.project)?, TTL, data))
+    Some(resource_record(&host.name(&zone.name, &zone.project)?, DEFAULT_TTL, data))
 }
 
-fn reverse(state: &ClusterState, zone: &Zone, host: &Host<'_>) -> Option<Rr> {
+fn reverse_record(state: &ClusterState, zone: &Zone, host: &Host<'_>) -> Option<ResourceRecord> {
     if host.network.reverse_zone(host.ip.is_ipv4())? != zone.name {
         return None;
     }
-    let owner = reversed(host.ip);
+    let owner = reverse_name(host.ip);
     owner.strip_suffix(zone.name.as_str()).filter(|rest| rest.is_empty() || rest.ends_with('.'))?;
     let zones = host.network.forward_zones();
     let named = |name: &ZoneName| host.name(name, &state.zones.get(name)?.project);
-    Some(rr(&owner, TTL, Data::Ptr(zones.iter().find_map(named)?)))
+    Some(resource_record(&owner, DEFAULT_TTL, Data::Ptr(zones.iter().find_map(named)?)))
 }
 
 /// Returns the reverse DNS name of an address.
-fn reversed(ip: IpAddr) -> String {
+fn reverse_name(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => {
             let [a, b, c, d] = ip.octets();
@@ -156,7 +158,7 @@ fn reversed(ip: IpAddr) -> String {
 }
 
 /// Returns all hosts on the networks that name the zone.
-fn hosts<'a>(state: &'a ClusterState, zone: &Zone, seen: &Seen) -> Vec<Host<'a>> {
+fn hosts<'a>(state: &'a ClusterState, zone: &Zone, observed: &ObservedAddresses) -> Vec<Host<'a>> {
     let names = |network: &&Network| {
         let reverse = [true, false].into_iter().filter_map(|v4| network.reverse_zone(v4));
         network.forward_zones().into_iter().chain(reverse).any(|name| name == zone.name)
@@ -164,46 +166,51 @@ fn hosts<'a>(state: &'a ClusterState, zone: &Zone, seen: &Seen) -> Vec<Host<'a>>
     let networks: BTreeMap<_, _> = state.networks.values().filter(names).map(|n| (n.id(), n)).collect();
     let mut hosts = Vec::new();
     for network in networks.values().copied() {
-        hosts.extend(nets(network).map(|net| Host { instance: None, network, ip: net.addr() }));
+        hosts.extend(gateway_addresses(network).map(|net| Host { instance: None, network, ip: net.addr() }));
     }
-    for port in port::all(state).into_iter().filter(|port| networks.contains_key(&port.network.id())) {
+    for port in port::all_logical_ports(state).into_iter().filter(|port| networks.contains_key(&port.network.id())) {
         let addresses = port.address.into_iter().flat_map(|address| address.addresses());
         hosts.extend(addresses.map(|ip| Host { instance: Some(port.instance), network: port.network, ip }));
     }
     if networks.values().any(|network| network.kind == NetworkKind::Bridge) {
         for instance in state.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
-            for (network, ip) in on_bridges(state, instance, &networks, seen) {
+            for (network, ip) in addresses_on_bridges(state, instance, &networks, observed) {
                 hosts.push(Host { instance: Some(instance), network, ip });
             }
         }
     }
-    let reported = |host: &Host<'_>| zone.publishes_nat() || !host.network.nat(host.ip.is_ipv4());
+    let reported = |host: &Host<'_>| zone.publishes_nat() || !host.network.has_nat(host.ip.is_ipv4());
     hosts.retain(reported);
     hosts
 }
 
 /// Returns a network's own addresses, with their prefix lengths.
-fn nets(network: &Network) -> impl Iterator<Item = IpNet> {
+fn gateway_addresses(network: &Network) -> impl Iterator<Item = IpNet> {
     let nets = [network.subnet4().map(IpNet::V4), network.subnet6().map(IpNet::V6)];
     nets.into_iter().flatten()
 }
 
 /// Returns the addresses of an instance on bridges: those that are fixed, assigned or observed.
-fn on_bridges<'a>(
+fn addresses_on_bridges<'a>(
     state: &ClusterState,
     instance: &Instance,
     networks: &BTreeMap<NetworkKey, &'a Network>,
-    seen: &Seen,
+    observed: &ObservedAddresses,
 ) -> Vec<(&'a Network, IpAddr)> {
     let mut found = Vec::new();
     for (device, parsed) in state.parsed_devices(&instance.project, &instance.spec) {
         let Some(nic) = parsed.nic() else { continue };
-        let on = state.network_on(&instance.project, nic).filter(|network| network.kind == NetworkKind::Bridge);
+        let on = state.network_of_nic(&instance.project, nic).filter(|network| network.kind == NetworkKind::Bridge);
         let Some(network) = on.and_then(|network| networks.get(&network.id()).copied()) else { continue };
         let mac = instance.spec.mac(&device, nic.mac);
-        let fits = |ip: &IpAddr| nets(network).any(|net| net.contains(ip) && net.addr() != *ip);
-        let reported =
-            mac.and_then(|mac| seen.get(&mac)).into_iter().flatten().copied().filter(fits).take(MAX_OBSERVED_ADDRESSES);
+        let fits = |ip: &IpAddr| gateway_addresses(network).any(|net| net.contains(ip) && net.addr() != *ip);
+        let reported = mac
+            .and_then(|mac| observed.get(&mac))
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(fits)
+            .take(MAX_OBSERVED_ADDRESSES);
         let assigned = state.addresses.get(&(instance.id, device)).and_then(|held| held.ipv4).map(IpAddr::V4);
         let mut all: Vec<IpAddr> = nic.addresses().chain(reported).collect();
         all.extend(assigned.filter(|ip| !all.contains(ip)));

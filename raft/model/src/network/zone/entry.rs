@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::keys::InvalidKey;
 
 /// Default time to live of an entry, in seconds.
-pub const TTL: u32 = 300;
+pub const DEFAULT_TTL: u32 = 300;
 /// Maximum time to live (RFC 2181, 8), in seconds.
 const MAX_TTL: u32 = i32::MAX as u32;
 
@@ -17,7 +17,7 @@ pub struct Entry {
     /// `A`, `AAAA`, `CAA` and so on.
     #[serde(rename = "type")]
     pub kind: String,
-    /// In seconds; 0 for [`TTL`].
+    /// In seconds; 0 for [`DEFAULT_TTL`].
     pub ttl: u32,
     pub value: String,
 }
@@ -44,11 +44,11 @@ pub enum Data {
 }
 
 /// Supported types.
-const KINDS: &str = "A, AAAA, CAA, CNAME, MX, NS, PTR, SRV, SSHFP, TLSA, TXT";
+const SUPPORTED_TYPES: &str = "A, AAAA, CAA, CNAME, MX, NS, PTR, SRV, SSHFP, TLSA, TXT";
 
 impl Data {
     /// Returns the type's number in the DNS.
-    pub fn number(&self) -> u16 {
+    pub fn type_number(&self) -> u16 {
         match self {
             Data::A(_) => 1,
             Data::Ns(_) => 2,
@@ -77,8 +77,8 @@ impl Data {
 
 impl Entry {
     /// Returns the time to live, in seconds.
-    pub fn lifetime(&self) -> u32 {
-        if self.ttl == 0 { TTL } else { self.ttl }
+    pub fn effective_ttl(&self) -> u32 {
+        if self.ttl == 0 { DEFAULT_TTL } else { self.ttl }
     }
 
     /// Parses the value. An error names the invalid field: `type`, `ttl` or `value`.
@@ -87,8 +87,8 @@ impl Entry {
         if self.ttl > MAX_TTL {
             return Err(bad("ttl", format!("{} is more than {MAX_TTL}", self.ttl)));
         }
-        match data(&self.kind.to_ascii_uppercase(), &self.value) {
-            None => Err(bad("type", format!("{:?} is not one of {KINDS}", self.kind))),
+        match parse_data(&self.kind.to_ascii_uppercase(), &self.value) {
+            None => Err(bad("type", format!("{:?} is not one of {SUPPORTED_TYPES}", self.kind))),
             Some(Err(why)) => Err(bad("value", format!("{:?} {why}", self.value))),
             Some(Ok(data)) => Ok(data),
         }
@@ -96,7 +96,7 @@ impl Entry {
 }
 
 /// Parses record data; `None` if the type is unknown.
-fn data(kind: &str, value: &str) -> Option<Result<Data, String>> {
+fn parse_data(kind: &str, value: &str) -> Option<Result<Data, String>> {
     let words = |count: usize, shape: &str| -> Result<Vec<&str>, String> {
         let words: Vec<&str> = value.split_whitespace().collect();
         if words.len() == count { Ok(words) } else { Err(format!("is not `{shape}`")) }
@@ -104,27 +104,29 @@ fn data(kind: &str, value: &str) -> Option<Result<Data, String>> {
     Some(match kind {
         "A" => value.parse().map(Data::A).map_err(|_| "is not an IPv4 address".into()),
         "AAAA" => value.parse().map(Data::Aaaa).map_err(|_| "is not an IPv6 address".into()),
-        "CAA" => caa(value),
-        "CNAME" => host(value).map(Data::Cname),
-        "NS" => host(value).map(Data::Ns),
-        "PTR" => host(value).map(Data::Ptr),
-        "MX" => words(2, "preference host").and_then(|w| Ok(Data::Mx(number(w[0])?, host(w[1])?))),
-        "SRV" => words(4, "priority weight port host")
-            .and_then(|w| Ok(Data::Srv(number(w[0])?, number(w[1])?, number(w[2])?, host(w[3])?))),
+        "CAA" => parse_caa(value),
+        "CNAME" => parse_host(value).map(Data::Cname),
+        "NS" => parse_host(value).map(Data::Ns),
+        "PTR" => parse_host(value).map(Data::Ptr),
+        "MX" => words(2, "preference host").and_then(|w| Ok(Data::Mx(parse_number(w[0])?, parse_host(w[1])?))),
+        "SRV" => words(4, "priority weight port host").and_then(|w| {
+            Ok(Data::Srv(parse_number(w[0])?, parse_number(w[1])?, parse_number(w[2])?, parse_host(w[3])?))
+        }),
         "SSHFP" => words(3, "algorithm type fingerprint")
-            .and_then(|w| Ok(Data::Sshfp(number(w[0])?, number(w[1])?, hex(w[2])?))),
-        "TLSA" => words(4, "usage selector type data")
-            .and_then(|w| Ok(Data::Tlsa(number(w[0])?, number(w[1])?, number(w[2])?, hex(w[3])?))),
-        "TXT" => strings(value).map(Data::Txt),
+            .and_then(|w| Ok(Data::Sshfp(parse_number(w[0])?, parse_number(w[1])?, parse_hex(w[2])?))),
+        "TLSA" => words(4, "usage selector type data").and_then(|w| {
+            Ok(Data::Tlsa(parse_number(w[0])?, parse_number(w[1])?, parse_number(w[2])?, parse_hex(w[3])?))
+        }),
+        "TXT" => parse_strings(value).map(Data::Txt),
         _ => return None,
     })
 }
 
-fn number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(word: &str) -> Result<T, String> {
     word.parse().map_err(|_| format!("holds {word:?}, which is not a number in its range"))
 }
 
-fn hex(word: &str) -> Result<Vec<u8>, String> {
+fn parse_hex(word: &str) -> Result<Vec<u8>, String> {
     let bad = || format!("holds {word:?}, which is not hexadecimal");
     if word.is_empty() || word.len() % 2 == 1 || word.len() > 2048 || !word.is_ascii() {
         return Err(bad());
@@ -134,7 +136,7 @@ fn hex(word: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Parses a host name: `@` is the zone itself, `www` is relative to the zone, `www.example.org.` is absolute.
-fn host(word: &str) -> Result<String, String> {
+fn parse_host(word: &str) -> Result<String, String> {
     let labels = word.trim_suffix('.');
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(plain);
@@ -145,22 +147,22 @@ fn host(word: &str) -> Result<String, String> {
     }
 }
 
-fn caa(value: &str) -> Result<Data, String> {
+fn parse_caa(value: &str) -> Result<Data, String> {
     let shape = || "is not `flags tag \"value\"`".to_owned();
     let (flags, rest) = value.trim().split_once(char::is_whitespace).ok_or_else(shape)?;
     let (tag, rest) = rest.trim_start().split_once(char::is_whitespace).ok_or_else(shape)?;
     if tag.is_empty() || tag.len() > 15 || !tag.bytes().all(|b| b.is_ascii_alphanumeric()) {
         return Err(shape());
     }
-    match strings(rest)?.as_slice() {
-        [one] => Ok(Data::Caa(number(flags)?, tag.to_ascii_lowercase(), one.clone())),
+    match parse_strings(rest)?.as_slice() {
+        [one] => Ok(Data::Caa(parse_number(flags)?, tag.to_ascii_lowercase(), one.clone())),
         _ => Err(shape()),
     }
 }
 
 /// Parses character strings as in zone files: bare words or quoted text, with the escapes `\"`, `\\` and `\123`.
 /// Strings of more than 255 bytes are split, because users paste long keys.
-fn strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
+fn parse_strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
     let mut all: Vec<Vec<u8>> = Vec::new();
     let mut bytes = value.bytes().peekable();
     loop {
@@ -170,7 +172,7 @@ fn strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
         if quoted {
             bytes.next();
         }
-        let (text, closed) = string(&mut bytes, quoted)?;
+        let (text, closed) = parse_string(&mut bytes, quoted)?;
         if quoted && !closed {
             return Err("has a quote that does not end".into());
         }
@@ -183,14 +185,14 @@ fn strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
     }
 }
 
-fn string(bytes: &mut impl Iterator<Item = u8>, quoted: bool) -> Result<(Vec<u8>, bool), String> {
+fn parse_string(bytes: &mut impl Iterator<Item = u8>, quoted: bool) -> Result<(Vec<u8>, bool), String> {
     let mut text = Vec::new();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' if quoted => return Ok((text, true)),
             b'"' => return Err("has a quote inside a word".into()),
             b if !quoted && b.is_ascii_whitespace() => return Ok((text, true)),
-            b'\\' => text.push(escaped(bytes)?),
+            b'\\' => text.push(parse_escape(bytes)?),
             b if b.is_ascii_control() => return Err("holds a control character".into()),
             b => text.push(b),
         }
@@ -198,7 +200,7 @@ fn string(bytes: &mut impl Iterator<Item = u8>, quoted: bool) -> Result<(Vec<u8>
     Ok((text, false))
 }
 
-fn escaped(bytes: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
+fn parse_escape(bytes: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
     let bad = || "ends in the middle of an escape, or escapes more than a byte".to_owned();
     let first = bytes.next().ok_or_else(bad)?;
     if !first.is_ascii_digit() {

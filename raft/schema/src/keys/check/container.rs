@@ -28,23 +28,23 @@ pub(in crate::keys) const HOST_IDS: ValueFormat<Vec<HostIds>> =
 pub(in crate::keys) const ID_RANGES: ValueFormat<Vec<RangeInclusive<u32>>> =
     value_format(Check::Container(Format::IdRanges), |_, text| parse_id_ranges(text).ok());
 pub(in crate::keys) const MODULES: ValueFormat<Vec<String>> =
-    value_format(Check::Container(Format::Modules), |_, text| modules(text).ok());
+    value_format(Check::Container(Format::Modules), |_, text| parse_modules(text).ok());
 pub(in crate::keys) const MOUNT_FLAGS: ValueFormat<Vec<MountFlag>> =
     value_format(Check::Container(Format::MountFlags), |_, text| parse_flags(text).ok());
 pub(in crate::keys) const SECCOMP: ValueFormat<String> =
-    value_format(Check::Container(Format::Seccomp), |_, text| seccomp::profile(text).ok());
+    value_format(Check::Container(Format::Seccomp), |_, text| seccomp::parse_profile(text).ok());
 pub(in crate::keys) const SYSCALLS: ValueFormat<String> =
-    value_format(Check::Container(Format::Syscalls), |_, text| seccomp::rules(text).ok());
+    value_format(Check::Container(Format::Syscalls), |_, text| seccomp::parse_rules(text).ok());
 
 impl Format {
     pub(super) fn accepts(self, value: &str) -> Result<(), String> {
         match self {
             Format::HostIds => parse_host_ids(value).map(|_| ()),
             Format::IdRanges => parse_id_ranges(value).map(|_| ()),
-            Format::Modules => modules(value).map(|_| ()),
+            Format::Modules => parse_modules(value).map(|_| ()),
             Format::MountFlags => parse_flags(value).map(|_| ()),
-            Format::Seccomp => seccomp::profile(value).map(|_| ()),
-            Format::Syscalls => seccomp::rules(value).map(|_| ()),
+            Format::Seccomp => seccomp::parse_profile(value).map(|_| ()),
+            Format::Syscalls => seccomp::parse_rules(value).map(|_| ()),
         }
     }
 
@@ -60,7 +60,7 @@ impl Format {
     }
 }
 
-fn modules(text: &str) -> Result<Vec<String>, String> {
+fn parse_modules(text: &str) -> Result<Vec<String>, String> {
     let name = |text: &str| {
         let plain = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
         if plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {

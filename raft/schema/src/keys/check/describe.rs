@@ -62,7 +62,7 @@ impl Check {
     }
 
     /// Returns the type of the value, as named in the option tables of LXD and Incus.
-    pub fn type_word(self) -> &'static str {
+    pub fn type_name(self) -> &'static str {
         match self {
             Check::Bool => "bool",
             Check::Number(..) => "integer",

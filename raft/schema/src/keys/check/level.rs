@@ -7,7 +7,7 @@ use crate::schedule::Schedule;
 
 impl Check {
     /// Checks that all members of a cluster at this feature level can read and accept a syntactically valid value.
-    pub(in crate::keys) fn is_known(self, value: &str, level: u32) -> Result<(), String> {
+    pub(in crate::keys) fn check_known_at_level(self, value: &str, level: u32) -> Result<(), String> {
         // Earlier releases accepted a zero span, so it is refused only from level 9.
         if self == Check::Span && level >= LEVEL_9 && parse_span(value) == Ok(Span::default()) {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));

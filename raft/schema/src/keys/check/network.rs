@@ -13,7 +13,7 @@ pub(super) fn subnet<T: FromStr>(value: &str, example: &str) -> Result<(), Strin
     }
 }
 
-pub(super) fn ranges4(value: &str) -> Result<(), String> {
+pub(super) fn check_ranges4(value: &str) -> Result<(), String> {
     for range in value.split(',') {
         let ends = range.trim().split_once('-');
         let parsed = ends.and_then(|(a, b)| Some((a.parse::<Ipv4Addr>().ok()?, b.parse::<Ipv4Addr>().ok()?)));
@@ -33,21 +33,21 @@ pub(super) fn gateway<T: FromStr>(value: &str, example: &str) -> Result<(), Stri
     }
 }
 
-pub(super) fn addresses(value: &str) -> Result<(), String> {
+pub(super) fn check_addresses(value: &str) -> Result<(), String> {
     match value.split(',').map(str::trim).find(|part| part.parse::<IpAddr>().is_err()) {
         Some(part) => Err(format!("{part:?} is not an address")),
         None => Ok(()),
     }
 }
 
-pub(super) fn family(value: &str, v4: bool) -> Result<(), String> {
+pub(super) fn check_family(value: &str, v4: bool) -> Result<(), String> {
     match parse_networks(value)?.into_iter().find(|net| net.addr().is_ipv4() != v4) {
         Some(net) => Err(format!("{net} is not of IPv{}", if v4 { 4 } else { 6 })),
         None => Ok(()),
     }
 }
 
-pub(super) fn remotes(value: &str) -> Result<(), String> {
+pub(super) fn check_remotes(value: &str) -> Result<(), String> {
     let one = |remote: &str| match remote.split_once(':') {
         Some(("unix", path)) => path.starts_with('/'),
         Some(("tcp" | "ssl", host)) => host.rsplit_once(':').is_some_and(|(address, port)| {
@@ -62,7 +62,7 @@ pub(super) fn remotes(value: &str) -> Result<(), String> {
     }
 }
 
-pub(super) fn domain(value: &str) -> Result<(), String> {
+pub(super) fn check_domain(value: &str) -> Result<(), String> {
     let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     if value.len() < 254 && value.split('.').all(label) {
         Ok(())

@@ -41,12 +41,12 @@ const OPERATORS: &[&str] = &[
 ];
 
 /// Checks a list of rules, one per line, and returns it in LXC's form.
-pub(super) fn rules(text: &str) -> Result<String, String> {
-    lines(text, 1, check_rule)
+pub(super) fn parse_rules(text: &str) -> Result<String, String> {
+    check_lines(text, 1, check_rule)
 }
 
 /// Checks a profile of version 2, and returns it in LXC's form.
-pub(super) fn profile(text: &str) -> Result<String, String> {
+pub(super) fn parse_profile(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '\n');
     let mut part = || parts.next().unwrap_or_default();
     let version = part().trim();
@@ -64,11 +64,11 @@ pub(super) fn profile(text: &str) -> Result<String, String> {
         true => Err(format!("LXC knows no architecture {line}")),
         false => check_rule(line),
     };
-    Ok(format!("2\n{policy}\n{}", lines(rest, 3, section_or_rule)?))
+    Ok(format!("2\n{policy}\n{}", check_lines(rest, 3, section_or_rule)?))
 }
 
 /// Checks each line, without comments; blank ones are left out. `first` is the number of the first line.
-fn lines(text: &str, first: usize, check: impl Fn(&str) -> Result<(), String>) -> Result<String, String> {
+fn check_lines(text: &str, first: usize, check: impl Fn(&str) -> Result<(), String>) -> Result<String, String> {
     let mut checked = String::new();
     for (line, number) in text.lines().zip(first..) {
         let line = line.split('#').next().unwrap_or_default().trim();
@@ -136,7 +136,7 @@ mod tests {
     fn rules_are_brought_into_the_form_of_lxc() {
         let text = "  keyctl errno 38\n\n# why\nptrace\r\nseccomp errno 22 [1,8,SCMP_CMP_MASKED_EQ,8]  # nested\n";
         let wanted = "keyctl errno 38\nptrace\nseccomp errno 22 [1,8,SCMP_CMP_MASKED_EQ,8]\n";
-        assert_eq!(rules(text).as_deref(), Ok(wanted));
+        assert_eq!(parse_rules(text).as_deref(), Ok(wanted));
         for bad in [
             "key ctl",
             "keyctl errno",
@@ -147,15 +147,15 @@ mod tests {
             "a-b",
             "mknod kill [1,2]",
         ] {
-            assert!(rules(&format!("ptrace\n{bad}")).unwrap_err().starts_with("line 2: "), "{bad:?}");
+            assert!(parse_rules(&format!("ptrace\n{bad}")).unwrap_err().starts_with("line 2: "), "{bad:?}");
         }
     }
 
     #[test]
     fn profiles_have_a_head() {
         let good = "2\ndenylist\nreject_force_umount\n[all]\nkexec_load errno 38\n";
-        assert_eq!(profile(good).as_deref(), Ok(good));
-        assert_eq!(profile("2\nallowlist errno 38").as_deref(), Ok("2\nallowlist errno 38\n"));
+        assert_eq!(parse_profile(good).as_deref(), Ok(good));
+        assert_eq!(parse_profile("2\nallowlist errno 38").as_deref(), Ok("2\nallowlist errno 38\n"));
         for (bad, why) in [
             ("keyctl", "must begin"),
             ("1\nallowlist\n1", "must begin"),
@@ -164,7 +164,7 @@ mod tests {
             ("2\ndenylist\n[vax]\n", "line 3: "),
             ("2\ndenylist\n[all]\nkeyctl no\n", "line 4: "),
         ] {
-            let wrong = profile(bad).unwrap_err();
+            let wrong = parse_profile(bad).unwrap_err();
             assert!(wrong.starts_with(why), "{bad:?}: {wrong}");
         }
     }

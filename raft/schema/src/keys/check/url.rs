@@ -2,18 +2,18 @@
 
 use std::net::Ipv6Addr;
 
-use super::network::domain;
+use super::network::check_domain;
 
 /// Checks an `https` URL without a user name, a query or a fragment.
-pub(super) fn https(value: &str) -> Result<(), String> {
-    path(value)
+pub(super) fn check_https(value: &str) -> Result<(), String> {
+    https_path(value)
         .map(drop)
         .ok_or_else(|| format!("{value:?} is not an https URL without a query, such as https://example.org/path"))
 }
 
 /// Checks an `https` URL without a path.
-pub(super) fn origin(value: &str) -> Result<(), String> {
-    match path(value) {
+pub(super) fn check_origin(value: &str) -> Result<(), String> {
+    match https_path(value) {
         Some("") => Ok(()),
         Some(_) | None => Err(format!("{value:?} is not a URL without a path, such as https://cloud.example.org")),
     }
@@ -26,7 +26,7 @@ pub(super) fn canonical(origin: &str) -> String {
 }
 
 /// Returns what follows the host, the port and the first slash, if the URL is valid.
-fn path(value: &str) -> Option<&str> {
+fn https_path(value: &str) -> Option<&str> {
     let rest = value.strip_prefix("https://")?;
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     let host = match authority.rsplit_once(':') {
@@ -37,7 +37,7 @@ fn path(value: &str) -> Option<&str> {
     };
     let is_host = match host.strip_circumfix('[', ']') {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-        None => domain(host).is_ok(),
+        None => check_domain(host).is_ok(),
     };
     (is_host && path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#\"<>\\`".contains(&byte))).then_some(path)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Check, ValueFormat, from_text, value_format};
-use crate::hardware::{HardwareId, Nodes, PciAddress};
+use crate::hardware::{HardwareId, NumaNodes, PciAddress};
 
 /// Format of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,10 +20,10 @@ pub enum VmFormat {
 }
 
 pub(in crate::keys) const CPU_FLAGS: ValueFormat<BTreeMap<String, bool>> =
-    value_format(Check::Vm(VmFormat::CpuFlags), |_, text| cpu_flags(text).ok());
+    value_format(Check::Vm(VmFormat::CpuFlags), |_, text| parse_cpu_flags(text).ok());
 pub(in crate::keys) const CPU_MODEL: ValueFormat<String> = value_format(Check::Vm(VmFormat::CpuModel), from_text);
 pub(in crate::keys) const HARDWARE_ID: ValueFormat<HardwareId> = value_format(Check::Vm(VmFormat::Id), from_text);
-pub(in crate::keys) const NODES: ValueFormat<Nodes> = value_format(Check::Vm(VmFormat::Nodes), from_text);
+pub(in crate::keys) const NODES: ValueFormat<NumaNodes> = value_format(Check::Vm(VmFormat::Nodes), from_text);
 pub(in crate::keys) const PCI_ADDRESS: ValueFormat<PciAddress> =
     value_format(Check::Vm(VmFormat::PciAddress), from_text);
 
@@ -31,11 +31,11 @@ impl VmFormat {
     pub(super) fn accepts(self, value: &str) -> Result<(), String> {
         match self {
             VmFormat::Id => value.parse::<HardwareId>().map(drop),
-            VmFormat::Nodes => value.parse::<Nodes>().map(drop),
+            VmFormat::Nodes => value.parse::<NumaNodes>().map(drop),
             VmFormat::PciAddress => value.parse::<PciAddress>().map(drop),
             VmFormat::CpuModel if is_qemu_name(value) => Ok(()),
             VmFormat::CpuModel => Err(format!("{value:?} is not a CPU model: see `qemu-system-x86_64 -cpu help`")),
-            VmFormat::CpuFlags => cpu_flags(value).map(drop),
+            VmFormat::CpuFlags => parse_cpu_flags(value).map(drop),
         }
     }
 
@@ -56,7 +56,7 @@ fn is_qemu_name(name: &str) -> bool {
 }
 
 /// Returns whether each feature is turned on.
-fn cpu_flags(text: &str) -> Result<BTreeMap<String, bool>, String> {
+fn parse_cpu_flags(text: &str) -> Result<BTreeMap<String, bool>, String> {
     let flag = |word: &str| {
         let name = word.trim_prefix(['+', '-']);
         if is_qemu_name(name) {

@@ -12,12 +12,12 @@ async fn run(bed: &Bed, repository: &Repository, day: usize) -> Result<(), Error
     if let Some(draft) = repository.save_group(&bed.source(day), &volumes, &Progress::new()).await? {
         repository.complete_group(draft, &volumes).await?;
     }
-    repository.prune(SERIES, Keep { daily: 1, ..Keep::default() }, Timestamp(MONDAY)).await?;
+    repository.prune(SERIES, Retention { daily: 1, ..Retention::default() }, Timestamp(MONDAY)).await?;
     repository.remove_orphans(|series| belongs_to(series, SERIES), |found| found != guid(day)).await
 }
 
 async fn guids(repository: &Repository, series: VolumeId) -> Vec<Guid> {
-    repository.saved(series).await.unwrap().iter().map(|saved| saved.guid).collect()
+    repository.list_backups(series).await.unwrap().iter().map(|saved| saved.guid).collect()
 }
 
 /// Interrupts a run after every `step` calls to the store.
@@ -45,7 +45,7 @@ async fn interrupt(step: usize, loses_reply: bool) {
             repository.remove(SERIES, guid(day)).await.unwrap();
         }
         repository.remove_orphans(|_| true, |_| true).await.unwrap();
-        assert_eq!(bed.objects(), [bed.target().join(HEAD)], "{calls} calls");
+        assert_eq!(bed.objects(), [bed.target().join(MARKER_OBJECT)], "{calls} calls");
         calls += step;
     }
 }
@@ -73,6 +73,6 @@ async fn a_group_that_has_lost_a_volume_is_damaged() {
     for day in 0..2 {
         repository.check_group(SERIES, guid(day), &[volume()]).await.unwrap();
     }
-    let all = repository.saved(SERIES).await.unwrap();
-    assert_eq!(Vec::from_iter(repository.damaged(SERIES, &all).await.unwrap()), [guid(1)]);
+    let all = repository.list_backups(SERIES).await.unwrap();
+    assert_eq!(Vec::from_iter(repository.list_damaged(SERIES, &all).await.unwrap()), [guid(1)]);
 }

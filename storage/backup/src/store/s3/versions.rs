@@ -20,7 +20,7 @@ const UNVERSIONED: &str = "null";
 
 #[derive(FromXml)]
 #[xml(rename = "ListVersionsResult", ns(NAMESPACE))]
-struct Page {
+struct VersionPage {
     #[xml(rename = "IsTruncated")]
     is_truncated: bool,
     #[xml(rename = "NextKeyMarker")]
@@ -44,20 +44,21 @@ type Versions = BTreeMap<String, Vec<String>>;
 
 impl BucketStore {
     pub(super) async fn erase_object(&self, key: &str) -> Result<(), Error> {
-        let versions = self.versions(key).await?.and_then(|mut all| all.remove(key));
-        self.erase(key, &versions.unwrap_or_default()).await
+        let versions = self.list_versions(key).await?.and_then(|mut all| all.remove(key));
+        self.delete_all_versions(key, &versions.unwrap_or_default()).await
     }
 
     pub(super) async fn erase_below(&self, prefix: &str) -> Result<(), Error> {
-        let all = match self.versions(prefix).await? {
+        let all = match self.list_versions(prefix).await? {
             Some(all) => all,
-            None => self.names(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
+            None => self.list_keys(prefix, false).await?.into_iter().map(|key| (key, Vec::new())).collect(),
         };
-        let removals = stream::iter(all).map(|(key, versions)| async move { self.erase(&key, &versions).await });
+        let removals =
+            stream::iter(all).map(|(key, versions)| async move { self.delete_all_versions(&key, &versions).await });
         removals.buffer_unordered(CONCURRENT_REMOVALS).try_collect().await
     }
 
-    async fn erase(&self, key: &str, versions: &[String]) -> Result<(), Error> {
+    async fn delete_all_versions(&self, key: &str, versions: &[String]) -> Result<(), Error> {
         if versions.iter().all(|id| id == UNVERSIONED) {
             return self.delete(key, None).await;
         }
@@ -76,16 +77,16 @@ impl BucketStore {
         if let Some(id) = version {
             delete.query_mut().insert("versionId", id);
         }
-        match self.call(Method::DELETE, || delete.sign(SIGNATURE_LIFETIME).to_string(), None).await {
+        match self.send_with_retries(Method::DELETE, || delete.sign(SIGNATURE_LIFETIME).to_string(), None).await {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Lists the versions below a prefix. `None` if the store does not support that, or denies it to these credentials.
-    async fn versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
+    async fn list_versions(&self, prefix: &str) -> Result<Option<Versions>, Error> {
         let mut all = Versions::new();
-        let mut after = None::<(String, String)>;
+        let mut marker = None::<(String, String)>;
         loop {
             // The library has no such action; an empty key addresses the bucket.
             let mut list = self.bucket.get_object(Some(&self.credentials), "");
@@ -93,23 +94,26 @@ impl BucketStore {
             query.insert("versions", "");
             query.insert("prefix", prefix);
             query.insert("max-keys", PAGE_SIZE.to_string());
-            if let Some((key, version)) = after {
+            if let Some((key, version)) = marker {
                 query.insert("key-marker", key);
                 query.insert("version-id-marker", version);
             }
-            let text = match self.call(Method::GET, || list.sign(SIGNATURE_LIFETIME).to_string(), None).await {
-                Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
-                text => text?,
+            let text =
+                match self.send_with_retries(Method::GET, || list.sign(SIGNATURE_LIFETIME).to_string(), None).await {
+                    Err(error) if error.kind() != ErrorKind::Host => return Ok(None),
+                    text => text?,
+                };
+            let Ok(page) = instant_xml::from_str::<VersionPage>(&String::from_utf8_lossy(&text)) else {
+                return Ok(None);
             };
-            let Ok(page) = instant_xml::from_str::<Page>(&String::from_utf8_lossy(&text)) else { return Ok(None) };
             for version in page.versions.into_iter().filter(|version| is_below(&version.key, prefix)) {
                 all.entry(version.key).or_default().push(version.id);
             }
             if !page.is_truncated {
                 return Ok(Some(all));
             }
-            after = page.next_key.zip(page.next_version).filter(|(key, _)| !key.is_empty());
-            if after.is_none() {
+            marker = page.next_key.zip(page.next_version).filter(|(key, _)| !key.is_empty());
+            if marker.is_none() {
                 return Ok(None);
             }
         }

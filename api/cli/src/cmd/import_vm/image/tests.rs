@@ -23,7 +23,7 @@ impl Directory {
     /// The format of a disk with this content, or why it is refused.
     fn open(&self, name: &str, content: &[u8]) -> Result<&'static str, String> {
         let path = self.write(name, content);
-        let image = Image::new(SourceFile::chosen(&path).unwrap());
+        let image = DiskImage::new(SourceFile::from_user_path(&path).unwrap());
         image.map(|image| image.format).map_err(|error| error.root_cause().to_string())
     }
 }
@@ -109,10 +109,10 @@ fn a_disk_in_several_files_has_them_beside_it() {
 #[test]
 fn qemu_is_reported_what_to_open() {
     let path = PathBuf::from("/tmp/a \"b\",c.ova");
-    let whole = Image { format: "qcow2", file: SourceFile { path: path.clone(), part: None } };
-    let member = Image { format: "vmdk", file: SourceFile { path, part: Some((1024, 1000)) } };
-    let read = |image: &Image| -> serde_json::Value {
-        serde_json::from_str(image.for_qemu().unwrap().strip_prefix("json:").unwrap()).unwrap()
+    let whole = DiskImage { format: "qcow2", file: SourceFile { path: path.clone(), archive_range: None } };
+    let member = DiskImage { format: "vmdk", file: SourceFile { path, archive_range: Some((1024, 1000)) } };
+    let read = |image: &DiskImage| -> serde_json::Value {
+        serde_json::from_str(image.qemu_file_name().unwrap().strip_prefix("json:").unwrap()).unwrap()
     };
     let file = json!({"driver": "file", "filename": "/tmp/a \"b\",c.ova"});
     assert_eq!(read(&whole), json!({"driver": "qcow2", "backing": null, "file": file}));

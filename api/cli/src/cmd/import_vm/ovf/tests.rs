@@ -26,7 +26,7 @@ fn exports_of_vmware() {
             disk("vmdisk3", "", Some(8), None),
         ],
         nics: vec![nic(Some("00:50:56:9a:00:01"), "VM Network"), nic(None, "Storage")],
-        left_out: vec!["model VmxNet3 of interface 1".into(), "model VmxNet3 of interface 2".into()],
+        omitted: vec!["model VmxNet3 of interface 1".into(), "model VmxNet3 of interface 2".into()],
         ..Vm::default()
     };
     // Editors on Windows add a mark and change the ends of lines.
@@ -49,7 +49,7 @@ fn exports_of_virtualbox() {
         firmware: Some(Firmware::Uefi),
         disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(10), Some(Bus::Sata))],
         nics: vec![Nic { keys: [("io.bus".into(), "e1000".into())].into(), ..nic(Some("08:00:27:00:00:0a"), "NAT") }],
-        left_out: vec!["a USB controller".into(), "a sound card".into(), "the shared directory src".into()],
+        omitted: vec!["a USB controller".into(), "a sound card".into(), "the shared directory src".into()],
         ..Vm::default()
     };
     assert_eq!(read(VIRTUALBOX).unwrap(), wanted);
@@ -64,11 +64,11 @@ fn exports_of_virtualbox() {
 fn each_part_arrives_or_is_named() {
     let unplugged = VMWARE.replacen("<rasd:AutomaticAllocation>true", "<rasd:AutomaticAllocation>False", 1);
     let vm = read(&unplugged).unwrap();
-    assert_eq!((vm.nics[0].is_down, vm.nics[1].is_down), (true, false));
-    assert_eq!(vm.left_out[0], "the disconnected interface 1 (00:50:56:9a:00:01)");
+    assert_eq!((vm.nics[0].is_disconnected, vm.nics[1].is_disconnected), (true, false));
+    assert_eq!(vm.omitted[0], "the disconnected interface 1 (00:50:56:9a:00:01)");
     for (model, bus) in [("E1000", "e1000"), ("E1000E", "e1000e"), ("virtio-net", "virtio")] {
         let vm = read(&VMWARE.replace("VmxNet3", model)).unwrap();
-        assert_eq!((vm.nics[0].keys["io.bus"].as_str(), vm.left_out.len()), (bus, 0));
+        assert_eq!((vm.nics[0].keys["io.bus"].as_str(), vm.omitted.len()), (bus, 0));
     }
     for (system, is_old) in [("windows7Server64Guest", true), ("winNetStandardGuest", true), ("windows9Guest", false)] {
         assert_eq!(read(&VMWARE.replace("windows2019srv_64Guest", system)).unwrap().is_old_windows, is_old, "{system}");
@@ -80,7 +80,7 @@ fn each_part_arrives_or_is_named() {
         VIRTUALBOX.replace("<Hardware>", "<Hardware><TrustedPlatformModule type=\"v2_0\"/>"),
     ] {
         let vm = read(&text).unwrap();
-        assert!(vm.has_tpm && vm.left_out.contains(&"the keys in its TPM".to_owned()), "{vm:?}");
+        assert!(vm.has_tpm && vm.omitted.contains(&"the keys in its TPM".to_owned()), "{vm:?}");
     }
     let vm = read(&VMWARE.replace(" ovf:fileRef=\"file1\"", "")).unwrap();
     assert_eq!(vm.disks.iter().map(|disk| disk.id.as_str()).collect::<Vec<_>>(), ["vmdisk2", "vmdisk1", "vmdisk3"]);
@@ -130,7 +130,7 @@ fn units_are_words_or_powers() {
         ("byte * 2^99", 7),
         ("parsec", 7),
     ] {
-        assert_eq!(unit(text, 7), bytes, "{text}");
+        assert_eq!(unit_bytes(text, 7), bytes, "{text}");
     }
 }
 
@@ -138,6 +138,6 @@ fn units_are_words_or_powers() {
 fn every_device_arrives_or_is_named() {
     let vm = read(&VMWARE.replace("ResourceType>10<", "ResourceType>1<")).unwrap();
     assert!(vm.is_isolated);
-    assert_eq!(vm.left_out[0], "the device \"Network adapter 1\" of type 1");
-    assert_eq!(vm.left_out.len(), 2);
+    assert_eq!(vm.omitted[0], "the device \"Network adapter 1\" of type 1");
+    assert_eq!(vm.omitted.len(), 2);
 }

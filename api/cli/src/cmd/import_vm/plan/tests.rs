@@ -16,7 +16,7 @@ fn nic(mac: &str, network: &str) -> Nic {
 }
 
 /// A cluster with these keys, and a profile with one interface.
-fn cluster(keys: bool) -> Cluster {
+fn cluster(keys: bool) -> ClusterInfo {
     let instance = json!({"common": {"keys": [{"security.csm": {}}]}});
     let buses = |list: &str| json!({"common": {"keys": [{"io.bus": {"longdesc": format!("Takes {list}.")}}]}});
     let disk = buses("`virtio-scsi`, `virtio-blk`, `nvme`, `sata`, `usb`");
@@ -25,7 +25,7 @@ fn cluster(keys: bool) -> Cluster {
     let keys = serde_json::from_value(json!({"configs": all})).unwrap();
     let nic = map(&[("type", "nic"), ("network", "lan"), ("name", "eth0"), ("ipv4.address", "10.0.0.9")]);
     let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
-    Cluster { keys, devices: [("net0".to_owned(), nic), ("root".to_owned(), root)].into() }
+    ClusterInfo { supported_keys: keys, profile_devices: [("net0".to_owned(), nic), ("root".to_owned(), root)].into() }
 }
 
 fn vm() -> Vm {
@@ -63,9 +63,9 @@ fn a_vm_becomes_an_instance_and_volumes() {
     });
     assert_eq!((serde_json::to_value(&plan).unwrap(), warnings.len()), (shown, 0));
     let attached = [("type", "disk"), ("pool", "p"), ("source", "Mail-News-disk2"), ("io.bus", "nvme")];
-    assert_eq!(plan.volumes[0].disk("p"), map(&attached));
-    assert_eq!(plan.index().config.container.unwrap().devices, plan.devices);
-    assert_eq!(plan.volumes[0].index().config.volume.unwrap().content_type, "block");
+    assert_eq!(plan.volumes[0].disk_device("p"), map(&attached));
+    assert_eq!(plan.backup_index().config.container.unwrap().devices, plan.devices);
+    assert_eq!(plan.volumes[0].backup_index().config.volume.unwrap().content_type, "block");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn the_firmware_decides_on_the_keys() {
 
 #[test]
 fn the_configuration_has_what_is_known() {
-    let found = |vm: &Vm| config(vm, Firmware::Uefi, &Configuration::default()).unwrap();
+    let found = |vm: &Vm| instance_config(vm, Firmware::Uefi, &Configuration::default()).unwrap();
     let bare = Vm { secure_boot: true, ..Vm::default() };
     assert_eq!(found(&bare), Map::new(), "the profiles decide on the rest");
     let windows = Vm { is_windows: true, ..bare };
@@ -98,7 +98,7 @@ fn disks_are_on_a_bus_that_their_system_knows() {
         let mut warnings = Vec::new();
         let wanted = ImportOptions { bus: wanted, ..ImportOptions::default() };
         let plan = Plan::new(&vm, Firmware::Uefi, &[1], wanted, &cluster(keys), &mut warnings).unwrap();
-        (plan.devices["root"].get(BUS).cloned().unwrap_or_default(), warnings.len())
+        (plan.devices["root"].get(BUS_KEY).cloned().unwrap_or_default(), warnings.len())
     };
     let is = |bus: &str, warnings| (bus.to_owned(), warnings);
     assert_eq!(found(false, None, None, true), is("", 0));
@@ -116,19 +116,19 @@ fn windows_gets_hardware_that_it_has_drivers_for() {
         Plan::new(&vm, Firmware::Uefi, &[1; 7], ImportOptions::default(), &cluster(true), &mut Vec::new()).unwrap()
     };
     let many = plan(vec![disk(None); 7]);
-    assert_eq!(many.devices["net0"][BUS], "e1000e");
+    assert_eq!(many.devices["net0"][BUS_KEY], "e1000e");
     assert_eq!([4, 5].map(|volume| many.volumes[volume].bus.as_deref()), [Some("sata"), Some("nvme")]);
-    assert_eq!(plan(vec![disk(Some(Bus::VirtioScsi))]).devices["net0"].get(BUS), None, "it has those of virtio");
+    assert_eq!(plan(vec![disk(Some(Bus::VirtioScsi))]).devices["net0"].get(BUS_KEY), None, "it has those of virtio");
     let old = Vm { is_windows: true, is_old_windows: true, ..vm() };
     let old = Plan::new(&old, Firmware::Bios, &[1; 2], ImportOptions::default(), &cluster(true), &mut Vec::new());
-    assert_eq!(old.unwrap().devices["net0"][BUS], "e1000");
+    assert_eq!(old.unwrap().devices["net0"][BUS_KEY], "e1000");
 }
 
 #[test]
 fn an_interface_that_was_not_connected_is_on_no_network() {
-    let found = |vm: &Vm| nics(vm, &Map::new(), &cluster(true).devices).unwrap();
+    let found = |vm: &Vm| nic_devices(vm, &Map::new(), &cluster(true).profile_devices).unwrap();
     let mut vm = vm();
-    vm.nics[0].is_down = true;
+    vm.nics[0].is_disconnected = true;
     // It hides that of the profile.
     assert_eq!(found(&vm)["net0"], map(&[("type", "none")]));
     assert_eq!(found(&vm)["eth1"]["hwaddr"], "00:50:56:00:00:02");
@@ -140,14 +140,14 @@ fn an_interface_that_was_not_connected_is_on_no_network() {
 fn keys_are_carried_over_or_named() {
     let mut cluster = cluster(true);
     let readonly = serde_json::from_value(json!({"readonly": {}})).unwrap();
-    cluster.keys.configs.get_mut("device-disk").unwrap().get_mut("common").unwrap().keys.push(readonly);
+    cluster.supported_keys.configs.get_mut("device-disk").unwrap().get_mut("common").unwrap().keys.push(readonly);
     let disk = |id: &str, bus| Disk { id: id.into(), keys: map(&[("readonly", "true")]), ..disk(bus) };
     let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
     let vm = Vm { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..vm() };
     let mut warnings = Vec::new();
     let plan = Plan::new(&vm, Firmware::Uefi, &[1; 3], ImportOptions::default(), &cluster, &mut warnings).unwrap();
     let readonly = |device: &Map| device.contains_key("readonly");
-    let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
+    let disks = [plan.devices["root"].clone(), plan.volumes[0].disk_device("p"), plan.volumes[1].disk_device("p")];
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
     let reported = [
         "omitted: not supported by this server: boot.autostart",
@@ -160,12 +160,12 @@ fn keys_are_carried_over_or_named() {
 
 #[test]
 fn networks_are_chosen_by_their_old_names() {
-    let found = |vm: &Vm, networks: &[(&str, &str)], cluster: &Cluster| {
-        let devices = nics(vm, &map(networks), &cluster.devices).map_err(|error| error.to_string())?;
+    let found = |vm: &Vm, networks: &[(&str, &str)], cluster: &ClusterInfo| {
+        let devices = nic_devices(vm, &map(networks), &cluster.profile_devices).map_err(|error| error.to_string())?;
         Ok::<_, String>(devices.values().map(|device| device["network"].clone()).collect::<Vec<_>>().join(" "))
     };
     let all = cluster(true);
-    let none = Cluster::default();
+    let none = ClusterInfo::default();
     let bare = Vm::default();
     assert_eq!(found(&vm(), &[("VM Network", "a"), ("", "b")], &none), Ok("a b".into()));
     assert_eq!(found(&vm(), &[], &all), Ok("lan lan".into()));

@@ -2,8 +2,8 @@
 
 use basalt_types::Map;
 
-use super::super::vm::{Bus, Disk, Nic, Vm, mac};
-use super::options::{Options, times};
+use super::super::vm::{Bus, Disk, Nic, Vm, parse_mac};
+use super::options::{Options, parse_scaled};
 
 /// Disk options that match the behavior of Basalt, and so need no translation.
 const DEFAULT_DISK_OPTIONS: &[(&str, &str)] = &[
@@ -18,7 +18,7 @@ const DEFAULT_DISK_OPTIONS: &[(&str, &str)] = &[
     ("ssd", "0"),
 ];
 /// Models of interfaces, each with the `io.bus` that the same driver works with.
-const MODELS: [(&str, &str); 6] = [
+const NIC_MODELS: [(&str, &str); 6] = [
     ("virtio", "virtio"),
     ("e1000", "e1000"),
     ("e1000-82540em", "e1000"),
@@ -30,47 +30,48 @@ const MODELS: [(&str, &str); 6] = [
 const MEGABYTE: u32 = 1 << 20;
 
 /// Reads a disk or a CD drive: `VOLUME,size=32G`.
-pub(super) fn drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
+pub(super) fn add_drive(vm: &mut Vm, key: &str, line: &str, bus: Option<Bus>) {
     let mut options = Options::parse(line, "file");
     let volume = options.take("file").or_else(|| options.take("volume")).unwrap_or("none");
     let is_cd = options.take_as("media", |media| (media == "cdrom").then_some(())).is_some();
     let stem = volume.rsplit_once('.').map_or(volume, |(stem, _)| stem);
     if stem.ends_with("-cloudinit") || stem.ends_with(":cloudinit") {
-        return vm.leave_out(format!("the cloud-init drive {key}"));
+        return vm.record_omitted(format!("the cloud-init drive {key}"));
     }
     if volume == "none" {
-        return vm.leave_out(format!("the empty drive {key}"));
+        return vm.record_omitted(format!("the empty drive {key}"));
     }
     if is_cd || volume == "cdrom" || volume.to_lowercase().ends_with(".iso") {
-        return vm.leave_out(format!("the CD in {key} ({volume})"));
+        return vm.record_omitted(format!("the CD in {key} ({volume})"));
     }
-    let size = options.take("size").and_then(bytes);
+    let size = options.take("size").and_then(parse_size);
     // The format is detected from the disk itself.
     let _ = options.take("format");
-    options.skip(DEFAULT_DISK_OPTIONS);
-    let mut keys = limits(&mut options);
-    if options.is_on("ro") {
+    options.remove_defaults(DEFAULT_DISK_OPTIONS);
+    let mut keys = take_io_limits(&mut options);
+    if options.take_flag("ro") {
         keys.insert("readonly".to_owned(), "true".to_owned());
     }
     let cache = options.take_as("cache", |cache| matches!(cache, "writeback" | "unsafe").then(|| cache.to_owned()));
     keys.extend(cache.map(|cache| ("io.cache".to_owned(), cache)));
-    options.leave_out(vm, key);
+    options.report_as_omitted(vm, key);
     vm.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, keys });
 }
 
 /// Reads a size, such as `32G`, `4.5T` or a number of bytes.
-fn bytes(size: &str) -> Option<u64> {
+fn parse_size(size: &str) -> Option<u64> {
     let with_unit = |(unit, shift): (char, u32)| Some((size.strip_suffix(unit)?, shift));
     match [('K', 0), ('M', 10), ('G', 20), ('T', 30)].into_iter().find_map(with_unit) {
-        Some((number, shift)) => times(number, 1 << shift)?.checked_mul(1 << 10),
+        Some((number, shift)) => parse_scaled(number, 1 << shift)?.checked_mul(1 << 10),
         None => size.parse().ok(),
     }
 }
 
 /// Converts the I/O limits of a disk. Basalt allows one limit per direction: bytes or requests per second.
-fn limits(options: &mut Options<'_>) -> Map {
-    let mut take = |ending: &str| {
-        let mut rate = |name: &str, unit| options.take_as(&format!("{name}{ending}"), |value| times(value, unit));
+fn take_io_limits(options: &mut Options<'_>) -> Map {
+    let mut take = |suffix: &str| {
+        let mut rate =
+            |name: &str, unit| options.take_as(&format!("{name}{suffix}"), |value| parse_scaled(value, unit));
         let bytes = rate("mbps", MEGABYTE).or_else(|| rate("bps", 1)).map(|bytes| format!("{bytes}B"));
         bytes.or_else(|| rate("iops", 1).map(|count| format!("{count}iops")))
     };
@@ -83,36 +84,36 @@ fn limits(options: &mut Options<'_>) -> Map {
 }
 
 /// Reads an interface: `MODEL=ADDRESS,bridge=BRIDGE`, or `model=MODEL,macaddr=ADDRESS,bridge=BRIDGE`.
-pub(super) fn nic(vm: &mut Vm, key: &str, line: &str) {
+pub(super) fn add_nic(vm: &mut Vm, key: &str, line: &str) {
     let mut options = Options::parse(line, "model");
     let network = options.take("bridge").unwrap_or_default().to_owned();
-    let (model, mac) = match options.take_any(|name, value| Some((name, mac(value)?))) {
+    let (model, mac) = match options.take_any(|name, value| Some((name, parse_mac(value)?))) {
         Some(("macaddr", mac)) => (options.take("model"), Some(mac)),
         Some((model, mac)) => (Some(model), Some(mac)),
         None => (options.take("model"), None),
     };
-    if options.is_on("link_down") {
-        return vm.add_disconnected(key, mac, network);
+    if options.take_flag("link_down") {
+        return vm.add_disconnected_nic(key, mac, network);
     }
-    let bus = MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
+    let bus = NIC_MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
     if let Some(model) = model
         && bus.is_none()
     {
-        vm.leave_out(format!("model {model} of {key}"));
+        vm.record_omitted(format!("model {model} of {key}"));
     }
     if let Some(tag) = options.take("tag") {
-        vm.leave_out(format!("VLAN {tag} of {key}"));
+        vm.record_omitted(format!("VLAN {tag} of {key}"));
     }
-    if options.is_on("firewall") {
-        vm.leave_out(format!("the firewall of {key}"));
+    if options.take_flag("firewall") {
+        vm.record_omitted(format!("the firewall of {key}"));
     }
     // These values mean the MTU of the bridge, and no rate limit.
-    options.skip(&[("mtu", "1"), ("rate", "0")]);
+    options.remove_defaults(&[("mtu", "1"), ("rate", "0")]);
     let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
-    let bits = |rate| times(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
+    let bits = |rate| parse_scaled(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
     let rate = options.take_as("rate", bits).map(|bits| format!("{bits}bit"));
-    options.leave_out(vm, key);
+    options.report_as_omitted(vm, key);
     let keys = [("io.bus", bus), ("mtu", mtu.map(|mtu| mtu.to_string())), ("limits.max", rate)];
     let keys = keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
-    vm.nics.push(Nic { mac, network, is_down: false, keys });
+    vm.nics.push(Nic { mac, network, is_disconnected: false, keys });
 }

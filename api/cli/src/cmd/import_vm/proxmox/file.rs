@@ -6,7 +6,7 @@ pub(super) type Keys<'a> = BTreeMap<&'a str, &'a str>;
 
 /// The active configuration of a VM.
 #[derive(Debug, Default)]
-pub(super) struct File<'a> {
+pub(super) struct ConfigFile<'a> {
     pub(super) description: String,
     /// Of lines with the same key, the last one counts.
     pub(super) keys: Keys<'a>,
@@ -14,9 +14,9 @@ pub(super) struct File<'a> {
     pub(super) left_out: Vec<String>,
 }
 
-impl<'a> File<'a> {
+impl<'a> ConfigFile<'a> {
     pub(super) fn parse(text: &'a str) -> Self {
-        let mut file = File::default();
+        let mut file = ConfigFile::default();
         let mut section = None;
         let mut notes = Vec::new();
         let mut pending = Vec::new();
@@ -31,11 +31,11 @@ impl<'a> File<'a> {
                 }
                 continue;
             }
-            match (section, line.strip_prefix('#'), pair(line)) {
+            match (section, line.strip_prefix('#'), split_key_value(line)) {
                 // Proxmox backups add these comments.
                 (None, Some(note), _) if note.starts_with("qmdump#") || note.starts_with("vzdump#") => {}
                 (None, Some(note), _) | (None, None, Some(("description", note))) => {
-                    notes.push(basalt_types::unescaped(note));
+                    notes.push(basalt_types::percent_decode(note));
                 }
                 (None, None, Some(("cdrom", value))) => _ = file.keys.insert("ide2", value),
                 (None, None, Some((key, value))) => _ = file.keys.insert(key, value),
@@ -54,15 +54,15 @@ impl<'a> File<'a> {
     }
 }
 
-fn pair(line: &str) -> Option<(&str, &str)> {
+fn split_key_value(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.split_once(':')?;
     let is_word = |key: &&str| !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
     Some((Some(key.trim()).filter(is_word)?, value.trim()))
 }
 
-/// Removes and returns the keys that consist of `word` and a number, in numeric order.
-pub(super) fn take_numbered<'a>(keys: &mut Keys<'a>, word: &str) -> Vec<(&'a str, &'a str)> {
-    let number = |key: &str| key.strip_prefix(word)?.parse::<u32>().ok();
+/// Removes and returns the keys that consist of `prefix` and a number, in numeric order.
+pub(super) fn take_numbered<'a>(keys: &mut Keys<'a>, prefix: &str) -> Vec<(&'a str, &'a str)> {
+    let number = |key: &str| key.strip_prefix(prefix)?.parse::<u32>().ok();
     let mut taken: Vec<_> =
         keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| number(key).is_some()).collect();
     taken.sort_by_key(|(key, _)| number(key));

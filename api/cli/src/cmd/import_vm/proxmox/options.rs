@@ -7,42 +7,43 @@ use super::super::vm::Vm;
 pub(super) struct Options<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Options<'a> {
-    /// Parses a line. A value without a name belongs to the option `main`.
-    pub(super) fn parse(line: &'a str, main: &'a str) -> Self {
+    /// Parses a line. A value without a name belongs to the option `default_name`.
+    pub(super) fn parse(line: &'a str, default_name: &'a str) -> Self {
         let all = line.split(',').map(str::trim).filter(|option| !option.is_empty());
-        Options(all.map(|option| option.split_once('=').unwrap_or((main, option))).collect())
+        Options(all.map(|option| option.split_once('=').unwrap_or((default_name, option))).collect())
     }
 
     pub(super) fn take(&mut self, name: &str) -> Option<&'a str> {
         self.take_as(name, Some)
     }
 
-    /// Takes an option if `read` understands its value.
-    pub(super) fn take_as<T>(&mut self, name: &str, read: impl Fn(&'a str) -> Option<T>) -> Option<T> {
-        self.take_any(|known, value| if known == name { read(value) } else { None })
+    /// Takes an option if `parse_value` understands its value.
+    pub(super) fn take_as<T>(&mut self, name: &str, parse_value: impl Fn(&'a str) -> Option<T>) -> Option<T> {
+        self.take_any(|known, value| if known == name { parse_value(value) } else { None })
     }
 
-    /// Takes the first option whose name and value `read` understands.
-    pub(super) fn take_any<T>(&mut self, read: impl Fn(&'a str, &'a str) -> Option<T>) -> Option<T> {
-        let (at, found) = self.0.iter().enumerate().find_map(|(at, (name, value))| Some((at, read(name, value)?)))?;
+    /// Takes the first option whose name and value `parse_value` understands.
+    pub(super) fn take_any<T>(&mut self, parse_value: impl Fn(&'a str, &'a str) -> Option<T>) -> Option<T> {
+        let (at, found) =
+            self.0.iter().enumerate().find_map(|(at, (name, value))| Some((at, parse_value(name, value)?)))?;
         self.0.remove(at);
         Some(found)
     }
 
     /// Takes an option that is on or off, and returns whether it is on.
-    pub(super) fn is_on(&mut self, name: &str) -> bool {
-        self.take_as(name, switch).unwrap_or(false)
+    pub(super) fn take_flag(&mut self, name: &str) -> bool {
+        self.take_as(name, parse_flag).unwrap_or(false)
     }
 
     /// Removes the options that have exactly these names and values.
-    pub(super) fn skip(&mut self, defaults: &[(&str, &str)]) {
+    pub(super) fn remove_defaults(&mut self, defaults: &[(&str, &str)]) {
         self.0.retain(|option| !defaults.contains(option));
     }
 
     /// Records the remaining options of the line `key` as omitted.
-    pub(super) fn leave_out(self, vm: &mut Vm, key: &str) {
+    pub(super) fn report_as_omitted(self, vm: &mut Vm, key: &str) {
         for (name, value) in self.0 {
-            vm.leave_out(format!("{name}={value} of {key}"));
+            vm.record_omitted(format!("{name}={value} of {key}"));
         }
     }
 
@@ -53,7 +54,7 @@ impl<'a> Options<'a> {
 }
 
 /// Reads a value that is on or off.
-pub(super) fn switch(value: &str) -> Option<bool> {
+pub(super) fn parse_flag(value: &str) -> Option<bool> {
     match value.to_lowercase().as_str() {
         "1" | "on" | "yes" | "true" => Some(true),
         "0" | "off" | "no" | "false" => Some(false),
@@ -62,7 +63,7 @@ pub(super) fn switch(value: &str) -> Option<bool> {
 }
 
 /// Multiplies a decimal number by `unit`. Returns `None` if the rounded product is below one or implausibly large.
-pub(super) fn times(value: &str, unit: u32) -> Option<u64> {
+pub(super) fn parse_scaled(value: &str, unit: u32) -> Option<u64> {
     let product = (value.parse::<f64>().ok()? * f64::from(unit)).round();
     (1.0..1e15).contains(&product).then_some(product as u64)
 }

@@ -1,7 +1,7 @@
 //! Translates the lines other than those for disks, interfaces, CPU count, memory and operating system.
 
-use super::super::vm::{PROTECTED, Vm};
-use super::options::{Options, switch, times};
+use super::super::vm::{DELETE_PROTECTION_KEY, Vm};
+use super::options::{Options, parse_flag, parse_scaled};
 
 /// Lines that are Proxmox's own bookkeeping. A copy of a VM should get a new `vmgenid`.
 const INTERNAL_KEYS: [&str; 4] = ["digest", "meta", "parent", "vmgenid"];
@@ -65,10 +65,10 @@ pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
     {
         return;
     }
-    let word = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    match OMITTED_KEYS.iter().find(|(words, _)| words.contains(&word)) {
-        Some((_, what)) => vm.leave_out(format!("{what} ({key})")),
-        None => vm.leave_out(format!("the line {key}")),
+    let base_key = key.trim_end_matches(|c: char| c.is_ascii_digit());
+    match OMITTED_KEYS.iter().find(|(words, _)| words.contains(&base_key)) {
+        Some((_, description)) => vm.record_omitted(format!("{description} ({key})")),
+        None => vm.record_omitted(format!("the line {key}")),
     }
 }
 
@@ -76,35 +76,35 @@ pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
 fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     match key {
         "onboot" | "protection" => {
-            let name = if key == "onboot" { "boot.autostart" } else { PROTECTED };
-            if switch(value)? {
-                vm.set(name, true);
+            let name = if key == "onboot" { "boot.autostart" } else { DELETE_PROTECTION_KEY };
+            if parse_flag(value)? {
+                vm.set_config(name, true);
             }
         }
-        "cpulimit" => vm.set("limits.cpu.allowance", format!("{}ms/100ms", times(value, 100)?)),
-        "tags" => vm.set("user.tags", value),
-        "startup" => startup(vm, Options::parse(value, "order")),
+        "cpulimit" => vm.set_config("limits.cpu.allowance", format!("{}ms/100ms", parse_scaled(value, 100)?)),
+        "tags" => vm.set_config("user.tags", value),
+        "startup" => read_startup(vm, Options::parse(value, "order")),
         "smbios1" => read_smbios(vm, Options::parse(value, "uuid")),
         "efidisk0" => {
-            vm.secure_boot = Options::parse(value, "file").is_on("pre-enrolled-keys");
-            vm.leave_out("the UEFI variables (efidisk0)");
+            vm.secure_boot = Options::parse(value, "file").take_flag("pre-enrolled-keys");
+            vm.record_omitted("the UEFI variables (efidisk0)");
         }
         "tpmstate0" => {
             vm.has_tpm = true;
-            vm.leave_out("the keys in its TPM (tpmstate0)");
+            vm.record_omitted("the keys in its TPM (tpmstate0)");
         }
         "watchdog" => {
             let mut options = Options::parse(value, "model");
-            options.skip(&[("model", "i6300esb"), ("action", "reset")]);
-            options.leave_out(vm, key);
-            vm.set("hardware.watchdog", true);
+            options.remove_defaults(&[("model", "i6300esb"), ("action", "reset")]);
+            options.report_as_omitted(vm, key);
+            vm.set_config("hardware.watchdog", true);
         }
         _ => return None,
     }
     Some(())
 }
 
-fn startup(vm: &mut Vm, mut options: Options<'_>) {
+fn read_startup(vm: &mut Vm, mut options: Options<'_>) {
     let mut number = |name, max| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= max));
     for (key, value) in [
         ("boot.autostart.priority", number("order", MAX_PRIORITY - 1).map(|order| MAX_PRIORITY - order)),
@@ -112,10 +112,10 @@ fn startup(vm: &mut Vm, mut options: Options<'_>) {
         ("boot.host_shutdown_timeout", number("down", 86_400)),
     ] {
         if let Some(value) = value {
-            vm.set(key, value);
+            vm.set_config(key, value);
         }
     }
-    options.leave_out(vm, "startup");
+    options.report_as_omitted(vm, "startup");
 }
 
 /// Licences and cloud-init identify a VM by its UUID.
@@ -125,10 +125,10 @@ fn read_smbios(vm: &mut Vm, mut options: Options<'_>) {
         lengths.eq([8, 4, 4, 4, 12]) && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
     };
     if let Some(uuid) = options.take_as("uuid", |text| Some(text).filter(is_uuid)) {
-        vm.set("volatile.uuid", uuid.to_lowercase());
+        vm.set_config("volatile.uuid", uuid.to_lowercase());
     }
     options.take("base64");
     if !options.is_empty() {
-        vm.leave_out("its SMBIOS strings (smbios1)");
+        vm.record_omitted("its SMBIOS strings (smbios1)");
     }
 }

@@ -89,9 +89,9 @@ fn a_configuration_file_describes_a_vm() {
         ],
         nics: vec![
             Nic { keys: map(&[("io.bus", "virtio")]), ..nic("bc:24:11:00:00:01", "vmbr0") },
-            Nic { is_down: true, ..nic("bc:24:11:00:00:02", "vmbr1") },
+            Nic { is_disconnected: true, ..nic("bc:24:11:00:00:02", "vmbr1") },
         ],
-        left_out: left_out.map(str::to_owned).into(),
+        omitted: left_out.map(str::to_owned).into(),
         ..Vm::default()
     };
     for text in [WEB.to_owned(), WEB.replace('\n', "\r\n")] {
@@ -115,8 +115,8 @@ fn old_files_say_less() {
     assert_eq!((vm.firmware, vm.is_windows), (Some(Firmware::Bios), true));
     let mac = Some("bc:24:11:00:00:03".into());
     let keys = map(&[("io.bus", "e1000")]);
-    assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_down: false, keys }]);
-    assert_eq!(vm.left_out, ["the empty drive ide0"]);
+    assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_disconnected: false, keys }]);
+    assert_eq!(vm.omitted, ["the empty drive ide0"]);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn what_is_not_carried_over_is_named() {
         ),
     ] {
         let vm = read(text).unwrap();
-        assert_eq!((disks(&vm)[0], vm.left_out.join("; ").as_str()), (first, left_out));
+        assert_eq!((disks(&vm)[0], vm.omitted.join("; ").as_str()), (first, left_out));
     }
 }
 
@@ -188,14 +188,14 @@ fn limits_and_settings_are_carried_over() {
     let first = map(&[("io.cache", "writeback"), ("limits.read", "500iops"), ("limits.write", "10485760B")]);
     assert_eq!([&vm.disks[0].keys, &vm.disks[1].keys], [&first, &map(&[("limits.max", "524288B")])]);
     assert_eq!(vm.nics[0].keys, map(&[("io.bus", "virtio"), ("mtu", "1400"), ("limits.max", "104857600bit")]));
-    assert_eq!(vm.left_out, ["iops_wr=9 of scsi0", "cache=directsync of scsi1", "action=poweroff of watchdog"]);
+    assert_eq!(vm.omitted, ["iops_wr=9 of scsi0", "cache=directsync of scsi1", "action=poweroff of watchdog"]);
 }
 
 #[test]
 fn the_notes_of_a_backup_are_no_description() {
     let vm = read("#B%C3%BCro\nvirtio0: a:b\nide0: a:c\n#qmdump#map:virtio0:drive-virtio0:a:raw:\n").unwrap();
     assert_eq!((vm.description.as_str(), disks(&vm)), ("Büro", vec!["ide0", "virtio0"]));
-    assert_eq!((vm.memory, vm.is_isolated, vm.left_out.len()), (Some(512 << 20), true, 0));
+    assert_eq!((vm.memory, vm.is_isolated, vm.omitted.len()), (Some(512 << 20), true, 0));
 }
 
 #[test]

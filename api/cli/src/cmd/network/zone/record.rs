@@ -79,9 +79,9 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List { zone, list } => list.run(&client, records_path(&zone), table).await,
         Command::Create { zone, record, pairs, description } => {
-            let wanted = Record { name: record.clone(), ..resource::new_object(&pairs, description)? };
-            resource::create(&client, records_path(&zone), &wanted).await?;
-            context.say(format!("Created record {record} of network zone {zone}"))
+            let request = Record { name: record.clone(), ..resource::read_new_object(&pairs, description)? };
+            resource::create(&client, records_path(&zone), &request).await?;
+            context.report(format!("Created record {record} of network zone {zone}"))
         }
         Command::Object(command) => {
             let label = |id: &RecordName| format!("record {} of network zone {}", id.record, id.zone);
@@ -95,12 +95,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             .await
         }
         Command::Entry(EntryCommand::Remove { zone, record, kind, value }) => {
-            object::change::<Record>(&client, path(&zone, &record), |record| remove(record, &kind, &value)).await
+            object::change::<Record>(&client, path(&zone, &record), |record| remove_entry(record, &kind, &value)).await
         }
     }
 }
 
-fn remove(record: &mut Record, kind: &str, value: &str) -> Result<()> {
+fn remove_entry(record: &mut Record, kind: &str, value: &str) -> Result<()> {
     let before = record.entries.len();
     record.entries.retain(|entry| !entry.kind.eq_ignore_ascii_case(kind) || entry.value != value);
     if record.entries.len() == before { bail!("no entry matches") } else { Ok(()) }
@@ -110,7 +110,7 @@ fn table(records: &[Record]) -> Table {
     let mut table = Table::new(["NAME", "DESCRIPTION", "ENTRIES"]);
     for record in records {
         let entries = record.entries.iter().map(|entry| format!("{} {}", entry.kind, entry.value));
-        table.row([&record.name, &record.description, &entries.collect::<Vec<_>>().join("\n")]);
+        table.add_row([&record.name, &record.description, &entries.collect::<Vec<_>>().join("\n")]);
     }
     table
 }
@@ -125,8 +125,8 @@ mod tests {
         let a = entry("A", "192.0.2.9");
         let b = entry("TXT", "192.0.2.9");
         let mut record = Record { entries: vec![a, b.clone()], ..Record::default() };
-        assert!(remove(&mut record, "A", "192.0.2.1").is_err());
-        remove(&mut record, "a", "192.0.2.9").unwrap();
+        assert!(remove_entry(&mut record, "A", "192.0.2.1").is_err());
+        remove_entry(&mut record, "a", "192.0.2.9").unwrap();
         assert_eq!(record.entries, [b]);
     }
 }

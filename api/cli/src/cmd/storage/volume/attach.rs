@@ -5,7 +5,7 @@ use basalt_client::Client;
 use basalt_types::{Devices, Map};
 use clap::Args;
 
-use crate::cmd::device::{self, Owner};
+use crate::cmd::device::{self, DeviceParent};
 
 #[derive(Debug, Args)]
 pub(crate) struct Attach {
@@ -50,14 +50,14 @@ fn device_name(volume: &str) -> String {
     if name.is_empty() { "volume".to_owned() } else { name }
 }
 
-pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Result<()> {
-    let (name, path) = wanted.name_and_path();
-    let keys: [(&str, &str); 3] = [("type", "disk"), ("pool", &wanted.pool), ("source", &wanted.volume)];
+pub(super) async fn attach(client: &Client, args: Attach, owner: DeviceParent) -> Result<()> {
+    let (name, path) = args.name_and_path();
+    let keys: [(&str, &str); 3] = [("type", "disk"), ("pool", &args.pool), ("source", &args.volume)];
     let keys = keys.into_iter().chain(path.map(|path| ("path", path)));
     let disk: Map = keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    device::change(client, owner, &wanted.owner, |devices| {
+    device::change(client, owner, &args.owner, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: choose a different name for the new one", wanted.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", args.owner);
         }
         devices.insert(name, disk);
         Ok(())
@@ -65,26 +65,26 @@ pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Res
     .await
 }
 
-pub(super) async fn detach(client: &Client, wanted: Detach, owner: Owner) -> Result<()> {
-    device::change(client, owner, &wanted.owner, |devices| {
-        let name = find(devices, &wanted)?;
+pub(super) async fn detach(client: &Client, args: Detach, owner: DeviceParent) -> Result<()> {
+    device::change(client, owner, &args.owner, |devices| {
+        let name = find_device_name(devices, &args)?;
         devices.remove(&name);
         Ok(())
     })
     .await
 }
 
-fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
-    let Detach { pool, volume, owner, device } = wanted;
+fn find_device_name(devices: &Devices, args: &Detach) -> Result<String> {
+    let Detach { pool, volume, owner, device } = args;
     // The source of a device may be a subdirectory: `VOLUME/PATH`.
     let is_in_volume = |source: &String| source.split('/').next() == Some(volume.as_str());
-    let all = devices.iter().filter(|(name, keys)| {
+    let matching = devices.iter().filter(|(name, keys)| {
         keys.get("pool") == Some(pool)
             && keys.get("source").is_some_and(is_in_volume)
             && device.as_ref().is_none_or(|device| device == *name)
     });
-    let found: Vec<&String> = all.map(|(name, _)| name).collect();
-    match found[..] {
+    let names: Vec<&String> = matching.map(|(name, _)| name).collect();
+    match names[..] {
         [one] => Ok(one.clone()),
         [] => bail!("{owner} has no such device of its own with storage volume {volume}"),
         _ => bail!("{owner} has several devices with storage volume {volume}: specify one"),
@@ -138,7 +138,8 @@ mod tests {
         ]);
         let found = |pool: &str, volume: &str, device: Option<&str>| {
             let device = device.map(str::to_owned);
-            find(&devices, &Detach { pool: pool.into(), volume: volume.into(), owner: "c1".into(), device }).ok()
+            find_device_name(&devices, &Detach { pool: pool.into(), volume: volume.into(), owner: "c1".into(), device })
+                .ok()
         };
         assert_eq!(found("p", "data", None).as_deref(), Some("a"));
         assert_eq!(found("p", "more", Some("c")).as_deref(), Some("c"));

@@ -5,90 +5,98 @@ use basalt_client::{Client, Method, Path};
 use basalt_types::operation::Operation;
 use basalt_types::volume::{Change, Post, SnapshotChange, Source, Target, Volume};
 
-use super::location::{Members, Place};
-use crate::cmd::file_transfer::{FileTransfer, Route};
+use super::location::{PoolVolume, TransferArgs};
+use crate::cmd::file_transfer::{FileTransfer, MoveDirection};
 use crate::cmd::remote_copy;
 use crate::context::Context;
-use crate::target::split;
+use crate::target::split_remote;
 
 /// Prefix of the keys that hold server-internal state, which are not copied.
-const VOLATILE: &str = "volatile.";
+const VOLATILE_PREFIX: &str = "volatile.";
 
 /// Whether either pool has a remote prefix, which makes this a copy or move between clusters.
-pub(super) fn crosses_clusters(source: &Place, to: &Place) -> bool {
-    split(&source.pool).or_else(|| split(&to.pool)).is_some()
+pub(super) fn crosses_clusters(source: &PoolVolume, to: &PoolVolume) -> bool {
+    split_remote(&source.pool).or_else(|| split_remote(&to.pool)).is_some()
 }
 
 pub(super) async fn copy(
     context: &Context,
-    source: Place,
-    to: Place,
-    members: &Members,
+    source: PoolVolume,
+    to: PoolVolume,
+    members: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
-    let path = Path::volumes(pool).segment(name).with_some("target", members.target.as_deref());
-    Box::pin(send(context, &from, path, snapshot, &to, members, options)).await?;
-    context.say(format!("Copied {} to {}", shown(&source), shown(&to)))
+    let path = Path::volumes(pool).segment(name).with_optional_query("target", members.target.as_deref());
+    Box::pin(copy_to_cluster(context, &from, path, snapshot, &to, members, options)).await?;
+    context.report(format!("Copied {} to {}", display_name(&source), display_name(&to)))
 }
 
-pub(super) async fn relocate(context: &Context, source: Place, to: Place, members: &Members) -> Result<()> {
+pub(super) async fn relocate(
+    context: &Context,
+    source: PoolVolume,
+    to: PoolVolume,
+    members: &TransferArgs,
+) -> Result<()> {
     let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
-    let path = Path::volumes(pool).segment(&source.name).with_some("target", members.target.as_deref());
+    let path = Path::volumes(pool).segment(&source.name).with_optional_query("target", members.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
     if let Some(user) = volume.used_by.first() {
         bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
     }
-    let (there, pool) = target(context, &to, members)?;
-    if volume.content_type == "filesystem" && Route::between(&from, &there).await? != Route::Direct {
+    let (target_client, pool) = target(context, &to, members)?;
+    if volume.content_type == "filesystem"
+        && MoveDirection::detect(&from, &target_client).await? != MoveDirection::Direct
+    {
         let transfer = FileTransfer {
-            from: &from,
+            source_client: &from,
             source: path.clone(),
-            to: &there,
-            collection: Path::volumes(pool),
+            target_client: &target_client,
+            target_collection: Path::volumes(pool),
             name: &to.name,
             pool: None,
             without_snapshots: false,
         };
         Box::pin(transfer.run(context)).await?;
     } else {
-        Box::pin(send(context, &from, path.clone(), None, &to, members, Source::default())).await?;
+        Box::pin(copy_to_cluster(context, &from, path.clone(), None, &to, members, Source::default())).await?;
     }
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
-    deleted.with_context(|| format!("{} is complete, but {} still exists", shown(&to), shown(&source)))?;
-    context.say(format!("Moved {} to {}", shown(&source), shown(&to)))
+    deleted
+        .with_context(|| format!("{} is complete, but {} still exists", display_name(&to), display_name(&source)))?;
+    context.report(format!("Moved {} to {}", display_name(&source), display_name(&to)))
 }
 
 /// Returns the client for the new volume, and its pool.
-fn target<'a>(context: &Context, to: &'a Place, members: &Members) -> Result<(Client, &'a str)> {
-    let (there, pool) = remote_copy::resolve_remote(context, &to.pool)?;
-    let there = there.at(members.destination_target.as_deref());
+fn target<'a>(context: &Context, to: &'a PoolVolume, members: &TransferArgs) -> Result<(Client, &'a str)> {
+    let (target_client, pool) = remote_copy::resolve_remote(context, &to.pool)?;
+    let target_client = target_client.with_target(members.destination_target.as_deref());
     match &members.target_project {
-        Some(project) => Ok((there.in_project(Some(project)), pool)),
-        None => Ok((there, pool)),
+        Some(project) => Ok((target_client.in_project(Some(project)), pool)),
+        None => Ok((target_client, pool)),
     }
 }
 
 /// Formats a volume as the user named it. The remote prefix is part of the pool.
-fn shown(place: &Place) -> String {
-    format!("{}/{}", place.pool, place.name)
+fn display_name(volume: &PoolVolume) -> String {
+    format!("{}/{}", volume.pool, volume.name)
 }
 
 /// Copies the volume at `path`, or one of its snapshots.
-async fn send(
+async fn copy_to_cluster(
     context: &Context,
     from: &Client,
     path: Path,
     snapshot: Option<&str>,
-    to: &Place,
-    members: &Members,
+    to: &PoolVolume,
+    members: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
-    let (there, pool) = target(context, to, members)?;
+    let (target_client, pool) = target(context, to, members)?;
     let mut config = volume.config;
-    config.retain(|key, _| !key.starts_with(VOLATILE));
+    config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX));
     let volume_only = options.volume_only;
     let name = to.name.clone();
     let pool = pool.to_owned();
@@ -111,11 +119,11 @@ async fn send(
                 target,
                 ..Change::default()
             };
-            from.start(Method::POST, path.clone(), Some(&change)).await
+            from.start_operation(Method::POST, path.clone(), Some(&change)).await
         }
         Some(snapshot) => {
             let change = SnapshotChange { name: name.clone(), migration: true, target };
-            from.start(Method::POST, path.clone().segment("snapshots").segment(snapshot), Some(&change)).await
+            from.start_operation(Method::POST, path.clone().segment("snapshots").segment(snapshot), Some(&change)).await
         }
     };
     let receive = async |mode: &'static str, other: Target| -> basalt_client::Result<Operation> {
@@ -124,7 +132,7 @@ async fn send(
         post.source.operation = other.operation;
         post.source.certificate = other.certificate;
         post.source.secrets = other.secrets;
-        there.start(Method::POST, Path::volumes(&pool), Some(&post)).await
+        target_client.start_operation(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(remote_copy::copy(context, from, &there, members.mode, &activity, send, receive)).await
+    Box::pin(remote_copy::copy(context, from, &target_client, members.mode, &activity, send, receive)).await
 }

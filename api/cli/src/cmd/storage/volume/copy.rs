@@ -6,18 +6,18 @@ use basalt_types::volume::{Change, Post, Source, Volume};
 use clap::Args;
 
 use super::between;
-use super::location::{Members, Place};
+use super::location::{PoolVolume, TransferArgs};
 use crate::context::Context;
 
 // Where the source is, and where the result will be.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     #[arg(value_name = "POOL/VOLUME[/SNAPSHOT]")]
-    source: Place,
+    source: PoolVolume,
     #[arg(value_name = "POOL/VOLUME")]
-    to: Place,
+    to: PoolVolume,
     #[command(flatten)]
-    members: Members,
+    members: TransferArgs,
     /// Do not copy snapshots
     #[arg(long)]
     volume_only: bool,
@@ -32,11 +32,11 @@ pub(crate) struct Copy {
 #[derive(Debug, Args)]
 pub(crate) struct Move {
     #[arg(value_name = "POOL/VOLUME")]
-    source: Place,
+    source: PoolVolume,
     #[arg(value_name = "POOL/VOLUME")]
-    to: Place,
+    to: PoolVolume,
     #[command(flatten)]
-    members: Members,
+    members: TransferArgs,
 }
 
 pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Result<()> {
@@ -45,22 +45,22 @@ pub(super) async fn copy(context: &Context, client: &Client, args: Copy) -> Resu
     if between::crosses_clusters(&source, &to) {
         return Box::pin(between::copy(context, source, to, &members, options)).await;
     }
-    let done = format!("Copied {source} to {to}{}", members.suffix());
-    start(context, client, source, to, &members, options).await?;
-    context.say(done)
+    let success_message = format!("Copied {source} to {to}{}", members.member_suffix());
+    copy_within_cluster(context, client, source, to, &members, options).await?;
+    context.report(success_message)
 }
 
 /// Copies a volume within the cluster, and waits for the operation.
-async fn start(
+async fn copy_within_cluster(
     context: &Context,
     client: &Client,
-    source: Place,
-    to: Place,
-    members: &Members,
+    source: PoolVolume,
+    to: PoolVolume,
+    members: &TransferArgs,
     options: Source,
 ) -> Result<()> {
     let activity = format!("Copying {}", source.name);
-    let wanted = Post {
+    let request = Post {
         name: to.name,
         source: Source {
             kind: "copy".to_owned(),
@@ -72,12 +72,12 @@ async fn start(
         },
         ..Post::default()
     };
-    let mut there = client.at(members.destination_target.as_deref());
+    let mut target_client = client.with_target(members.destination_target.as_deref());
     if let Some(project) = &members.target_project {
-        there = there.in_project(Some(project));
+        target_client = target_client.in_project(Some(project));
     }
-    let operation = there.start(Method::POST, Path::volumes(&to.pool), Some(&wanted)).await?;
-    context.follow(&there, &operation, &activity).await.map(drop)
+    let operation = target_client.start_operation(Method::POST, Path::volumes(&to.pool), Some(&request)).await?;
+    context.wait_for(&target_client, &operation, &activity).await.map(drop)
 }
 
 pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> Result<()> {
@@ -86,11 +86,11 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
         return Box::pin(between::relocate(context, source, to, &members)).await;
     }
     let activity = format!("Moving {}", source.name);
-    let done = format!("Moved {source} to {to}{}", members.suffix());
+    let success_message = format!("Moved {source} to {to}{}", members.member_suffix());
     let path = Path::volumes(&source.pool).segment(&source.name);
-    let Members { target, destination_target, target_project, .. } = members;
+    let TransferArgs { target, destination_target, target_project, .. } = members;
     let project = target_project.unwrap_or_default();
-    let mut wanted = Change { name: to.name, pool: to.pool, project, ..Change::default() };
+    let mut request = Change { name: to.name, pool: to.pool, project, ..Change::default() };
     let target = match destination_target {
         None => target,
         Some(destination) => {
@@ -100,15 +100,15 @@ pub(super) async fn relocate(context: &Context, client: &Client, args: Move) -> 
             };
             // A shared volume has no location. An empty location would request a migration to another server.
             let location = if location.is_empty() { "none".to_owned() } else { location };
-            wanted.migration = true;
-            wanted.source = Some(Source { location, ..Source::default() });
+            request.migration = true;
+            request.source = Some(Source { location, ..Source::default() });
             Some(destination)
         }
     };
-    let path = path.with_some("target", target.as_deref());
-    match client.submit(Method::POST, path, Some(&wanted), None).await? {
+    let path = path.with_optional_query("target", target.as_deref());
+    match client.submit(Method::POST, path, Some(&request), None).await? {
         Submitted::Done => {}
-        Submitted::Started(operation) => drop(context.follow(client, &operation, &activity).await?),
+        Submitted::Started(operation) => drop(context.wait_for(client, &operation, &activity).await?),
     }
-    context.say(done)
+    context.report(success_message)
 }

@@ -62,39 +62,40 @@ enum Format {
 }
 
 pub(super) async fn create(context: &Context, client: &Client, args: Create) -> Result<()> {
-    let pairs = pairs::map(&args.pairs)?;
-    let given: Post = edit::read_optional_object(&Volume::default())?;
+    let pairs = pairs::parse(&args.pairs)?;
+    let input: Post = edit::read_optional_object(&Volume::default())?;
     let content_type = match args.content {
         Some(Content::Filesystem) => "filesystem".to_owned(),
         Some(Content::Block) => "block".to_owned(),
-        None => given.content_type,
+        None => input.content_type,
     };
-    let mut wanted = Post {
+    let mut request = Post {
         name: args.name,
         kind: CUSTOM.to_owned(),
         content_type,
-        description: args.description.unwrap_or(given.description),
-        config: given.config,
+        description: args.description.unwrap_or(input.description),
+        config: input.config,
         source: Source::default(),
     };
-    wanted.config.extend(pairs);
-    client.at(args.target.as_deref()).create_volume(&args.pool, &wanted).await?;
-    context.say(format!("Created storage volume {}", wanted.name))
+    request.config.extend(pairs);
+    client.with_target(args.target.as_deref()).create_volume(&args.pool, &request).await?;
+    context.report(format!("Created storage volume {}", request.name))
 }
 
 pub(super) async fn import(context: &Context, client: &Client, args: Import) -> Result<()> {
     let Import { pool, from, new_name, format, target } = args;
-    let client = client.at(target.as_deref());
+    let client = client.with_target(target.as_deref());
     let is_iso = from.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
     if format.unwrap_or(if is_iso { Format::Iso } else { Format::Backup }) == Format::Backup {
         let name = upload(context, &client, Path::volumes(&pool), &from, new_name.as_deref(), None).await?;
-        return context.say(format!("Created storage volume {name}"));
+        return context.report(format!("Created storage volume {name}"));
     }
-    let own = || from.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
-    let name = new_name.or_else(own).context("cannot derive a volume name from the file name: specify one")?;
-    let (bar, on_progress) = progress::transfer("Sending");
+    let name_from_file = || from.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
+    let name =
+        new_name.or_else(name_from_file).context("cannot derive a volume name from the file name: specify one")?;
+    let (bar, on_progress) = progress::transfer_bar("Sending");
     let started = Box::pin(client.upload_iso(&pool, &name, &from, on_progress)).await;
     bar.finish_and_clear();
-    context.follow(&client, &started?, &format!("Creating {name}")).await?;
-    context.say(format!("Created storage volume {name}"))
+    context.wait_for(&client, &started?, &format!("Creating {name}")).await?;
+    context.report(format!("Created storage volume {name}"))
 }

@@ -7,14 +7,14 @@ use basalt_client::Client;
 use basalt_types::backup::Post;
 use clap::Args;
 
-use super::Custom;
-use crate::cmd::export::{Format, save};
+use super::CustomVolumeArgs;
+use crate::cmd::export::{FormatArgs, back_up_and_download};
 use crate::context::Context;
 
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     #[command(flatten)]
-    of: Custom,
+    of: CustomVolumeArgs,
     /// Output file or existing directory; `-` is standard output [default: the current directory]
     #[arg(value_name = "FILE")]
     to: Option<PathBuf>,
@@ -22,13 +22,13 @@ pub(crate) struct Export {
     #[arg(long)]
     volume_only: bool,
     #[command(flatten)]
-    format: Format,
+    format: FormatArgs,
 }
 
 pub(super) async fn export(context: &Context, client: &Client, args: Export) -> Result<()> {
     if args.to.as_ref().and_then(|file| file.extension()).is_some_and(|ending| ending.eq_ignore_ascii_case("iso")) {
         context.warn("an export is a backup archive, not an ISO image: only `storage volume import` can use the file");
     }
-    let wanted = Post { volume_only: args.volume_only, ..args.format.request() };
-    save(context, client, args.of.path(), args.of.volume.as_str(), args.to.as_deref(), wanted).await
+    let request = Post { volume_only: args.volume_only, ..args.format.request() };
+    back_up_and_download(context, client, args.of.path(), args.of.volume.as_str(), args.to.as_deref(), request).await
 }

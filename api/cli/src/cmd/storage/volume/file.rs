@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result};
 use basalt_client::Client;
 use clap::Subcommand;
 
-use super::Location;
-use crate::cmd::file::{self, Dereference, Directories, FromSnapshot, New, Place, Set};
+use super::MemberArgs;
+use crate::cmd::file::{self, AttributeArgs, CreateArgs, DereferenceArgs, DirectoryArgs, RemotePath, SnapshotArgs};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -16,11 +16,11 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 3..)]
         paths: Vec<String>,
         #[command(flatten)]
-        directories: Directories,
+        directories: DirectoryArgs,
         #[command(flatten)]
-        set: Set,
+        set: AttributeArgs,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
     /// Copy files out of volumes; the target `-` is standard output
     Pull {
@@ -29,13 +29,13 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        directories: Directories,
+        directories: DirectoryArgs,
         #[command(flatten)]
-        dereference: Dereference,
+        dereference: DereferenceArgs,
         #[command(flatten)]
-        from: FromSnapshot,
+        from: SnapshotArgs,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
     /// Edit a file in a volume, or replace its contents with standard input
     Edit {
@@ -43,7 +43,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH")]
         file: String,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
     /// Delete files and empty directories
     #[command(visible_alias = "rm")]
@@ -52,7 +52,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH", required = true)]
         files: Vec<String>,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
     /// Create an empty file, a directory or a symbolic link
     Create {
@@ -60,9 +60,9 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH")]
         file: String,
         #[command(flatten)]
-        new: New,
+        new: CreateArgs,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
     /// List a directory in a volume
     #[command(visible_alias = "ls")]
@@ -71,9 +71,9 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME[/PATH]")]
         directory: String,
         #[command(flatten)]
-        from: FromSnapshot,
+        from: SnapshotArgs,
         #[command(flatten)]
-        location: Location,
+        location: MemberArgs,
     },
 }
 
@@ -82,34 +82,34 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         Command::Push { mut paths, directories, set, location } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
             let client = location.client(client);
-            let target = Place::in_pool(&pool, &target);
+            let target = RemotePath::in_pool(&pool, &target);
             return Box::pin(file::push(context, &client, &paths, target, directories, set)).await;
         }
         Command::Pull { pool, mut paths, directories, dereference, from, location } => {
             let target = paths.pop().unwrap_or_default();
-            let sources = paths.iter().map(|path| from.select(Place::in_pool(&pool, path))).collect();
+            let sources = paths.iter().map(|path| from.apply_to(RemotePath::in_pool(&pool, path))).collect();
             let client = location.client(client);
             return Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await;
         }
         Command::Edit { pool, file, location } => {
-            (location, file::Command::Edit { file: Place::in_pool(&pool, &file) })
+            (location, file::Command::Edit { file: RemotePath::in_pool(&pool, &file) })
         }
         Command::Delete { pool, files, location } => {
-            let files = files.iter().map(|file| Place::in_pool(&pool, file)).collect();
+            let files = files.iter().map(|file| RemotePath::in_pool(&pool, file)).collect();
             (location, file::Command::Delete { files })
         }
         Command::Create { pool, file, new, location } => {
-            (location, file::Command::Create { file: Place::in_pool(&pool, &file), new })
+            (location, file::Command::Create { file: RemotePath::in_pool(&pool, &file), new })
         }
         Command::List { pool, directory, from, location } => {
-            (location, file::Command::List { directory: Place::in_pool(&pool, &directory), from })
+            (location, file::Command::List { directory: RemotePath::in_pool(&pool, &directory), from })
         }
     };
     file::run(context, &location.client(client), command).await
 }
 
-impl Location {
+impl MemberArgs {
     fn client(&self, client: &Client) -> Client {
-        client.at(self.target.as_deref())
+        client.with_target(self.target.as_deref())
     }
 }

@@ -9,23 +9,23 @@ use basalt_types::volume::{Snapshot, State, Usage, Volume};
 use super::VolumeArgs;
 use crate::output;
 
-pub(super) async fn info(client: &Client, chosen: &VolumeArgs) -> Result<()> {
-    if chosen.is_snapshot() {
+pub(super) async fn info(client: &Client, args: &VolumeArgs) -> Result<()> {
+    if args.is_snapshot() {
         bail!("this is a snapshot: see `basalt storage volume show`");
     }
-    let volume: Volume = client.get(chosen.path()).await?;
-    let state: State = client.get(chosen.path().segment("state")).await?;
-    let snapshots: Vec<Snapshot> = client.get(chosen.path().segment("snapshots").with("recursion", "1")).await?;
+    let volume: Volume = client.get(args.path()).await?;
+    let state: State = client.get(args.path().segment("state")).await?;
+    let snapshots: Vec<Snapshot> = client.get(args.path().segment("snapshots").with_query("recursion", "1")).await?;
     output::print(&describe(&volume, state.usage, &snapshots)?)
 }
 
 fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Result<String> {
     let space = match usage {
-        Some(Usage { used, total: 0 }) => output::bytes(used),
-        Some(Usage { used, total }) => format!("{} of {}", output::bytes(used), output::bytes(total)),
+        Some(Usage { used, total: 0 }) => output::format_bytes(used),
+        Some(Usage { used, total }) => format!("{} of {}", output::format_bytes(used), output::format_bytes(total)),
         None => "unknown".to_owned(),
     };
-    let created = output::time(&volume.created_at);
+    let created = output::format_date_time(&volume.created_at);
     let facts: [(&str, &str); 7] = [
         ("Name", &volume.name),
         ("Description", &volume.description),
@@ -51,7 +51,7 @@ fn describe(volume: &Volume, usage: Option<Usage>, snapshots: &[Snapshot]) -> Re
         writeln!(text, "\nSnapshots:")?;
         for snapshot in snapshots {
             let name = snapshot.name.rsplit('/').next().unwrap_or_default();
-            writeln!(text, "  {name} ({})", output::time(&snapshot.created_at))?;
+            writeln!(text, "  {name} ({})", output::format_date_time(&snapshot.created_at))?;
         }
     }
     Ok(text)

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::CUSTOM;
 use crate::output::{self, Output};
-use crate::table::{Column, Table, chosen};
+use crate::table::{Column, Table, select_columns};
 
 /// The location of volumes when there is a single member.
 const NO_LOCATION: &str = "none";
@@ -47,7 +47,7 @@ const COLUMNS: &[Column<Row>] =
         ('d', "DESCRIPTION", |r| r.volume.description.clone()),
         ('c', "CONTENT TYPE", |r| r.volume.content_type.clone()),
         ('u', "USED BY", |r| r.volume.used_by.len().to_string()),
-        ('U', "USAGE", |r| r.used.map_or_else(String::new, output::bytes)),
+        ('U', "USAGE", |r| r.used.map_or_else(String::new, output::format_bytes)),
         ('L', "LOCATION", |r| r.volume.location.clone()),
     ];
 
@@ -57,21 +57,21 @@ fn is_snapshot(volume: &Volume) -> bool {
 
 pub(super) async fn list(client: &Client, args: &List) -> Result<()> {
     let mut volumes = client.volumes(&args.pool, args.all_projects).await?;
-    volumes.retain(|volume| args.filters.iter().all(|filter| matches(volume, filter)));
+    volumes.retain(|volume| args.filters.iter().all(|filter| matches_filter(volume, filter)));
     let has_locations = volumes.iter().any(|volume| !volume.location.is_empty() && volume.location != NO_LOCATION);
     let default_columns =
         format!("{}tndcu{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
-    let columns = chosen(COLUMNS, args.columns.as_deref().unwrap_or(&default_columns), "storage volume list")?;
+    let columns = select_columns(COLUMNS, args.columns.as_deref().unwrap_or(&default_columns), "storage volume list")?;
     let with_usage = columns.iter().any(|(letter, ..)| *letter == 'U');
     let mut rows = Vec::new();
     for volume in volumes {
-        let used = if with_usage { used(client, &args.pool, &volume).await? } else { None };
+        let used = if with_usage { read_used_bytes(client, &args.pool, &volume).await? } else { None };
         rows.push(Row { volume, used });
     }
-    args.output.list(&rows, || Table::of(&columns, &rows))
+    args.output.print_list(&rows, || Table::from_objects(&columns, &rows))
 }
 
-async fn used(client: &Client, pool: &str, volume: &Volume) -> Result<Option<u64>> {
+async fn read_used_bytes(client: &Client, pool: &str, volume: &Volume) -> Result<Option<u64>> {
     if is_snapshot(volume) {
         return Ok(None);
     }
@@ -79,11 +79,12 @@ async fn used(client: &Client, pool: &str, volume: &Volume) -> Result<Option<u64
     // Several members may have a volume of this name.
     let has_owner = volume.kind == CUSTOM && volume.location != NO_LOCATION;
     let owner = if has_owner { Some(volume.location.as_str()) } else { None };
-    let state: State = client.get(path.with("project", &volume.project).with_some("target", owner)).await?;
+    let state: State =
+        client.get(path.with_query("project", &volume.project).with_optional_query("target", owner)).await?;
     Ok(state.usage.map(|usage| usage.used))
 }
 
-fn matches(volume: &Volume, filter: &str) -> bool {
+fn matches_filter(volume: &Volume, filter: &str) -> bool {
     match filter.split_once('=') {
         Some(("name", value)) => volume.name == value,
         Some(("type", value)) => volume.kind == value,
@@ -104,16 +105,16 @@ mod tests {
         let config = [("user.a".to_owned(), "b".to_owned())].into();
         let data = Volume { name: "data".into(), kind: "custom".into(), config, ..Volume::default() };
         for good in ["", "da", "name=data", "type=custom", "user.a=b"] {
-            assert!(matches(&data, good), "{good}");
+            assert!(matches_filter(&data, good), "{good}");
         }
         for bad in ["ata", "type=image", "user.a=c", "user.b=b"] {
-            assert!(!matches(&data, bad), "{bad}");
+            assert!(!matches_filter(&data, bad), "{bad}");
         }
         let rows = [
             Row { volume: Volume { name: "data/s".into(), ..data.clone() }, used: None },
             Row { volume: data, used: Some(1024) },
         ];
-        let table = Table::of(&chosen(COLUMNS, "ntU", "storage volume list").unwrap(), &rows);
-        assert_eq!(table.csv(), "data/s,custom (snapshot),\ndata,custom,1.00KiB\n");
+        let table = Table::from_objects(&select_columns(COLUMNS, "ntU", "storage volume list").unwrap(), &rows);
+        assert_eq!(table.render_csv(), "data/s,custom (snapshot),\ndata,custom,1.00KiB\n");
     }
 }

@@ -8,14 +8,14 @@ use std::str::FromStr;
 
 /// `POOL/VOLUME`, and for the source of a copy also `POOL/VOLUME/SNAPSHOT`.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct PoolVolume {
     /// Includes the `REMOTE:` prefix in a copy or move between clusters.
     pub(super) pool: String,
     /// `VOLUME` or `VOLUME/SNAPSHOT`.
     pub(super) name: String,
 }
 
-impl FromStr for Place {
+impl FromStr for PoolVolume {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -28,14 +28,14 @@ impl FromStr for Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for PoolVolume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.pool, self.name)
     }
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Members {
+pub(super) struct TransferArgs {
     /// Source member, if several have a volume of this name
     #[arg(long, value_name = "MEMBER")]
     pub(super) target: Option<String>,
@@ -50,9 +50,9 @@ pub(super) struct Members {
     pub(super) mode: Mode,
 }
 
-impl Members {
+impl TransferArgs {
     /// Returns ` on MEMBER` for the success message, if the user has chosen a target member.
-    pub(super) fn suffix(&self) -> String {
+    pub(super) fn member_suffix(&self) -> String {
         self.destination_target.as_ref().map(|member| format!(" on {member}")).unwrap_or_default()
     }
 }

@@ -8,19 +8,19 @@ use basalt_types::volume::{Snapshot, SnapshotPost};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 
-use super::{Custom, VolumeArgs};
+use super::{CustomVolumeArgs, VolumeArgs};
 use crate::cmd::object;
 use crate::cmd::snapshot::collection::Snapshots;
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::table::{Column, Table, chosen};
+use crate::table::{Column, Table, select_columns};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Take a snapshot of a volume, even while it is in use
     Create {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         /// Name of the snapshot [default: from `snapshots.pattern` of the volume]
         name: Option<String>,
         /// Description of the snapshot
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         /// Columns: n name, T taken at, E expires at, d description
         #[arg(short, long, default_value = "nTE")]
         columns: String,
@@ -52,21 +52,21 @@ pub(crate) enum Command {
     /// Rename a snapshot
     Rename {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         name: String,
         new_name: String,
     },
     /// Restore an unused volume to the content of a snapshot; current data is lost, all snapshots are kept
     Restore {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         name: String,
     },
     /// Delete snapshots
     #[command(visible_alias = "rm")]
     Delete {
         #[command(flatten)]
-        of: Custom,
+        of: CustomVolumeArgs,
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -74,8 +74,8 @@ pub(crate) enum Command {
 
 const COLUMNS: &[Column<Snapshot>] = &[
     ('n', "NAME", |s| short_name(&s.name).to_owned()),
-    ('T', "TAKEN AT", |s| output::time(&s.created_at)),
-    ('E', "EXPIRES AT", |s| s.expires_at.as_deref().map_or_else(String::new, output::time)),
+    ('T', "TAKEN AT", |s| output::format_date_time(&s.created_at)),
+    ('E', "EXPIRES AT", |s| s.expires_at.as_deref().map_or_else(String::new, output::format_date_time)),
     ('d', "DESCRIPTION", |s| s.description.clone()),
 ];
 
@@ -84,43 +84,44 @@ fn short_name(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or_default()
 }
 
-impl Custom {
-    fn snapshots(&self) -> Path {
+impl CustomVolumeArgs {
+    fn snapshots_path(&self) -> Path {
         self.path().segment("snapshots")
     }
 }
 
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     match command {
-        Command::Create { of, name, description, expires, no_expiry, reuse } => {
+        Command::Create { of: volume_args, name, description, expires, no_expiry, reuse } => {
             let expires_at = if no_expiry { Some(ZERO_TIME.to_owned()) } else { expires };
             let take_named = async |name: &str| {
-                let wanted = SnapshotPost {
+                let request = SnapshotPost {
                     name: name.to_owned(),
                     description: description.clone(),
                     expires_at: expires_at.clone(),
                 };
-                take(context, client, &of, &wanted).await
+                take_snapshot(context, client, &volume_args, &request).await
             };
-            snapshots(context, client, &of).create(&name.unwrap_or_default(), reuse, take_named).await
+            snapshots_of(context, client, &volume_args).create(&name.unwrap_or_default(), reuse, take_named).await
         }
-        Command::List { of, columns, output } => {
-            let columns = chosen(COLUMNS, &columns, "storage volume snapshot list")?;
-            let snapshots: Vec<Snapshot> = client.get(of.snapshots().with("recursion", "1")).await?;
-            output.list(&snapshots, || Table::of(&columns, &snapshots))
+        Command::List { of: volume_args, columns, output } => {
+            let columns = select_columns(COLUMNS, &columns, "storage volume snapshot list")?;
+            let snapshots: Vec<Snapshot> =
+                client.get(volume_args.snapshots_path().with_query("recursion", "1")).await?;
+            output.print_list(&snapshots, || Table::from_objects(&columns, &snapshots))
         }
         Command::Show(chosen) if chosen.is_snapshot() => object::show::<Snapshot>(client, chosen.path()).await,
         Command::Show(_) => bail!("this is a volume: specify a snapshot as VOLUME/SNAPSHOT"),
-        Command::Rename { of, name, new_name } => {
-            object::rename(client, of.snapshots().segment(&name), &new_name).await
+        Command::Rename { of: volume_args, name, new_name } => {
+            object::rename(client, volume_args.snapshots_path().segment(&name), &new_name).await
         }
-        Command::Restore { of, name } => {
-            Box::pin(client.restore_volume(of.path(), &name)).await?;
-            context.say(format!("Restored {} from {name}", of.volume))
+        Command::Restore { of: volume_args, name } => {
+            Box::pin(client.restore_volume(volume_args.path(), &name)).await?;
+            context.report(format!("Restored {} from {name}", volume_args.volume))
         }
-        Command::Delete { of, names } => {
+        Command::Delete { of: volume_args, names } => {
             for name in names {
-                snapshots(context, client, &of).delete(&name).await?;
+                snapshots_of(context, client, &volume_args).delete(&name).await?;
             }
             Ok(())
         }
@@ -135,24 +136,30 @@ pub(super) struct Editable {
     expires_at: String,
 }
 
-pub(super) fn editable(snapshot: Snapshot) -> Editable {
+pub(super) fn editable_fields(snapshot: Snapshot) -> Editable {
     Editable { description: snapshot.description, expires_at: snapshot.expires_at.unwrap_or_default() }
 }
 
-fn snapshots<'a>(context: &'a Context, client: &'a Client, of: &'a Custom) -> Snapshots<'a> {
-    Snapshots { context, client, owner: &of.volume, path: of.snapshots() }
+fn snapshots_of<'a>(context: &'a Context, client: &'a Client, volume_args: &'a CustomVolumeArgs) -> Snapshots<'a> {
+    Snapshots { context, client, parent_name: &volume_args.volume, path: volume_args.snapshots_path() }
 }
 
 /// Takes a snapshot and returns its name.
-async fn take(context: &Context, client: &Client, of: &Custom, wanted: &SnapshotPost) -> Result<String> {
-    let operation = client.start(Method::POST, of.snapshots(), Some(wanted)).await?;
-    let ended = context.follow(client, &operation, &format!("Creating a snapshot of {}", of.volume)).await?;
-    name_of(&ended).map(str::to_owned)
+async fn take_snapshot(
+    context: &Context,
+    client: &Client,
+    volume_args: &CustomVolumeArgs,
+    request: &SnapshotPost,
+) -> Result<String> {
+    let operation = client.start_operation(Method::POST, volume_args.snapshots_path(), Some(request)).await?;
+    let finished =
+        context.wait_for(client, &operation, &format!("Creating a snapshot of {}", volume_args.volume)).await?;
+    created_snapshot_name(&finished).map(str::to_owned)
 }
 
 /// The name that the server has chosen, from the resources of an operation.
-fn name_of(ended: &Operation) -> Result<&str> {
-    let urls = ended.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
+fn created_snapshot_name(finished: &Operation) -> Result<&str> {
+    let urls = finished.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
     let path = urls.and_then(|urls| urls.first()?.split('?').next());
     path.map(short_name).context("the server did not return the name of the snapshot: list the snapshots")
 }

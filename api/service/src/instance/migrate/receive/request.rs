@@ -9,7 +9,7 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::{
     ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, device, keys,
 };
-use basalt_port::migration::{Incoming, Offered, PayloadKind};
+use basalt_port::migration::{IncomingCopy, OfferedSnapshot, PayloadKind};
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::instance as wire;
 
@@ -21,64 +21,64 @@ use crate::instance::shared_volumes::SourceLocation;
 use crate::instance::{
     address, delete, import, new_instance, refresh, refresh_config, shared_volumes, size, stopped, volatile,
 };
-use crate::migration::receive::{self, Begun, Delivery};
+use crate::migration::receive::{self, Delivery, PendingRecords};
 use crate::migration::{compare_snapshots, is_same, payload};
-use crate::operation::{Handle, New};
+use crate::operation::{OperationHandle, OperationSpec};
 use crate::{instance_resource, spec, wait};
 
 /// A parsed request to receive an instance.
 pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
-    old: Option<Instance>,
+    refreshed_copy: Option<Instance>,
     payload_kind: PayloadKind,
     name: InstanceName,
-    place: import::ImportOptions,
+    options: import::ImportOptions,
     config: wire::Instance,
     /// The checksum of the configuration in a request for a refresh, which also creates a copy that is missing.
     checksum: Option<String>,
-    start: bool,
+    starts_afterwards: bool,
     /// Whether to omit the snapshots.
-    alone: bool,
+    without_snapshots: bool,
     exclude_older: bool,
 }
 
 /// An instance that waits for its content.
-pub(crate) struct Record {
+pub(crate) struct PendingInstance {
     id: InstanceId,
     /// For a refresh: its request number, and the spec that the instance gets afterwards.
     refresh: Option<(u64, Spec)>,
 }
 
 impl ReceiveRequest {
-    pub(crate) fn of(call: &Call, old: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
+    pub(crate) fn parse(call: &Call, old: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
         if body.stateful {
             return Err(Error::invalid(
                 "stateful",
                 "saved memory cannot leave its cluster: start the VM there, then stop it without --stateful",
             ));
         }
-        let checksum = body.source.refresh.then(|| volatile::checksum(&body.config, &body.devices));
-        size::add(&mut body.config, &body.instance_type)?;
+        let checksum = body.source.refresh.then(|| volatile::refresh_checksum(&body.config, &body.devices));
+        size::add_type_limits(&mut body.config, &body.instance_type)?;
         let project = call.project()?;
-        let name = new_instance::name(call, &project, &body.name)?;
+        let name = new_instance::choose_name(call, &project, &body.name)?;
         if old.is_none() && call.view.instance(&project, &name).is_some() {
             return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
         }
         let kind = match (&old, body.kind.as_str()) {
             (Some(old), _) => old.spec.kind,
             (None, "") => Kind::Container,
-            (None, text) => spec::kind(text)?,
+            (None, text) => spec::parse_kind(text)?,
         };
         let pool = match &old {
             Some(old) => call.view.root_pool(&old.project, &old.spec).map(|pool| pool.to_string()),
-            None => pool(&call.view, &project, &body),
+            None => requested_root_pool(&call.view, &project, &body),
         };
         let architecture = if body.architecture.is_empty() {
-            call.ports.membership.host().kernel_architecture
+            call.ports.membership.host_facts().kernel_architecture
         } else {
             body.architecture
         };
-        let target = new_instance::target(call, &project)?;
+        let target = new_instance::allowed_target(call, &project)?;
         // Clients send the identity of the source only for a move or a refresh.
         let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
         let place = import::ImportOptions {
@@ -102,35 +102,35 @@ impl ReceiveRequest {
         };
         let source = &body.source;
         Ok(ReceiveRequest {
-            old,
+            refreshed_copy: old,
             payload_kind: payload::instance_kind(kind),
             name,
-            place,
+            options: place,
             config,
             checksum,
-            start: body.start,
-            alone: source.instance_only || source.container_only,
+            starts_afterwards: body.start,
+            without_snapshots: source.instance_only || source.container_only,
             exclude_older: source.refresh_exclude_older,
         })
     }
 
     fn check_stopped(&self, call: &Call, command: &Command) -> Result<(), Error> {
-        match &self.old {
-            Some(old) => stopped::check(call, old, command, refresh::RUNNING_ERROR),
+        match &self.refreshed_copy {
+            Some(old) => stopped::require_stopped(call, old, command, refresh::RUNNING_ERROR),
             None => Ok(()),
         }
     }
 
-    /// Returns the command that makes the records. `known` describes the source and the `chosen` snapshots.
-    fn command(
+    /// Returns the command that makes the records. `source_description` describes the source and the `chosen` snapshots.
+    fn build_command(
         &self,
         call: &Call,
-        known: Config,
-        chosen: &[Offered],
+        source_description: Config,
+        chosen: &[OfferedSnapshot],
         obsolete: Vec<SnapshotId>,
-    ) -> Result<(Command, Begun<Record>), Error> {
+    ) -> Result<(Command, PendingRecords<PendingInstance>), Error> {
         let mut container = self.config.clone();
-        if let Some(source) = known.container {
+        if let Some(source) = source_description.container {
             // Only the source knows the filters that the instance has from its profiles.
             container.expanded_config = source.expanded_config;
             container.expanded_devices = source.expanded_devices;
@@ -139,18 +139,18 @@ impl ReceiveRequest {
         let index = Index {
             kind: self.config.kind.clone(),
             snapshots: chosen.iter().map(|offered| offered.name.clone()).collect(),
-            config: Config { container: Some(container), snapshots: known.snapshots, ..Config::default() },
+            config: Config { container: Some(container), snapshots: source_description.snapshots, ..Config::default() },
             ..Index::default()
         };
-        let (mut instance, mut snapshots, left_out) = import::record(call, &self.place, &index)?;
+        let (mut instance, mut snapshots, left_out) = import::build_records(call, &self.options, &index)?;
         for (snapshot, offered) in snapshots.iter_mut().zip(chosen) {
             // A later refresh compares the times.
-            if !same(offered, snapshot) {
+            if !is_same_snapshot(offered, snapshot) {
                 snapshot.created_at = offered.created_at;
             }
         }
         let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let old = self.old.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
+        let old = self.refreshed_copy.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
         let checksum = self.checksum.clone().map(|sum| (keys::instance::VOLATILE_REFRESH_SOURCE.to_string(), sum));
         let mut warnings;
         let (id, refresh, command) = match old {
@@ -161,106 +161,118 @@ impl ReceiveRequest {
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }
-                if !self.place.share_disks {
+                if !self.options.share_disks {
                     // The instance itself may have been given a path on request, which `keep_own` considers.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
-                address::keep_own(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
-                let mut wanted = refresh_config::wanted(&call.view, old, instance.spec);
-                wanted.config.extend(checksum);
+                address::keep_own_addresses(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
+                let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, old, instance.spec);
+                refreshed_spec.config.extend(checksum);
                 warnings = omission_warnings(left_out);
-                let shares = self.place.share_disks;
-                warnings.extend(shared_volumes::keep_own(
+                let shares = self.options.share_disks;
+                warnings.extend(shared_volumes::keep_own_disks(
                     &call.view,
                     old,
-                    &mut wanted,
+                    &mut refreshed_spec,
                     SourceLocation::OtherServer,
                     |_| shares,
                 ));
-                warnings.extend(refresh_config::lost_settings_warning(old, &wanted));
-                (id, Some((request, wanted)), InstanceCommand::Receive { id, request, snapshots, obsolete })
+                warnings.extend(refresh_config::lost_settings_warning(old, &refreshed_spec));
+                (id, Some((request, refreshed_spec)), InstanceCommand::Receive { id, request, snapshots, obsolete })
             }
             None => {
                 instance.spec.config.extend(checksum);
-                warnings = import::adapt_to_cluster(&call.view, &self.place, &mut instance, &mut snapshots, left_out)?;
-                let intent = if self.start { Intent::Running } else { Intent::Stopped };
+                warnings =
+                    import::adapt_to_cluster(&call.view, &self.options, &mut instance, &mut snapshots, left_out)?;
+                let intent = if self.starts_afterwards { Intent::Running } else { Intent::Stopped };
                 let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
             }
         };
         Ok((
             Command::Instance(command),
-            Begun { record: Record { id, refresh }, volume: id.into(), snapshots: ids, warnings },
+            PendingRecords { record: PendingInstance { id, refresh }, volume: id.into(), snapshots: ids, warnings },
         ))
     }
 }
 
 #[async_trait]
 impl receive::ReceiveRequest for ReceiveRequest {
-    type Record = Record;
+    type Record = PendingInstance;
 
     fn payload_kind(&self) -> PayloadKind {
         self.payload_kind
     }
 
-    fn operation(&self, call: &Call) -> Result<New, Error> {
-        Ok(match &self.old {
+    fn operation_spec(&self, call: &Call) -> Result<OperationSpec, Error> {
+        Ok(match &self.refreshed_copy {
             Some(old) => call.instance_operation("Refreshing instance", old),
-            None => instance_resource::operation(&self.name, &self.place.project),
+            None => instance_resource::creation_operation_spec(&self.name, &self.options.project),
         })
     }
 
     fn check(&self, call: &Call) -> Result<(), Error> {
-        let (command, _) = self.command(call, Config::default(), &[], Vec::new())?;
+        let (command, _) = self.build_command(call, Config::default(), &[], Vec::new())?;
         self.check_stopped(call, &command)?;
         Ok(ClusterState::clone(&call.view).apply(&command)?)
     }
 
-    async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
+    async fn create_records(
+        &self,
+        call: &Call,
+        incoming: &mut dyn IncomingCopy,
+    ) -> Result<PendingRecords<PendingInstance>, Error> {
         let offered = incoming.snapshots().to_vec();
-        let (chosen, obsolete) = match &self.old {
-            _ if self.alone => Default::default(),
+        let (chosen, obsolete) = match &self.refreshed_copy {
+            _ if self.without_snapshots => Default::default(),
             None => (offered, Vec::new()),
             Some(old) => compare_snapshots(offered, call.view.snapshots_of_any(old.id.into()), self.exclude_older),
         };
         let names: Vec<String> = chosen.iter().map(|offered| offered.name.clone()).collect();
-        let found = incoming.choose(&names, self.old.is_some()).await?;
+        let source_description = incoming.request_snapshots(&names, self.refreshed_copy.is_some()).await?;
         let has_files = self.payload_kind == PayloadKind::Container;
-        if self.place.purpose == Purpose::Move && has_files && !incoming.keeps_hard_links() {
+        if self.options.purpose == Purpose::Move && has_files && !incoming.keeps_hard_links() {
             let why = "LXD and Incus send no hard links or ACLs in this kind of move, so nothing was changed. Move the \
                        container with `basalt move`, or export and import it";
             return Err(Error::Refused(why.into()));
         }
-        if self.place.purpose == Purpose::Move {
+        if self.options.purpose == Purpose::Move {
             incoming.mark_as_move();
         }
-        let (command, begun) = self.command(call, found, &chosen, obsolete)?;
+        let (command, begun) = self.build_command(call, source_description, &chosen, obsolete)?;
         self.check_stopped(call, &command)?;
-        if let Some(((_, wanted), old)) = begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id)) {
+        if let Some(((_, refreshed_spec), old)) =
+            begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id))
+        {
             // A refresh that is refused must not change the size.
             ClusterState::clone(&call.view).apply(&command)?;
-            refresh_config::grow(call, old, wanted).await;
+            refresh_config::grow_root_disk(call, old, refreshed_spec).await;
         }
         call.propose(command).await?;
         Ok(begun)
     }
 
-    async fn finish(call: &Call, record: Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error> {
-        let Record { id, refresh } = record;
+    async fn await_content(
+        call: &Call,
+        record: PendingInstance,
+        delivery: Delivery<'_>,
+        handle: &OperationHandle,
+    ) -> Result<(), Error> {
+        let PendingInstance { id, refresh } = record;
         let event = match refresh {
-            Some((request, wanted)) => {
+            Some((request, refreshed_spec)) => {
                 wait::job::received(&call.tasks, id.into(), request, delivery).await?;
-                if let Some(warning) = refresh_config::finish(call, id, wanted).await {
-                    handle.metadata("warning", warning.into());
+                if let Some(warning) = refresh_config::store_refreshed_spec(call, id, refreshed_spec).await {
+                    handle.set_metadata("warning", warning.into());
                 }
                 "instance-updated"
             }
             None => {
-                wait::backup::unpacked(&call.tasks, id, delivery, handle).await?;
+                wait::backup::unpacked_or_delete(&call.tasks, id, delivery, handle).await?;
                 "instance-created"
             }
         };
-        if let Some(instance) = call.latest().instances.get(&id) {
+        if let Some(instance) = call.latest_view().instances.get(&id) {
             call.publish_instance_event(event, instance);
         }
         Ok(())
@@ -268,7 +280,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
 }
 
 /// Returns the pool of the root disk in the request, or else in its profiles.
-fn pool(view: &StateView, project: &ProjectName, body: &wire::Post) -> Option<String> {
+fn requested_root_pool(view: &StateView, project: &ProjectName, body: &wire::Post) -> Option<String> {
     let root = |devices: &Devices| {
         let root = devices.values().find(|properties| device::is_root(properties))?;
         keys::disk::POOL.text(root).map(str::to_owned)
@@ -278,8 +290,8 @@ fn pool(view: &StateView, project: &ProjectName, body: &wire::Post) -> Option<St
     root(&body.devices).or_else(|| profiles.clone().find_map(of_profile))
 }
 
-fn same(offered: &Offered, held: &Snapshot) -> bool {
-    is_same(offered, held.name.as_str(), held.created_at)
+fn is_same_snapshot(offered: &OfferedSnapshot, local: &Snapshot) -> bool {
+    is_same(offered, local.name.as_str(), local.created_at)
 }
 
 #[cfg(test)]
@@ -305,7 +317,7 @@ mod tests {
         let held = [held("s1", 2), held("s2", 3), held("s9", 9)];
         let offered = [("s0", 1), ("s1", 2), ("s2", 4), ("s3", 5)];
         for (exclude_older, expected) in [(false, &["s0", "s2", "s3"][..]), (true, &["s2", "s3"][..])] {
-            let offered = offered.map(|(name, at)| Offered { name: name.into(), created_at: second(at) });
+            let offered = offered.map(|(name, at)| OfferedSnapshot { name: name.into(), created_at: second(at) });
             let (missing, obsolete) = compare_snapshots(
                 offered.into(),
                 held.iter().map(|one| one as &basalt_model::snapshot::AnySnapshot),

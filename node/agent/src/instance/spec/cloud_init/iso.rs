@@ -1,15 +1,15 @@
 //! CD images (ISO 9660) with some files in one directory.
 //!
 //! ```text
-//!   sector 16  volume: label, size, place of the directory    18, 19  list of directories, for both byte orders
+//!   sector 16  volume descriptor: label, size, directory      18, 19  path tables, for both byte orders
 //!          17  end of such descriptions                        20  the directory          from 21 on  the files
 //! ```
 
-const SECTOR: usize = 2048;
-const VOLUME: usize = 16;
-const PATHS: usize = 18;
-const DIRECTORY: usize = 20;
-const FILES: usize = 21;
+const SECTOR_BYTES: usize = 2048;
+const VOLUME_DESCRIPTOR_SECTOR: usize = 16;
+const PATH_TABLE_SECTOR: usize = 18;
+const DIRECTORY_SECTOR: usize = 20;
+const FIRST_FILE_SECTOR: usize = 21;
 
 /// Identifiers of `.` and `..`, which both refer to the root directory here.
 const DOT_ENTRIES: [&[u8]; 2] = [&[0], &[1]];
@@ -17,32 +17,41 @@ const DOT_ENTRIES: [&[u8]; 2] = [&[0], &[1]];
 const NO_DATE: [u8; 17] = *b"0000000000000000\0";
 
 /// Returns an image with these files, which must be sorted by name and fit into one sector's list.
-pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
+pub(super) fn build_image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     let mut directory = Vec::new();
     let mut content = Vec::new();
     for name in DOT_ENTRIES {
-        directory.extend(entry(name, DIRECTORY, SECTOR, true));
+        directory.extend(directory_record(name, DIRECTORY_SECTOR, SECTOR_BYTES, true));
     }
     for (name, text) in files {
-        let place = FILES + content.len() / SECTOR;
-        directory.extend(entry(format!("{}.;1", name.to_uppercase()).as_bytes(), place, text.len(), false));
+        let start_sector = FIRST_FILE_SECTOR + content.len() / SECTOR_BYTES;
+        directory.extend(directory_record(
+            format!("{}.;1", name.to_uppercase()).as_bytes(),
+            start_sector,
+            text.len(),
+            false,
+        ));
         content.extend(text.as_bytes());
-        content.resize(content.len().next_multiple_of(SECTOR), 0);
+        content.resize(content.len().next_multiple_of(SECTOR_BYTES), 0);
     }
-    let mut image = vec![0; FILES * SECTOR];
-    let mut put = |sector: usize, bytes: &[u8]| image[sector * SECTOR..][..bytes.len()].copy_from_slice(bytes);
-    put(VOLUME, &volume(label, FILES + content.len() / SECTOR));
-    put(VOLUME + 1, b"\xffCD001\x01");
-    let place = to_u32(DIRECTORY);
-    put(PATHS, &[&[1, 0][..], &place.to_le_bytes(), &[1, 0, 0, 0]].concat());
-    put(PATHS + 1, &[&[1, 0][..], &place.to_be_bytes(), &[0, 1, 0, 0]].concat());
-    put(DIRECTORY, &directory);
+    let mut image = vec![0; FIRST_FILE_SECTOR * SECTOR_BYTES];
+    let mut write_sector =
+        |sector: usize, bytes: &[u8]| image[sector * SECTOR_BYTES..][..bytes.len()].copy_from_slice(bytes);
+    write_sector(
+        VOLUME_DESCRIPTOR_SECTOR,
+        &primary_volume_descriptor(label, FIRST_FILE_SECTOR + content.len() / SECTOR_BYTES),
+    );
+    write_sector(VOLUME_DESCRIPTOR_SECTOR + 1, b"\xffCD001\x01");
+    let start_sector = to_u32(DIRECTORY_SECTOR);
+    write_sector(PATH_TABLE_SECTOR, &[&[1, 0][..], &start_sector.to_le_bytes(), &[1, 0, 0, 0]].concat());
+    write_sector(PATH_TABLE_SECTOR + 1, &[&[1, 0][..], &start_sector.to_be_bytes(), &[0, 1, 0, 0]].concat());
+    write_sector(DIRECTORY_SECTOR, &directory);
     image.extend(content);
     image
 }
 
 /// Returns the primary volume descriptor.
-fn volume(label: &str, sectors: usize) -> Vec<u8> {
+fn primary_volume_descriptor(label: &str, sectors: usize) -> Vec<u8> {
     let text = |text: &str, length: usize| format!("{text:length$}").into_bytes();
     let parts = [
         b"\x01CD001\x01\0".to_vec(),
@@ -52,13 +61,13 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
         both_endian_u32(sectors).to_vec(),
         vec![0; 32],
         // One volume, the first of its set, and the size of a sector.
-        [both_endian_u16(1), both_endian_u16(1), both_endian_u16(SECTOR as u16)].concat(),
+        [both_endian_u16(1), both_endian_u16(1), both_endian_u16(SECTOR_BYTES as u16)].concat(),
         both_endian_u32(10).to_vec(),
-        to_u32(PATHS).to_le_bytes().to_vec(),
+        to_u32(PATH_TABLE_SECTOR).to_le_bytes().to_vec(),
         vec![0; 4],
-        to_u32(PATHS + 1).to_be_bytes().to_vec(),
+        to_u32(PATH_TABLE_SECTOR + 1).to_be_bytes().to_vec(),
         vec![0; 4],
-        entry(DOT_ENTRIES[0], DIRECTORY, SECTOR, true),
+        directory_record(DOT_ENTRIES[0], DIRECTORY_SECTOR, SECTOR_BYTES, true),
         // Empty identifiers: volume set, publisher, preparer, application, and three files.
         text("", 4 * 128 + 3 * 37),
         NO_DATE.repeat(4),
@@ -68,7 +77,7 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
 }
 
 /// Returns a directory record.
-fn entry(name: &[u8], sector: usize, length: usize, is_directory: bool) -> Vec<u8> {
+fn directory_record(name: &[u8], sector: usize, length: usize, is_directory: bool) -> Vec<u8> {
     let padding = usize::from(name.len().is_multiple_of(2));
     let size = 33 + name.len() + padding;
     let parts = [
@@ -110,18 +119,18 @@ mod tests {
 
     #[test]
     fn files_lie_where_the_directory_says() {
-        let files = [("meta-data", "a".repeat(SECTOR + 1)), ("user-data", "text".to_owned())];
-        let image = image("cidata", &files);
-        assert_eq!(image.len(), (FILES + 3) * SECTOR);
-        let volume = &image[VOLUME * SECTOR..][..SECTOR];
+        let files = [("meta-data", "a".repeat(SECTOR_BYTES + 1)), ("user-data", "text".to_owned())];
+        let image = build_image("cidata", &files);
+        assert_eq!(image.len(), (FIRST_FILE_SECTOR + 3) * SECTOR_BYTES);
+        let volume = &image[VOLUME_DESCRIPTOR_SECTOR * SECTOR_BYTES..][..SECTOR_BYTES];
         assert_eq!((&volume[1..6], &volume[40..47]), (&b"CD001"[..], &b"cidata "[..]));
         let number = |at: &[u8]| u32::from_le_bytes(at[..4].try_into().unwrap()) as usize;
-        assert_eq!(number(&volume[80..]) * SECTOR, image.len());
-        let mut entries = &image[number(&volume[158..]) * SECTOR..][..SECTOR];
+        assert_eq!(number(&volume[80..]) * SECTOR_BYTES, image.len());
+        let mut entries = &image[number(&volume[158..]) * SECTOR_BYTES..][..SECTOR_BYTES];
         let mut found = Vec::new();
         while entries[0] > 0 {
             let (entry, rest) = entries.split_at(entries[0].into());
-            let content = &image[number(&entry[2..]) * SECTOR..][..number(&entry[10..])];
+            let content = &image[number(&entry[2..]) * SECTOR_BYTES..][..number(&entry[10..])];
             found.push((entry[33..][..entry[32].into()].to_vec(), content.to_vec()));
             entries = rest;
         }

@@ -5,15 +5,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use basalt_model::device::Nic;
 use basalt_model::instance::Instance;
 use basalt_model::keys::{bridge, nic, project};
-use basalt_model::network::subnet::{usable4, usable6};
+use basalt_model::network::subnet::{is_usable4, is_usable6};
 use basalt_model::network::{Network, NetworkKind, eui64, port, tunnel};
 use basalt_model::restriction::confinement;
 use basalt_model::{Mac, NetworkName, NodeId, ProjectName, StateView, Timestamp};
 use basalt_net::{DnsName, HwAddr, IfName};
 use ipnet::IpNet;
 
-use crate::device::nic::{MAC_PREFIX, host_interface};
-use crate::network::bridges::spec::{is_down, names};
+use crate::device::nic::{MAC_PREFIX, host_interface_name};
+use crate::network::bridges::spec::{names, stays_stopped};
 
 /// What confinement needs to know about an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(super) struct Guest {
     pub(super) created_at: Timestamp,
     /// Whether it is on this member, or moving to it.
     pub(super) is_here: bool,
-    pub(super) is_down: bool,
+    pub(super) is_stopped: bool,
     /// The guest's `eth0` comes first.
     pub(super) interfaces: Vec<Interface>,
 }
@@ -32,19 +32,19 @@ pub(super) struct Guest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Interface {
     pub(super) device: String,
-    pub(super) port: IfName,
+    pub(super) host_interface: IfName,
     pub(super) bridge: NetworkName,
     pub(super) mac: Option<HwAddr>,
-    pub(super) ipv4: Ipv4,
+    pub(super) ipv4: Ipv4Assignment,
     pub(super) ipv6: Vec<IpAddr>,
     pub(super) routes: Vec<IpNet>,
     /// Why the guest may not start with this interface.
-    pub(super) refusal: Option<String>,
+    pub(super) refusal_reason: Option<String>,
 }
 
 /// How an interface gets its IPv4 address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ipv4 {
+pub(super) enum Ipv4Assignment {
     None,
     Known(Ipv4Addr),
     /// The member reserves an address: the given one, if it is free.
@@ -53,25 +53,25 @@ pub(super) enum Ipv4 {
 
 /// Whether a bridge has machines whose addresses the cluster does not know.
 pub(super) fn has_other_machines(network: &Network) -> bool {
-    network.text(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::of(network).is_empty()
+    network.config_value(bridge::BRIDGE_EXTERNAL_INTERFACES.name()).is_some() || !tunnel::of(network).is_empty()
 }
 
 /// Whether the DHCP server of each member chooses the IPv4 addresses on a bridge.
 pub(super) fn uses_dynamic_leases(network: &Network) -> bool {
-    !network.spans() && network.dhcp() && network.subnet4().is_some()
+    !network.spans_cluster() && network.has_dhcp() && network.subnet4().is_some()
 }
 
-pub(super) fn guest(view: &StateView, instance: &Instance, me: NodeId) -> Guest {
+pub(super) fn describe_guest(view: &StateView, instance: &Instance, me: NodeId) -> Guest {
     let is_filtered = confinement::of(view, &instance.project).is_some_and(|confined| confined.filters_addresses);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     devices.sort_by_key(|(name, device)| !device.nic().is_some_and(|nic| port::is_primary(instance, name, nic)));
     let mut interfaces = Vec::new();
     for (device, parsed) in &devices {
         if let Some(nic) = parsed.nic()
-            && let Some(network) = view.network_on(&instance.project, nic)
+            && let Some(network) = view.network_of_nic(&instance.project, nic)
             && network.kind == NetworkKind::Bridge
         {
-            interfaces.extend(Attachment { view, instance, device, nic, network, is_filtered }.interface());
+            interfaces.extend(Attachment { view, instance, device, nic, network, is_filtered }.to_interface());
         }
     }
     let owner = instance.placement.owner().map(|(node, _)| node);
@@ -81,7 +81,7 @@ pub(super) fn guest(view: &StateView, instance: &Instance, me: NodeId) -> Guest 
         name: names::of_instance(instance),
         created_at: instance.created_at,
         is_here: owner == Some(me) || target == Some(me),
-        is_down: is_down(instance),
+        is_stopped: stays_stopped(instance),
         interfaces,
     }
 }
@@ -98,76 +98,77 @@ struct Attachment<'a> {
 }
 
 impl Attachment<'_> {
-    fn interface(&self) -> Option<Interface> {
+    fn to_interface(&self) -> Option<Interface> {
         let Attachment { instance, device, nic, network, .. } = *self;
         let configured_mac = instance.spec.mac(device, nic.mac);
         let mac = configured_mac.filter(|mac| self.may_use_mac(*mac));
-        let mut ipv6: Vec<IpAddr> = nic.ipv6.map(IpAddr::V6).filter(|ip| self.may_use(*ip)).into_iter().collect();
+        let mut ipv6: Vec<IpAddr> =
+            nic.ipv6.map(IpAddr::V6).filter(|ip| self.may_use_address(*ip)).into_iter().collect();
         if !nic.filter.no_ipv6
             && let Some(subnet) = network.subnet6()
         {
             ipv6.extend(mac.and_then(|mac| eui64(subnet, mac)).map(IpAddr::V6));
         }
-        let ipv4 = self.ipv4();
-        let has_address = ipv4 != Ipv4::None || !ipv6.is_empty() || !nic.logical.routes.is_empty();
+        let ipv4 = self.ipv4_assignment();
+        let has_address = ipv4 != Ipv4Assignment::None || !ipv6.is_empty() || !nic.managed.routes.is_empty();
         Some(Interface {
             device: device.to_owned(),
-            port: IfName::new(host_interface(instance.id, device)).ok()?,
+            host_interface: IfName::new(host_interface_name(instance.id, device)).ok()?,
             bridge: network.name.clone(),
             mac: mac.map(|mac| HwAddr(mac.0)),
             ipv4,
             ipv6,
-            routes: nic.logical.routes.clone(),
-            refusal: self.refusal(configured_mac, has_address),
+            routes: nic.managed.routes.clone(),
+            refusal_reason: self.refusal_reason(configured_mac, has_address),
         })
     }
 
-    fn ipv4(&self) -> Ipv4 {
+    fn ipv4_assignment(&self) -> Ipv4Assignment {
         if self.nic.filter.no_ipv4 {
-            return Ipv4::None;
+            return Ipv4Assignment::None;
         }
         let key = (self.instance.id, self.device.to_owned());
-        let fixed = self.nic.ipv4.filter(|ip| self.fits(IpAddr::V4(*ip)));
+        let fixed = self.nic.ipv4.filter(|ip| self.is_usable_in_subnet(IpAddr::V4(*ip)));
         let address = if self.network.assigns_ipv4() {
-            self.view.addresses.get(&key).and_then(|held| held.ipv4)
+            self.view.addresses.get(&key).and_then(|assigned| assigned.ipv4)
         } else {
-            fixed.filter(|ip| self.may_use(IpAddr::V4(*ip)))
+            fixed.filter(|ip| self.may_use_address(IpAddr::V4(*ip)))
         };
         if self.is_filtered && uses_dynamic_leases(self.network) && address == fixed {
-            return Ipv4::Reserved(address);
+            return Ipv4Assignment::Reserved(address);
         }
-        address.map_or(Ipv4::None, Ipv4::Known)
+        address.map_or(Ipv4Assignment::None, Ipv4Assignment::Known)
     }
 
     /// Whether a fixed address is usable in the bridge's subnet, which may have changed since the address was set.
-    fn fits(&self, address: IpAddr) -> bool {
+    fn is_usable_in_subnet(&self, address: IpAddr) -> bool {
         match address {
-            IpAddr::V4(ip) => self.network.subnet4().is_none_or(|subnet| usable4(self.network, subnet, ip)),
-            IpAddr::V6(ip) => self.network.subnet6().is_none_or(|subnet| usable6(subnet, ip)),
+            IpAddr::V4(ip) => self.network.subnet4().is_none_or(|subnet| is_usable4(self.network, subnet, ip)),
+            IpAddr::V6(ip) => self.network.subnet6().is_none_or(|subnet| is_usable6(subnet, ip)),
         }
     }
 
     /// Whether the guest may use a fixed address. Tenants may choose one only where the cluster knows which are in use.
-    fn may_use(&self, address: IpAddr) -> bool {
+    fn may_use_address(&self, address: IpAddr) -> bool {
         let network = self.network;
         let is_managed = match address {
-            IpAddr::V4(_) => network.subnet4().is_some() && network.dhcp(),
+            IpAddr::V4(_) => network.subnet4().is_some() && network.has_dhcp(),
             IpAddr::V6(_) => network.subnet6().is_some(),
         };
-        let is_choice = !self.is_filtered || (is_managed && !has_other_machines(network));
-        self.fits(address)
-            && (is_choice || confinement::is_assigned(self.view, &self.instance.project, network, address))
+        let may_choose_freely = !self.is_filtered || (is_managed && !has_other_machines(network));
+        self.is_usable_in_subnet(address)
+            && (may_choose_freely || confinement::is_assigned(self.view, &self.instance.project, network, address))
     }
 
     /// Whether the guest may use a MAC address. The cluster keeps its guests' addresses unique, but does not know those
     /// of routers and other machines.
     fn may_use_mac(&self, mac: Mac) -> bool {
-        let is_uplink = self.network.text(bridge::IPV4_OVN_RANGES.name()).is_some();
+        let is_uplink = self.network.config_value(bridge::IPV4_OVN_RANGES.name()).is_some();
         let has_others = is_uplink || has_other_machines(self.network);
         !self.is_filtered || !has_others || mac.0.starts_with(&MAC_PREFIX)
     }
 
-    fn refusal(&self, mac: Option<Mac>, has_address: bool) -> Option<String> {
+    fn refusal_reason(&self, mac: Option<Mac>, has_address: bool) -> Option<String> {
         if !self.is_filtered {
             return None;
         }
@@ -181,7 +182,9 @@ impl Attachment<'_> {
                 nic::HWADDR
             ));
         }
-        if let Some(address) = self.nic.addresses().find(|ip| self.fits(*ip) && !self.may_use(*ip)) {
+        if let Some(address) =
+            self.nic.addresses().find(|ip| self.is_usable_in_subnet(*ip) && !self.may_use_address(*ip))
+        {
             return Some(format!(
                 "{address} is not assigned to project {project}: ask an administrator to add {network}:{} to its {key}",
                 IpNet::from(address)
@@ -230,10 +233,10 @@ mod tests {
         state.networks.insert(lab.id(), lab);
         let view = StateView::new(Version(1), Arc::new(state));
 
-        let confined = guest(&view, &microvm, NodeId(1));
-        assert_eq!(confined, guest(&view, &container, NodeId(1)));
+        let confined = describe_guest(&view, &microvm, NodeId(1));
+        assert_eq!(confined, describe_guest(&view, &container, NodeId(1)));
         let [interface] = &confined.interfaces[..] else { panic!("{confined:?}") };
-        assert_eq!(interface.port.as_str(), host_interface(microvm.id, "eth0"));
-        assert_eq!(interface.ipv4, Ipv4::Reserved(None), "its addresses are filtered");
+        assert_eq!(interface.host_interface.as_str(), host_interface_name(microvm.id, "eth0"));
+        assert_eq!(interface.ipv4, Ipv4Assignment::Reserved(None), "its addresses are filtered");
     }
 }

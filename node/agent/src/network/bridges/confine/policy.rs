@@ -12,63 +12,74 @@ use basalt_model::{InstanceId, NetworkKey, NetworkName, NodeId, ProjectName, Sta
 use basalt_net::confinement::{Bridge, Group, GroupId, Policy, Port, Sources};
 use basalt_net::{DnsName, HwAddr, IfName};
 
-use super::interfaces::{Guest, Interface, Ipv4, has_other_machines};
+use super::interfaces::{Guest, Interface, Ipv4Assignment, has_other_machines};
 use crate::network::bridges::defined_bridges;
 
-pub(super) type Guests = BTreeMap<ProjectName, BTreeMap<InstanceId, Guest>>;
+pub(super) type GuestsByProject = BTreeMap<ProjectName, BTreeMap<InstanceId, Guest>>;
 
 /// The IPv4 addresses that this member has reserved, by bridge.
-pub(super) type Reserved = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
+pub(super) type ReservedAddresses = BTreeMap<NetworkName, BTreeMap<HwAddr, Ipv4Addr>>;
 
 /// Returns the addresses of an interface that this member knows.
-pub(super) fn addresses(interface: &Interface, reserved: &Reserved) -> Vec<IpAddr> {
+pub(super) fn known_addresses(interface: &Interface, reserved: &ReservedAddresses) -> Vec<IpAddr> {
     let ipv4 = match interface.ipv4 {
-        Ipv4::None => None,
-        Ipv4::Known(address) => Some(address),
-        Ipv4::Reserved(_) => interface.mac.and_then(|mac| reserved.get(&interface.bridge)?.get(&mac).copied()),
+        Ipv4Assignment::None => None,
+        Ipv4Assignment::Known(address) => Some(address),
+        Ipv4Assignment::Reserved(_) => {
+            interface.mac.and_then(|mac| reserved.get(&interface.bridge)?.get(&mac).copied())
+        }
     };
     ipv4.map(IpAddr::V4).into_iter().chain(interface.ipv6.iter().copied()).collect()
 }
 
 /// Returns the groups of a project on this host; none if it is not confined.
-pub(super) fn groups(
+pub(super) fn build_groups(
     view: &StateView,
     project: &ProjectName,
-    guests: &Guests,
-    reserved: &Reserved,
+    guests: &GuestsByProject,
+    reserved: &ReservedAddresses,
 ) -> Vec<(GroupId, Arc<Group>)> {
     let Some(confined) = confinement::of(view, project) else { return Vec::new() };
     let mut groups: BTreeMap<&NetworkName, Group> = BTreeMap::new();
     for guest in guests.get(project).into_iter().flat_map(BTreeMap::values).filter(|guest| guest.is_here) {
         for interface in &guest.interfaces {
             let group = groups.entry(&interface.bridge).or_default();
-            group.ports.push(port(interface, &confined, reserved));
-            group.clients.extend(interface.mac);
-            group.is_active |= !guest.is_down;
+            group.ports.push(build_port(interface, &confined, reserved));
+            group.dns_clients.extend(interface.mac);
+            group.is_active |= !guest.is_stopped;
         }
     }
     let mut reachable: Vec<&Guest> =
         confined.projects.iter().filter_map(|project| guests.get(project)).flat_map(BTreeMap::values).collect();
     // If names differ only in case, the oldest instance has the name.
     reachable.sort_by_key(|guest| guest.created_at);
-    let mut all = Vec::new();
+    let mut finished_groups = Vec::new();
     for (bridge, mut group) in groups {
         let Ok(name) = IfName::new(bridge.as_str()) else { continue };
         group.subnets.clone_from(&confined.subnets);
         add_reachable(&mut group, view, bridge, &reachable, reserved);
-        all.push((GroupId { bridge: name, project: project.to_string() }, Arc::new(group)));
+        finished_groups.push((GroupId { bridge: name, project: project.to_string() }, Arc::new(group)));
     }
-    all
+    finished_groups
 }
 
-fn port(interface: &Interface, confined: &Confinement, reserved: &Reserved) -> Port {
-    let sources =
-        Sources { mac: interface.mac, addresses: addresses(interface, reserved), routes: interface.routes.clone() };
-    Port { name: interface.port.clone(), sources: confined.filters_addresses.then_some(sources) }
+fn build_port(interface: &Interface, confined: &Confinement, reserved: &ReservedAddresses) -> Port {
+    let sources = Sources {
+        mac: interface.mac,
+        addresses: known_addresses(interface, reserved),
+        routes: interface.routes.clone(),
+    };
+    Port { name: interface.host_interface.clone(), sources: confined.filters_addresses.then_some(sources) }
 }
 
 /// Lets a group on `bridge` reach and resolve these guests.
-fn add_reachable(group: &mut Group, view: &StateView, bridge: &NetworkName, guests: &[&Guest], reserved: &Reserved) {
+fn add_reachable(
+    group: &mut Group,
+    view: &StateView,
+    bridge: &NetworkName,
+    guests: &[&Guest],
+    reserved: &ReservedAddresses,
+) {
     let mut taken_names: BTreeSet<&DnsName> = BTreeSet::new();
     for guest in guests {
         for interface in &guest.interfaces {
@@ -80,10 +91,10 @@ fn add_reachable(group: &mut Group, view: &StateView, bridge: &NetworkName, gues
             group.subnets.extend(interface.routes.iter().copied());
             // On a bridge that does not span the cluster, a remote guest's address may belong to a different guest
             // here.
-            if !guest.is_here && !network.spans() {
+            if !guest.is_here && !network.spans_cluster() {
                 continue;
             }
-            let mut addresses = addresses(interface, reserved);
+            let mut addresses = known_addresses(interface, reserved);
             addresses.retain(|address| network.subnets().any(|subnet| subnet.contains(address)));
             group.addresses.extend(addresses.iter().copied());
             if is_neighbour
@@ -117,7 +128,7 @@ fn add_routers(policy: &mut Policy, view: &StateView) {
         };
         if is_used {
             let group = Arc::make_mut(policy.groups.entry(GroupId { bridge, project: String::new() }).or_default());
-            group.clients.insert(HwAddr(router_mac(view.cluster_id, network.number).0));
+            group.dns_clients.insert(HwAddr(router_mac(view.cluster_id, network.number).0));
             group.is_active = true;
         }
     }
@@ -132,22 +143,22 @@ pub(super) fn without_guests(view: &StateView, me: NodeId) -> Policy {
         let all_ports = |transport| Service { address, transport, first_port: 0, last_port: u16::MAX };
         services.extend([Transport::Tcp, Transport::Udp].map(all_ports));
     }
-    let web = view.members.get(&me).and_then(confinement::web_address);
+    let web_listener = view.members.get(&me).and_then(confinement::web_address);
     let bridges = defined_bridges(view)
-        .filter_map(|network| Some((IfName::new(network.name.as_str()).ok()?, of_bridge(network))));
+        .filter_map(|network| Some((IfName::new(network.name.as_str()).ok()?, bridge_policy(network))));
     let mut policy = Policy {
         bridges: bridges.collect(),
-        protected: confinement::protected_subnets(view),
+        protected_subnets: confinement::protected_subnets(view),
         cluster_endpoints: confinement::cluster_endpoints(view),
         services,
-        web_port: web.filter(|address| address.ip().is_unspecified()).map(|address| address.port()),
+        web_port: web_listener.filter(|address| address.ip().is_unspecified()).map(|address| address.port()),
         ..Policy::default()
     };
     add_routers(&mut policy, view);
     policy
 }
 
-fn of_bridge(network: &Network) -> Bridge {
+fn bridge_policy(network: &Network) -> Bridge {
     let gateways =
         [network.subnet4().map(|net| IpAddr::V4(net.addr())), network.subnet6().map(|net| IpAddr::V6(net.addr()))];
     let mut name_servers = bridge::DNS_NAMESERVERS.of(&network.config).unwrap_or_default();

@@ -11,11 +11,11 @@ use basalt_net::DnsName;
 
 /// DNS names that are already taken on one bridge.
 #[derive(Default)]
-pub(super) struct Names(BTreeSet<DnsName>);
+pub(super) struct TakenNames(BTreeSet<DnsName>);
 
-impl Names {
+impl TakenNames {
     /// Returns the name for an interface of the instance, unless another interface has it.
-    pub(super) fn take(&mut self, instance: &Instance) -> Option<DnsName> {
+    pub(super) fn claim(&mut self, instance: &Instance) -> Option<DnsName> {
         let name = of_instance(instance)?;
         self.0.insert(name.clone()).then_some(name)
     }
@@ -40,19 +40,22 @@ pub(super) fn subdomain(instance: &Instance) -> Option<DnsName> {
 }
 
 /// Returns the names and addresses of the interfaces on a bridge that spans the cluster.
-pub(in crate::network::bridges) fn of_cluster(network: &Network, mut ports: Vec<&Port<'_>>) -> Vec<(DnsName, IpAddr)> {
+pub(in crate::network::bridges) fn records_for_spanning_bridge(
+    network: &Network,
+    mut ports: Vec<&Port<'_>>,
+) -> Vec<(DnsName, IpAddr)> {
     if bridge::DNS_MODE.of(&network.config) == "none" {
         return Vec::new();
     }
     ports.sort_by_key(|port| (port.instance.created_at, port.instance.id, !port.is_primary));
-    let mut names = Names::default();
-    let mut found = Vec::new();
+    let mut names = TakenNames::default();
+    let mut records = Vec::new();
     for port in ports {
-        let Some(name) = names.take(port.instance) else { continue };
+        let Some(name) = names.claim(port.instance) else { continue };
         let (ipv4, ipv6) = port.addresses();
-        found.extend(ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).map(|ip| (name.clone(), ip)));
+        records.extend(ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).map(|ip| (name.clone(), ip)));
     }
-    found
+    records
 }
 
 #[cfg(test)]

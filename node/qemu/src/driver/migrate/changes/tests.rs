@@ -54,7 +54,10 @@ impl Fake {
             }
             "blockdev-backup" => {
                 // The VM's writes would wait for a copy of its own node.
-                assert_eq!((&arguments["device"], &arguments["bitmap"]), (&json!(SECOND_ROOT_NODE), &json!(CHANGES)));
+                assert_eq!(
+                    (&arguments["device"], &arguments["bitmap"]),
+                    (&json!(SECOND_ROOT_NODE), &json!(DIRTY_BITMAP_NAME))
+                );
                 assert_eq!(self.job, None);
                 (self.job, self.speed) = (Some("running"), arguments["speed"].as_u64());
                 self.hangs &= self.speed.is_some();
@@ -88,7 +91,7 @@ impl Fake {
     fn act(&mut self, action: &Value) {
         let kind = action["type"].as_str().unwrap();
         let data = &action["data"];
-        let root = json!({ "node": "incus_root", "name": CHANGES });
+        let root = json!({ "node": "incus_root", "name": DIRTY_BITMAP_NAME });
         match kind {
             "block-dirty-bitmap-merge" => {
                 assert_eq!((&data["node"], &data["bitmaps"]), (&json!(SECOND_ROOT_NODE), &json!([root])));
@@ -150,48 +153,48 @@ fn blocks(numbers: &[u32]) -> Blocks {
 #[tokio::test]
 async fn what_is_written_during_a_copy_is_in_the_next_one() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1, 2]), writes: blocks(&[2, 3]), ..Fake::default() });
     let work = async {
-        changes.copy(Some(7)).await.unwrap().unwrap();
+        changes.copy_dirty_blocks(Some(7)).await.unwrap().unwrap();
         {
             let fake = fake.lock();
             assert_eq!((&fake.copied, &fake.changed, fake.speed), (&blocks(&[1, 2]), &blocks(&[2, 3]), Some(7)));
         }
-        changes.copy(None).await.unwrap().unwrap();
+        changes.copy_dirty_blocks(None).await.unwrap().unwrap();
         let fake = fake.lock();
         assert_eq!((&fake.copied, &fake.changed, fake.speed), (&blocks(&[1, 2, 3]), &blocks(&[]), None));
     };
-    served(&changes.socket, &fake, work).await;
+    served(&changes.qmp_socket, &fake, work).await;
 }
 
 #[tokio::test]
 async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1]), fails: Some("no route"), ..Fake::default() });
     let work = async {
-        assert_eq!(changes.copy(None).await.unwrap(), Err("no route".to_owned()));
+        assert_eq!(changes.copy_dirty_blocks(None).await.unwrap(), Err("no route".to_owned()));
         {
             let mut fake = fake.lock();
             (fake.fails, fake.hangs) = (None, true);
             fake.changed.insert(2);
         }
         // Wherever it is by then.
-        assert!(tokio::time::timeout(Duration::from_millis(100), changes.copy(Some(7))).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_millis(100), changes.copy_dirty_blocks(Some(7))).await.is_err());
         fake.lock().changed.insert(3);
-        let last = tokio::time::timeout(Duration::from_secs(20), changes.copy(None)).await;
+        let last = tokio::time::timeout(Duration::from_secs(20), changes.copy_dirty_blocks(None)).await;
         last.expect("it is as fast as it can").unwrap().unwrap();
         let fake = fake.lock();
         assert_eq!((&fake.copied, &fake.changed, fake.job), (&blocks(&[1, 2, 3]), &blocks(&[]), None));
     };
-    served(&changes.socket, &fake, work).await;
+    served(&changes.qmp_socket, &fake, work).await;
 }
 
 #[tokio::test]
 async fn nothing_of_a_move_stays_in_qemu() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let path = directory.path().join("root.img");
     std::fs::write(&path, "").unwrap();
     let name = "root".into();
@@ -199,13 +202,16 @@ async fn nothing_of_a_move_stays_in_qemu() {
     let limits = DiskLimits::default();
     let io = DiskIo::default();
     let root = Drive { name, path, readonly: false, block: false, direct: false, size: 0, medium, limits, io };
-    let disk = second(&root);
+    let disk = read_only_twin(&root);
     let file = disk.open().unwrap();
     let fake = Mutex::new(Fake::default());
     let work = async {
         // The second time, an agent was killed in between.
         for _ in 0..2 {
-            changes.connect(Path::new("/disk.sock"), &disk, &Source::File(file.try_clone().unwrap())).await.unwrap();
+            changes
+                .connect(Path::new("/disk.sock"), &disk, &SecondNodeSource::File(file.try_clone().unwrap()))
+                .await
+                .unwrap();
             let mut fake = fake.lock();
             assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [TARGET_ROOT_NODE, SECOND_ROOT_NODE]);
             // QEMU has locked the disk for the VM, which is the only one that writes to it.
@@ -213,18 +219,18 @@ async fn nothing_of_a_move_stays_in_qemu() {
             assert_eq!((&node["read-only"], &node["file"]["locking"]), (&json!(true), &json!("off")));
             (fake.job, fake.hangs) = (Some("running"), true);
         }
-        changes.forget(&mut changes.qmp().await.unwrap()).await.unwrap();
+        changes.cancel_and_disconnect(&mut changes.connect_qmp().await.unwrap()).await.unwrap();
         let fake = fake.lock();
         assert_eq!((fake.nodes.len(), fake.job), (0, None));
     };
-    served(&changes.socket, &fake, work).await;
+    served(&changes.qmp_socket, &fake, work).await;
 }
 
 #[test]
 fn each_disk_has_names_of_its_own_that_qemu_accepts() {
     let devices = [ROOT, "data", "home", &"long".repeat(10), &"x".repeat(25)];
-    let disks = devices.map(|device| Changes { socket: PathBuf::new(), device: device.to_owned() });
-    let names = disks.iter().flat_map(|disk| [disk.target_node(), disk.second_node(), guest_name(&disk.device)]);
+    let disks = devices.map(|device| IncrementalCopy { qmp_socket: PathBuf::new(), device: device.to_owned() });
+    let names = disks.iter().flat_map(|disk| [disk.target_node(), disk.second_node(), name_in_guest(&disk.device)]);
     let names: BTreeSet<String> = names.collect();
     assert!(names.len() == 15 && names.iter().all(|name| name.len() < 32), "{names:?}");
 }

@@ -9,9 +9,9 @@ use tokio::net::UnixListener;
 
 use super::*;
 use crate::driver::CONNECT_TIMEOUT;
-use crate::driver::migrate::changes::{Changes, Source, second};
+use crate::driver::migrate::changes::{IncrementalCopy, SecondNodeSource, read_only_twin};
 use crate::driver::migrate::receive::connect_disks;
-use crate::driver::migrate::{CHANGES, POLL_INTERVAL, READY, ROOT, pump};
+use crate::driver::migrate::{DIRTY_BITMAP_NAME, DISK_READY_BYTE, POLL_INTERVAL, ROOT, spawn_relay};
 use crate::hardware::Drive;
 use crate::qmp::{BlockDirtyBitmapAdd, BlockExportAdd, NbdServerStart, Qmp};
 
@@ -19,13 +19,13 @@ const MIB: u64 = 1 << 20;
 const SIZE: u64 = 1 << 30;
 
 fn request(magic: [u8; 4], (flags, command): (u8, u8), length: usize) -> Vec<u8> {
-    let length = &(length as u64).to_be_bytes()[if magic == REQUEST { 4 } else { 0 }..];
+    let length = &(length as u64).to_be_bytes()[if magic == REQUEST_MAGIC { 4 } else { 0 }..];
     [&magic[..], &[0, flags, 0, command], &[9; 16], length].concat()
 }
 
 #[tokio::test]
 async fn only_the_flag_of_requests_for_zeros_changes() {
-    for magic in [REQUEST, EXTENDED_REQUEST] {
+    for magic in [REQUEST_MAGIC, EXTENDED_REQUEST_MAGIC] {
         // A guest may write what looks like a request.
         let data = request(magic, (NO_HOLE, 6), 4096);
         let stream = |flags| {
@@ -38,7 +38,7 @@ async fn only_the_flag_of_requests_for_zeros_changes() {
         };
         let sent = stream(NO_HOLE | 1);
         let mut received = Vec::new();
-        forward(&mut BufReader::with_capacity(3, &sent[..]), &mut received).await.unwrap();
+        forward_requests(&mut BufReader::with_capacity(3, &sent[..]), &mut received).await.unwrap();
         assert_eq!(received, stream(1));
     }
 }
@@ -48,13 +48,13 @@ fn disk(path: &Path) -> Drive {
     let file = File::create(path).unwrap();
     file.set_len(SIZE).unwrap();
     file.write_all_at(&vec![1; 8 * MIB as usize], 0).unwrap();
-    Drive::root(path).unwrap()
+    Drive::inspect_root(path).unwrap()
 }
 
 /// Runs a QEMU that has only this disk, until the future is dropped.
 async fn qemu(disk: &Drive) {
     let control = format!("unix:{},server=on,wait=off", disk.path.with_extension("qmp").display());
-    let node = disk.node(disk.path.to_str().unwrap()).to_string();
+    let node = disk.block_node(disk.path.to_str().unwrap()).to_string();
     let arguments = ["-M", "none", "-nodefaults", "-display", "none", "-qmp", &control, "-blockdev", &node];
     HostRunner.run(Invocation::new("qemu-system-x86_64").args(arguments)).await.unwrap();
 }
@@ -71,21 +71,21 @@ async fn export(disk: &Drive) {
     qmp.run(&NbdServerStart { addr }).await.unwrap();
     let export = json!({ "type": "nbd", "id": ROOT, "node-name": disk.id(), "name": ROOT, "writable": true });
     qmp.run(&BlockExportAdd { export }).await.unwrap();
-    qmp.run(&BlockDirtyBitmapAdd { node: disk.id(), name: CHANGES }).await.unwrap();
+    qmp.run(&BlockDirtyBitmapAdd { node: disk.id(), name: DIRTY_BITMAP_NAME }).await.unwrap();
 }
 
 async fn migrate(source: &Drive, target: &Drive) {
     tokio::join!(export(source), export(target));
     let socket = source.path.with_extension("line");
-    let (mut ours, theirs) = tokio::io::duplex(BUFFER);
-    ours.write_u8(READY).await.unwrap();
+    let (mut ours, theirs) = tokio::io::duplex(COPY_BUFFER_BYTES);
+    ours.write_u8(DISK_READY_BYTE).await.unwrap();
     let _target =
         spawn("target", connect_disks(target.path.with_extension("nbd"), vec![(ROOT.into(), Box::new(theirs))]));
     let listener = UnixListener::bind(&socket).unwrap();
-    let read = second(source);
-    let changes = Changes { socket: source.path.with_extension("qmp"), device: ROOT.into() };
-    let file = Source::File(read.open().unwrap());
-    let accepted = async { pump("source", listener.accept().await.unwrap().0, Box::new(ours)) };
+    let read = read_only_twin(source);
+    let changes = IncrementalCopy { qmp_socket: source.path.with_extension("qmp"), device: ROOT.into() };
+    let file = SecondNodeSource::File(read.open().unwrap());
+    let accepted = async { spawn_relay("source", listener.accept().await.unwrap().0, Box::new(ours)) };
     let (connected, _source) = tokio::join!(changes.connect(&socket, &read, &file), accepted);
     connected.unwrap();
     // What the guest does in each round, and the MiB that the target holds afterwards.
@@ -100,7 +100,7 @@ async fn migrate(source: &Drive, target: &Drive) {
     for (commands, held) in rounds {
         let arguments = commands.iter().flat_map(|command| ["-c", command]).chain(["-f", "raw", "-d", "unmap", &guest]);
         HostRunner.run(Invocation::new("qemu-io").args(arguments)).await.unwrap();
-        changes.copy(None).await.unwrap().unwrap();
+        changes.copy_dirty_blocks(None).await.unwrap().unwrap();
         HostRunner.run(Invocation::new("qemu-img").args(["compare", "-U", here, there])).await.unwrap();
         let allocated = target.path.metadata().unwrap().blocks() * 512;
         assert_eq!(allocated / MIB, held, "{allocated} bytes after {commands:?}");

@@ -9,12 +9,12 @@ use std::path::PathBuf;
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Directory;
-use basalt_driver::host::step;
+use basalt_driver::host::step_error;
 use basalt_model::InstanceId;
 use basalt_runtime::spawn_blocking;
 use serde_json::json;
 
-use super::{POLL_INTERVAL, SAVE};
+use super::{POLL_INTERVAL, SAVE_STEP};
 use crate::driver::migrate::multifd::Endpoint;
 use crate::driver::migrate::progress_unless_in_state;
 use crate::driver::migrate::send::{self, MAX_DOWNTIME_MS, UNTHROTTLED_DOWNTIME_MS};
@@ -24,25 +24,30 @@ use crate::qmp::{MigrateSetParameters, Qmp, QmpError, QueryMigrate};
 
 /// The QEMU of a running VM.
 #[derive(Debug)]
-pub(super) struct Engine {
+pub(super) struct MemoryWriter {
     pub(super) id: InstanceId,
     /// The runtime directory.
     pub(super) directory: Directory,
     pub(super) process: Process,
 }
 
-impl Engine {
-    /// Writes the file, which begins with `head`. The VM is paused after that.
+impl MemoryWriter {
+    /// Writes the file, which begins with `header`. The VM is paused after that.
     ///
     /// # Errors
     /// The VM runs on, perhaps without its vsock device. A part of the file may be left.
-    pub(super) async fn write(&self, to: PathBuf, head: String, limit: Option<u64>) -> Result<(), Error> {
-        let failed = || step(self.id, SAVE);
-        let (theirs, ours) = UnixStream::pair().map_err(failed())?;
-        self.begin(OwnedFd::from(theirs).into()).await.map_err(qmp_error(self.id, SAVE))?;
-        let directory = to.clone();
-        let write = spawn_blocking(SAVE, move || memory::write(&directory, &head, ours, limit));
-        let (written, sent) = tokio::join!(write, self.until_sent());
+    pub(super) async fn write(
+        &self,
+        state_directory: PathBuf,
+        header: String,
+        limit: Option<u64>,
+    ) -> Result<(), Error> {
+        let save_error = || step_error(self.id, SAVE_STEP);
+        let (qemu_end, agent_end) = UnixStream::pair().map_err(save_error())?;
+        self.start_sending(OwnedFd::from(qemu_end).into()).await.map_err(qmp_error(self.id, SAVE_STEP))?;
+        let directory = state_directory.clone();
+        let write = spawn_blocking(SAVE_STEP, move || memory::write(&directory, &header, agent_end, limit));
+        let (written, sent) = tokio::join!(write, self.wait_until_sent());
         match (written.unwrap_or_else(|panicked| Err(io::Error::other(panicked))), sent) {
             (Err(error), _) if error.kind() == io::ErrorKind::FileTooLarge => {
                 let mebibytes = limit.unwrap_or_default() >> 20;
@@ -50,23 +55,23 @@ impl Engine {
                 Err(Error::OverLimit(format!("its memory cannot be saved: {why}")))
             }
             // Report the write error: QEMU's error only says that the socket was closed.
-            (Err(error), _) => Err(failed()(error)),
+            (Err(error), _) => Err(save_error()(error)),
             (Ok(()), Err(error)) => Err(error),
             (Ok(()), Ok(())) => {
-                let complete = spawn_blocking(SAVE, move || memory::complete(&to)).await;
-                complete.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).map_err(failed())
+                let complete = spawn_blocking(SAVE_STEP, move || memory::commit(&state_directory)).await;
+                complete.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).map_err(save_error())
             }
         }
     }
 
-    async fn qmp(&self) -> Result<Qmp, QmpError> {
+    async fn connect_qmp(&self) -> Result<Qmp, QmpError> {
         Qmp::connect(&self.directory.file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
     /// Tells QEMU to send the VM to `socket`. QEMU then holds the only copy, so the end of the stream ends the memory.
-    async fn begin(&self, socket: File) -> Result<(), QmpError> {
-        send::begin(
-            &mut self.qmp().await?,
+    async fn start_sending(&self, socket: File) -> Result<(), QmpError> {
+        send::start_outgoing_migration(
+            &mut self.connect_qmp().await?,
             self.directory.path(),
             false,
             UNTHROTTLED_DOWNTIME_MS,
@@ -76,30 +81,30 @@ impl Engine {
     }
 
     /// Waits until QEMU has sent everything.
-    async fn until_sent(&self) -> Result<(), Error> {
-        let mut is_last = false;
+    async fn wait_until_sent(&self) -> Result<(), Error> {
+        let mut allows_any_downtime = false;
         loop {
-            let asked = async {
-                let mut qmp = self.qmp().await?;
-                let seen = qmp.run(&QueryMigrate {}).await?;
+            let query = async {
+                let mut qmp = self.connect_qmp().await?;
+                let migration = qmp.run(&QueryMigrate {}).await?;
                 // After the first full pass, allow any downtime. A guest that writes much would never be paused
                 // otherwise.
-                if !is_last && seen.ram.as_ref().is_some_and(|ram| ram.dirty_sync_count > 1) {
+                if !allows_any_downtime && migration.ram.as_ref().is_some_and(|ram| ram.dirty_sync_count > 1) {
                     qmp.run(&MigrateSetParameters { parameters: json!({ "downtime-limit": MAX_DOWNTIME_MS }) }).await?;
-                    is_last = true;
+                    allows_any_downtime = true;
                 }
-                Ok(seen)
+                Ok(migration)
             };
-            match asked.await {
-                Ok(seen) => {
-                    let failed = |detail| Error::Step { id: self.id, doing: SAVE, detail, source: None };
-                    if progress_unless_in_state(seen, "completed").map_err(failed)?.is_none() {
+            match query.await {
+                Ok(migration) => {
+                    let save_error = |detail| Error::Step { id: self.id, doing: SAVE_STEP, detail, source: None };
+                    if progress_unless_in_state(migration, "completed").map_err(save_error)?.is_none() {
                         return Ok(());
                     }
                 }
                 // QEMU does not respond while it sends the remaining memory.
-                Err(QmpError::Timeout { .. }) if self.process.alive() => {}
-                Err(error) => return Err(qmp_error(self.id, SAVE)(error)),
+                Err(QmpError::Timeout { .. }) if self.process.is_alive() => {}
+                Err(error) => return Err(qmp_error(self.id, SAVE_STEP)(error)),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

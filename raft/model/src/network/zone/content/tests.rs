@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::super::entry::Entry;
-use super::super::{FEATURE, FORWARD, REVERSE4, REVERSE6, Record};
+use super::super::{FEATURE, FORWARD_KEY, REVERSE4_KEY, REVERSE6_KEY, Record};
 use super::*;
 use crate::network::NicAddress;
 use crate::testing::map;
@@ -57,7 +57,7 @@ fn instance(state: &mut ClusterState, name: &str, project: &str, nic: &[(&str, &
     state.instances.insert(id, instance);
 }
 
-fn shown(state: &ClusterState, name: &str, seen: &Seen) -> Vec<String> {
+fn shown(state: &ClusterState, name: &str, seen: &ObservedAddresses) -> Vec<String> {
     let zone = state.zones.get(&ZoneName::new(name).unwrap()).unwrap();
     content(state, zone, seen).into_iter().map(|rr| format!("{} {} {:?}", rr.name, rr.ttl, rr.data)).collect()
 }
@@ -73,7 +73,8 @@ fn lab() -> ClusterState {
     zone(&mut state, "dev.example", "dev", &[]);
     zone(&mut state, "10.in-addr.arpa", "default", &[]);
     zone(&mut state, "d.f.ip6.arpa", "default", &[]);
-    let named = [(FORWARD, "lab.example, dev.example"), (REVERSE4, "10.in-addr.arpa"), (REVERSE6, "d.f.ip6.arpa")];
+    let named =
+        [(FORWARD_KEY, "lab.example, dev.example"), (REVERSE4_KEY, "10.in-addr.arpa"), (REVERSE6_KEY, "d.f.ip6.arpa")];
     let with = |own: &[(&'static str, &'static str)]| [&named[..], own].concat();
     network(
         &mut state,
@@ -100,7 +101,7 @@ fn lab() -> ClusterState {
 fn a_zone_reports_its_project_on_the_networks_that_name_it() {
     let state = lab();
     assert_eq!(
-        shown(&state, LAB, &Seen::new()),
+        shown(&state, LAB, &ObservedAddresses::new()),
         [
             "br0.gw.lab.example 300 A(10.4.0.1)",
             "db.lab.example 300 A(10.4.0.9)",
@@ -111,7 +112,7 @@ fn a_zone_reports_its_project_on_the_networks_that_name_it() {
             "web.lab.example 300 Aaaa(fd42::5)",
         ]
     );
-    let dev = shown(&state, "dev.example", &Seen::new());
+    let dev = shown(&state, "dev.example", &ObservedAddresses::new());
     assert!(dev.contains(&"api.dev.example 300 A(10.3.0.6)".to_owned()), "{dev:?}");
     assert!(!dev.iter().any(|rr| rr.starts_with("web.") || rr.starts_with("db.")), "{dev:?}");
 }
@@ -120,7 +121,7 @@ fn a_zone_reports_its_project_on_the_networks_that_name_it() {
 fn addresses_lead_back_to_names_of_all_projects() {
     let state = lab();
     assert_eq!(
-        shown(&state, "10.in-addr.arpa", &Seen::new()),
+        shown(&state, "10.in-addr.arpa", &ObservedAddresses::new()),
         [
             "1.0.3.10.in-addr.arpa 300 Ptr(\"net0.gw.lab.example\")",
             "1.0.4.10.in-addr.arpa 300 Ptr(\"br0.gw.lab.example\")",
@@ -129,7 +130,7 @@ fn addresses_lead_back_to_names_of_all_projects() {
             "9.0.4.10.in-addr.arpa 300 Ptr(\"db.lab.example\")",
         ]
     );
-    let v6 = shown(&state, "d.f.ip6.arpa", &Seen::new());
+    let v6 = shown(&state, "d.f.ip6.arpa", &ObservedAddresses::new());
     let five = format!("5.{}2.4.d.f.ip6.arpa 300 Ptr(\"web.lab.example\")", "0.".repeat(27));
     assert!(v6.contains(&five), "{v6:?}");
 }
@@ -142,7 +143,7 @@ fn guests_on_bridges_are_reported_as_they_were_seen() {
     // The gateway's address and those outside the subnet are ignored; the list of a guest with very many is truncated.
     let mut addresses: Vec<IpAddr> = vec!["10.4.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap()];
     addresses.extend((10..60).map(|last| IpAddr::from([10, 4, 0, last])));
-    let all = shown(&state, LAB, &Seen::from([(mac, addresses)]));
+    let all = shown(&state, LAB, &ObservedAddresses::from([(mac, addresses)]));
     let reported = all.iter().filter(|rr| rr.starts_with("dhcp.")).collect::<Vec<_>>();
     assert_eq!((reported.len(), reported[0].as_str()), (8, "dhcp.lab.example 300 A(10.4.0.10)"));
 }
@@ -151,7 +152,7 @@ fn guests_on_bridges_are_reported_as_they_were_seen() {
 fn translated_subnets_are_left_out_when_that_is_meant() {
     let mut state = lab();
     zone(&mut state, LAB, "default", &[("network.nat", "false")]);
-    let all = shown(&state, LAB, &Seen::new());
+    let all = shown(&state, LAB, &ObservedAddresses::new());
     assert!(!all.iter().any(|rr| rr.contains("10.3.0.")) && all.iter().any(|rr| rr.contains("10.4.0.9")), "{all:?}");
     assert!(all.iter().any(|rr| rr.contains("fd42::5")), "IPv6 is not translated: {all:?}");
 }
@@ -162,7 +163,7 @@ fn records_of_users_stand_beside_and_an_alias_alone() {
     record(&mut state, "@", &[("MX", 60, "10 mail"), ("TXT", 0, "hello")]);
     record(&mut state, "db", &[("CNAME", 60, "db.example.net.")]);
     record(&mut state, "web", &[("A", 60, "192.0.2.9")]);
-    let all = shown(&state, LAB, &Seen::new());
+    let all = shown(&state, LAB, &ObservedAddresses::new());
     for wanted in [
         "lab.example 60 Mx(10, \"mail.lab.example\")",
         "db.lab.example 60 Cname(\"db.example.net\")",

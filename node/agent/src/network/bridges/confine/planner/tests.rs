@@ -53,7 +53,7 @@ fn put(state: &mut ClusterState, number: u8, project: &str, node: NodeId, intent
 
 fn plan(planner: &mut Planner, state: &ClusterState) -> Policy {
     planner.read(&StateView::new(Version(1), Arc::new(state.clone())), HERE);
-    planner.policy().clone()
+    planner.refresh_policy().clone()
 }
 
 #[test]
@@ -130,5 +130,5 @@ fn an_arriving_guest_is_confined_as_in_the_plan_of_its_move() {
     let policy = plan(&mut planner, &state);
     let groups: Vec<_> = policy.groups.iter().map(|(id, group)| (id.project.as_str(), group.ports.len())).collect();
     assert_eq!(groups, [("b", 1)]);
-    assert!(policy.released.is_empty());
+    assert!(policy.unconfined_interfaces.is_empty());
 }

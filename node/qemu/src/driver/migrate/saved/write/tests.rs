@@ -61,10 +61,10 @@ async fn serve(listener: UnixListener, far: Value) {
 async fn save(far: Value, limit: Option<u64>) -> Result<Vec<u8>, String> {
     let root = tempfile::tempdir().unwrap();
     let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-    let directory = Directory::of(root.path(), id);
+    let directory = Directory::for_instance(root.path(), id);
     std::fs::create_dir(directory.path()).unwrap();
     let listener = UnixListener::bind(directory.file("qmp.sock")).unwrap();
-    let engine = Engine { id, directory, process: Process::find(std::process::id()).unwrap() };
+    let engine = MemoryWriter { id, directory, process: Process::find(std::process::id()).unwrap() };
     let saved = tokio::select! {
         saved = engine.write(root.path().to_owned(), "head".into(), limit) => saved,
         () = serve(listener, far) => panic!("it serves for ever"),
