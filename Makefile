@@ -67,8 +67,8 @@ demo: toolchain ## three members on this host, with containers, a VM and the web
 	@tests/packages.sh vm || true
 ifeq ($(INSTALLED),)
 	@echo "[2/3] Building Basalt without optimisation, so it is slower than the programs of make deb"
-	@# With a test program, cargo selects the same features as for `make test`, which then reuses the build.
-	$(CARGO) build $(ALL) --bins --test suites
+	@# With a test program, cargo selects the same features as for `make test`, which then reuses the dependencies.
+	$(COMPILER) $(CARGO) build $(ALL) --bins --test suites
 else
 	@echo "[2/3] Building the demo, which uses basaltd and basalt of $(INSTALLED)"
 	$(CARGO) build -p basalt-tests --bin demo
@@ -108,12 +108,14 @@ deb: toolchain web ## the Debian packages basalt, basaltd and basalt-web, in tar
 	$(CARGO) build --release $(ALL) $(PROGRAMS)
 	node/debian/build.sh $(TARGET)/release $(BASALT_WEB_DIR) $(TARGET)/deb
 
+# Clippy compiles the workspace for the tests. A pass of its own takes four more minutes, which the budget does not have.
+test: export COMPILER := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/rustc.sh
 test: toolchain ## installs what it needs, then runs the lints and the first tier of tests (root)
 	@$(call require,build deb)
 	@# The other packages and the lints use one core, so they run beside the build. The compiler's packages are final by now.
 	@printf '%s\n' build 'requirements lints' | xargs -L 1 -P 2 $(MAKE) --no-print-directory
-	@$(MAKE) --no-print-directory clippy suites
-	tests/deep.py check
+	@$(MAKE) --no-print-directory suites
+	$(COMPILER) tests/deep.py check
 
 requirements: toolchain
 	@$(call require,run build vm test)
@@ -125,7 +127,7 @@ clippy: rust-toolchain
 	CARGO_BUILD_WARNINGS=deny $(CARGO) clippy -q $(ALL) --all-targets --keep-going
 
 build: rust-toolchain
-	$(CARGO) build -q $(ALL) --bins --tests --keep-going
+	$(COMPILER) $(CARGO) build -q $(ALL) --bins --tests --keep-going
 
 lints: toolchain web-tools
 	@$(need_git)
@@ -139,7 +141,7 @@ lints: toolchain web-tools
 suites: $(if $(SKIP),,toolchain) build ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
 	@$(MAKE) --silent web-tools web || [ -n "$(SKIP)" ]
 	@rm -rf "$(TARGET)/compat" "$(BASALT_SKIPPED)"
-	BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
+	$(COMPILER) BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
 	@[ ! -s $(BASALT_SKIPPED) ] || sort -u $(BASALT_SKIPPED)
 	$(TARGET)/debug/compat check
 
