@@ -30,15 +30,17 @@ pub fn built() -> Result<PathBuf> {
     testbed::programs::console()
 }
 
-/// Runs `api/web/tests/SCRIPT.ts` against a cluster with a link to the host, and returns the lines that it prints. With
-/// the line `ask: kill NAME` or `ask: start NAME`, the script has an agent killed or started.
+/// Runs `api/web/tests/SCRIPT.ts` against a cluster, and returns the lines that it prints. A browser needs a link to
+/// the host. With the line `ask: kill NAME` or `ask: start NAME`, the script has an agent killed or started.
 ///
 /// # Errors
 /// If the script fails. Its screenshots are then in `web-failures` in the target directory.
 pub fn run(script: &str, bed: &Testbed, variables: &[(&str, &str)]) -> Result<Vec<String>> {
     built()?;
-    let members: Vec<Value> =
-        bed.nodes.iter().map(|node| json!({"name": node.name, "url": node.url(), "directory": node.dir})).collect();
+    // A script gets no address that would lead out of the testbed.
+    let is_reachable = bed.fabric.has_host_link();
+    let describe = |node: &testbed::Node| json!({"name": node.name, "url": is_reachable.then(|| node.url()), "directory": node.dir});
+    let members: Vec<Value> = bed.nodes.iter().map(describe).collect();
     let mut node = Command::new("node")
         .args(["--test-reporter=spec", &format!("tests/{script}.ts")])
         .current_dir(Path::new(TREE).join("api/web"))

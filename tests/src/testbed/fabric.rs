@@ -100,6 +100,15 @@ impl Fabric {
         host::run(&["nsenter", &enter, "ethtool", "-K", link, "tx", "off"]).map(drop)
     }
 
+    fn host_link(&self) -> String {
+        format!("{}-host", self.record.prefix)
+    }
+
+    /// Whether programs of the host reach the nodes. Otherwise their packets would leave by the host's default route.
+    pub fn has_host_link(&self) -> bool {
+        std::path::Path::new("/sys/class/net").join(self.host_link()).exists()
+    }
+
     pub(super) fn up(&self, host_link: bool) -> Result<()> {
         let fabric = self.netns();
         let [a, b, c] = self.record.net();
@@ -109,7 +118,7 @@ impl Fabric {
         self.inside(&["addr", "add", &format!("{}/24", self.gateway()), "dev", "br0"])?;
         self.inside(&["link", "set", "br0", "up"])?;
         if host_link {
-            let link = format!("{}-host", self.record.prefix);
+            let link = self.host_link();
             host::run(&["ip", "link", "add", &link, "type", "veth", "peer", "name", "ph", "netns", &fabric])?;
             self.inside(&["link", "set", "ph", "master", "br0", "up"])?;
             host::run(&["ip", "addr", "add", &format!("{a}.{b}.{c}.250/24"), "dev", &link])?;
