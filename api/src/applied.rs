@@ -17,8 +17,8 @@ use http::{HeaderMap, HeaderValue};
 pub(crate) const APPLIED_VERSION_HEADER: &str = "x-basalt-applied";
 /// Header of a forwarded request, with the version that its sender has applied.
 pub(crate) const SENDER_VERSION_HEADER: &str = "x-basalt-seen";
-/// Time that a forwarded request waits for the version in `SENDER_VERSION_HEADER`. It is short, because guests must stay accessible on a
-/// member that cannot write its log.
+/// Time that a forwarded request waits for the version in `SENDER_VERSION_HEADER`. It is short, because guests must
+/// stay accessible on a member that cannot write its log.
 const SENDER_VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that this member may take to apply a version. The change is made in any case, so the client is answered even if
 /// this member takes longer.

@@ -6,8 +6,8 @@
 //! Callers on the unix socket are root. Over TLS, only one credential is used: a bearer token, else a login, else the
 //! client certificate. A browser sends the last two automatically, so they are ignored in cross-origin requests.
 //!
-//! A request forwarded by another member includes the identity that this member established, in `FORWARDED_IDENTITY_HEADER`. The header
-//! is honoured only on the cluster listener, which accepts only members.
+//! A request forwarded by another member includes the identity that this member established, in
+//! `FORWARDED_IDENTITY_HEADER`. The header is honoured only on the cluster listener, which accepts only members.
 
 pub(crate) mod browser;
 

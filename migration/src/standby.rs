@@ -6,7 +6,7 @@
 //!  send: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
 //!        and keeps it until the next request ------> the copy has another state, all at once
 //! ```
-//! The cluster state records which members keep copies, and [`Copies`](basalt_pools::standby_copies::StandbyCopies) records
+//! The cluster state records which members keep copies, and [`StandbyCopies`](basalt_pools::standby_copies::StandbyCopies) records
 //! their age. A move to such a member is seeded from its copy: see [`seed_from_copy()`].
 //!
 //! **Invariants.** A copy is a volume with an [id](basalt_model::VolumeId::standby) of its own. No guest uses it, and the pass

@@ -17,8 +17,8 @@
 //!
 //! On failure: a link that closes, stops responding or sends invalid data is dropped, and the session connects to the
 //! next remote, with backoff, until its last handle is gone. Requests wait for a link until their deadline. Nothing
-//! that a server sends can cause a panic, or make us buffer more than [`session::SessionOptions::max_message_bytes`] bytes of one
-//! message.
+//! that a server sends can cause a panic, or make us buffer more than [`session::SessionOptions::max_message_bytes`]
+//! bytes of one message.
 //!
 //! It does not lock (`lock`, `steal`), convert or create databases.
 

@@ -19,8 +19,8 @@ use crate::{Request, filter, group};
 /// Ages of copies are compared in steps of this many seconds.
 const AGE_STEP_SECONDS: u64 = 30;
 
-/// Returns the `copies` argument of [`choose_successors`] for instances on shared storage: every possible successor, with age
-/// 0.
+/// Returns the `copies` argument of [`choose_successors`] for instances on shared storage: every possible successor,
+/// with age 0.
 pub fn shared_copies(view: &ClusterState, lost: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
     let shared =
         lost.iter().filter(|lost| view.has_only_shared_volumes(lost)).flat_map(|lost| view.group_of(lost).instances);
@@ -104,7 +104,8 @@ pub(crate) fn takeover_requests(view: &ClusterState, lost: &[&Instance]) -> (Vec
     requests.into_iter().map(|(_, id, request)| (id, request)).unzip()
 }
 
-/// Returns the member that takes over, or why there is none. `copy_ages` has the members with copies, and how old these are.
+/// Returns the member that takes over, or why there is none. `copy_ages` has the members with copies, and how old these
+/// are.
 pub(crate) fn choose_successor(
     capacity: &mut ClusterCapacity<'_>,
     request: &Request,

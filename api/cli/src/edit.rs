@@ -20,7 +20,8 @@ use crate::{output, yaml};
 /// open without ever writing to it.
 const INPUT_TIMEOUT_MS: u16 = 5000;
 
-/// Lets the user edit `object`, the writable part of `full_object`. The result may contain the other fields of `full_object` too.
+/// Lets the user edit `object`, the writable part of `full_object`. The result may contain the other fields of
+/// `full_object` too.
 pub(crate) fn edit<T: Serialize + DeserializeOwned>(
     object: &T,
     full_object: &impl Serialize,

@@ -41,8 +41,8 @@ impl Client {
         name.ok_or_else(|| Error::protocol(operation.description.clone(), "the new backup has no name"))
     }
 
-    /// Downloads a backup file, and returns its path. `choose_file` maps the file name that the server proposes to that path.
-    /// The file appears only when it is complete.
+    /// Downloads a backup file, and returns its path. `choose_file` maps the file name that the server proposes to that
+    /// path. The file appears only when it is complete.
     pub async fn download_backup(
         &self,
         source_path: Path,
@@ -94,8 +94,8 @@ impl Client {
         self.start_operation(Method::DELETE, source_path.segment("backups").segment(name), None::<&()>).await
     }
 
-    /// Creates an instance or volume in the collection `collection` from a backup file. Without `name`, it keeps its original
-    /// name. `pool` is for instances: the pool of a volume is part of `collection`.
+    /// Creates an instance or volume in the collection `collection` from a backup file. Without `name`, it keeps its
+    /// original name. `pool` is for instances: the pool of a volume is part of `collection`.
     pub async fn upload_backup(
         &self,
         collection: Path,

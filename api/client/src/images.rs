@@ -135,9 +135,9 @@ impl Client {
         self.start_operation(Method::POST, Path::of("images"), Some(request)).await
     }
 
-    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first. `choose_file` maps
-    /// the proposed file name, and its index if there are several files, to a path. The files appear only when all are
-    /// complete.
+    /// Downloads the files of an image and returns their paths, the metadata or the unified archive first.
+    /// `choose_file` maps the proposed file name, and its index if there are several files, to a path. The files appear
+    /// only when all are complete.
     pub async fn download_image(
         &self,
         fingerprint: &str,

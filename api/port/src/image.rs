@@ -60,8 +60,8 @@ pub struct PublishRequest {
 #[async_trait]
 pub trait Images: Send + Sync {
     /// Creates an image from an instance that this member owns, and stores its files. Returns [`PortError::Conflict`]
-    /// if the instance is running, even if it was started meanwhile. Calls `report_progress` periodically with the number of bytes
-    /// processed.
+    /// if the instance is running, even if it was started meanwhile. Calls `report_progress` periodically with the
+    /// number of bytes processed.
     async fn publish(
         &self,
         request: PublishRequest,

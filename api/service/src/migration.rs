@@ -95,7 +95,8 @@ fn progress_reporter(handle: &OperationHandle) -> Box<ProgressSink> {
     Box::new(move |text| handle.set_progress(PROGRESS_KEY, text))
 }
 
-/// Sends a volume in an operation: to `target`, or to whoever connects. See [`payload::build_payload`] for `snapshot` and `without_snapshots`.
+/// Sends a volume in an operation: to `target`, or to whoever connects. See [`payload::build_payload`] for `snapshot`
+/// and `without_snapshots`.
 pub(crate) fn send(
     call: &Call,
     volume: Volume<'_>,

@@ -214,8 +214,8 @@ pub async fn add_aliases(tasks: &TaskContext, fingerprint: &Fingerprint, options
     Ok(())
 }
 
-/// Returns the newest auto-updated image of the project from the same source as `remote_image`, so that no server needs to be
-/// asked.
+/// Returns the newest auto-updated image of the project from the same source as `remote_image`, so that no server needs
+/// to be asked.
 pub fn find_auto_updated(view: &StateView, project: &ProjectName, remote_image: &RemoteImage) -> Option<Fingerprint> {
     let has_same_source =
         |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&remote_image.source);

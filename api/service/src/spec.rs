@@ -107,8 +107,8 @@ pub fn check_config(state: &ClusterState, table: &'static [Entry], config: &Map)
     }
 }
 
-/// Like [`check_config`], for a configuration that replaces the `current` one. Values that stay the same are not checked, as in
-/// [`ConfigInput`].
+/// Like [`check_config`], for a configuration that replaces the `current` one. Values that stay the same are not
+/// checked, as in [`ConfigInput`].
 pub fn check_changed_config(
     state: &ClusterState,
     table: &'static [Entry],

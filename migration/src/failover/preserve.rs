@@ -1,8 +1,8 @@
 //! Volumes that this member had when it was lost. Another member continued from a standby copy, which may be
 //! missing the latest changes, so they become storage volumes in which users can look for those changes.
 //!
-//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`register_unrecorded`] finds those that a crash
-//! has left without one.
+//! A volume is renamed in its pool first, with its snapshots, and then gets its record. [`register_unrecorded`] finds
+//! those that a crash has left without one.
 
 mod snapshots;
 

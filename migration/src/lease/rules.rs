@@ -166,7 +166,8 @@ impl Grants {
         Some(Grant { lease_ms, length_ms, version: current_term.version })
     }
 
-    /// Whether the member's last lease has ended. It may get another one at any time: decisions need [`Grants::close_if_ended`].
+    /// Whether the member's last lease has ended. It may get another one at any time: decisions need
+    /// [`Grants::close_if_ended`].
     pub fn has_ended(&self, node: NodeId, now: Instant) -> bool {
         if self.was_stalled(now) {
             return false;

@@ -61,7 +61,8 @@ pub enum Freeze {
     IfPossible,
     /// A snapshot is required, because a guest writes to the disk.
     Always,
-    /// If possible, and under this id. It stays as the base for the next round of a move, until the [`VolumeProvider`] removes it.
+    /// If possible, and under this id. It stays as the base for the next round of a move, until the [`VolumeProvider`]
+    /// removes it.
     Keep(SnapshotId),
     /// The [`VolumeProvider`] has taken this snapshot, and removes it with the export.
     Taken(SnapshotId),

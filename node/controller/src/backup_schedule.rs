@@ -79,7 +79,8 @@ impl BackupSchedule {
         self.overdue.subscribe()
     }
 
-    /// Requests the backups that fell due between minutes `first_minute` and `current_minute`, and those that were postponed.
+    /// Requests the backups that fell due between minutes `first_minute` and `current_minute`, and those that were
+    /// postponed.
     pub async fn request_due(&mut self, view: &StateView, first_minute: u64, current_minute: u64) {
         let postponed = std::mem::take(&mut self.postponed);
         let since = |key: &SeriesKey| postponed.get(key).copied().unwrap_or(first_minute);

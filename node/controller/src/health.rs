@@ -64,7 +64,8 @@ struct Observations {
     /// Members whose program is below the feature level of the cluster.
     outdated: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
-    /// By how much the [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age of a load.
+    /// By how much the [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. That time does not count towards the age
+    /// of a load.
     extra_interval: Duration,
 }
 

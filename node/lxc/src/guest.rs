@@ -104,9 +104,9 @@ impl GuestNamespaces {
         self.run_as_owner_of(&fs::metadata(directory)?, work)
     }
 
-    /// Like [`GuestNamespaces::run_as_directory_owner`], for the last component of `path`. If the guest owns the parent directory, its mode is
-    /// overridden, as for the guest's root. `work` gets the open directory, which the guest cannot replace, and must
-    /// not follow links.
+    /// Like [`GuestNamespaces::run_as_directory_owner`], for the last component of `path`. If the guest owns the parent
+    /// directory, its mode is overridden, as for the guest's root. `work` gets the open directory, which the guest
+    /// cannot replace, and must not follow links.
     pub(crate) fn run_in_parent_directory<T>(
         &self,
         path: &Path,

@@ -79,8 +79,8 @@ impl Proxy {
         (side == Side::Instance).then(|| listen::device_and_inode(init, &path)).flatten()
     }
 
-    /// Opens the listening sockets on the host. Sockets in a guest are opened by [`Listener::spawn_forwarder`], once the guest
-    /// runs.
+    /// Opens the listening sockets on the host. Sockets in a guest are opened by [`Listener::spawn_forwarder`], once
+    /// the guest runs.
     pub(crate) fn listen(&self) -> io::Result<Listener> {
         let settings = self.parse_settings()?;
         let (sockets, file) = match settings.bind {

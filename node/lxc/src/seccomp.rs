@@ -82,8 +82,8 @@ pub(crate) fn lxc_command(directory: &Directory, program: &Path) -> Invocation {
     }
 }
 
-/// Returns the shell equivalent of [`lxc_command`], for the command after `exec $as`. LXC's monitor starts the script, which
-/// therefore inherits the personality of the previous profile.
+/// Returns the shell equivalent of [`lxc_command`], for the command after `exec $as`. LXC's monitor starts the script,
+/// which therefore inherits the personality of the previous profile.
 pub(crate) fn personality_script() -> String {
     format!(
         r#"as=

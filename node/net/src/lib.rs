@@ -9,7 +9,7 @@
 //!                               dnsmasq                  (outlives the agent)
 //! BridgeAcls --ensure_acls---->  tables basalt__acl_NAME   (access lists, under a lock of their own)
 //! Relay      --ensure_relay--->  link bsx0, table inet basalt__relay (forwards to guests of other members)
-//! PortRules  --ensure_ports--->  table bridge basalt_ports (what guests may send and receive)
+//! PortRules  --ensure_port_rules--->  table bridge basalt_ports (what guests may send and receive)
 //!                               table inet basalt__direct (the same without a bridge)
 //! Policy     --Confiner------->  tables basalt__tenants    (what the guests of restricted projects may reach)
 //!                               tables basalt__guard      (disconnect guests while those are missing; owned by an nft process)

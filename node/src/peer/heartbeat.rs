@@ -1,8 +1,8 @@
 //! Heartbeats: each member reports to the leader that it is alive and how loaded it is, and the leader calls it back.
 //! Neither is written to the Raft log. The answer has the member's lease on its guests.
 //!
-//! In a large cluster, members that do not vote wait for a longer [`health::heartbeat_interval`], but only while they have a lease
-//! from the present leader: a new one hears from all of them within a [`HEARTBEAT_INTERVAL`].
+//! In a large cluster, members that do not vote wait for a longer [`health::heartbeat_interval`], but only while they
+//! have a lease from the present leader: a new one hears from all of them within a [`HEARTBEAT_INTERVAL`].
 
 pub(crate) mod callback;
 pub mod unheard;
@@ -152,7 +152,8 @@ async fn send_periodically(
     }
 }
 
-/// Sends a heartbeat, and returns the lease that the leader grants, if any. A working connection is left in `idle_connection`.
+/// Sends a heartbeat, and returns the lease that the leader grants, if any. A working connection is left in
+/// `idle_connection`.
 async fn send_heartbeat(
     peers: &PeerClient,
     leader: NodeId,

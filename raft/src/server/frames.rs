@@ -28,8 +28,8 @@ use crate::transport::{MAX_UNANSWERED_MESSAGES, PeerCertificate, Progress, remov
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl RaftCluster {
-    /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES_PROTOCOL`], until it ends or this member
-    /// stops.
+    /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES_PROTOCOL`], until it ends or
+    /// this member stops.
     pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
         let core = match self.core() {
             Ok(core) => core,

@@ -90,8 +90,8 @@ impl VolumeLock {
         self.guard(content)
     }
 
-    /// Like [`Self::lock_for_snapshot`], but returns `None` unless the volume is idle or used only by exports. Never blocks a
-    /// reader.
+    /// Like [`Self::lock_for_snapshot`], but returns `None` unless the volume is idle or used only by exports. Never
+    /// blocks a reader.
     pub fn try_lock_for_snapshot(self) -> Option<VolumeGuard> {
         let content = self.0.content.clone().try_write_owned().ok()?;
         Some(self.guard(content))

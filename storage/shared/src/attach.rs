@@ -96,7 +96,8 @@ impl LockedVolume<'_> {
         export.publish()
     }
 
-    /// Exports an image for writing and records the new client. `earlier_watchers` lists the image's watchers before the export.
+    /// Exports an image for writing and records the new client. `earlier_watchers` lists the image's watchers before
+    /// the export.
     pub(crate) async fn export_and_record_client(&self, image: &str, earlier_watchers: &[String]) -> Result<(), Error> {
         // A disk is always exported as a FUSE file, so that it can be grown by truncating the file.
         if self.manifest()?.is_disk() || !self.export().try_map(image).await? {

@@ -65,8 +65,8 @@ impl LockedVolume<'_> {
         Ok((own_clients, watchers))
     }
 
-    /// Records the clients that have opened the image since `earlier_watchers` was listed. Then checks that no other member has
-    /// claimed the volume, since such a claim may not have fenced these clients.
+    /// Records the clients that have opened the image since `earlier_watchers` was listed. Then checks that no other
+    /// member has claimed the volume, since such a claim may not have fenced these clients.
     pub(crate) async fn record_clients(&self, earlier_watchers: &[String]) -> Result<(), Error> {
         let epoch = self.record().epoch;
         let backend = &*self.pool.backend;

@@ -83,8 +83,8 @@ impl LockedVolume<'_> {
         self.commit_record(Record { manifest: Some(manifest), ..self.record() }).await
     }
 
-    /// Commits the manifest of `new_record`, and stores `new_record` as the local record. After an error, the old manifest remains
-    /// valid.
+    /// Commits the manifest of `new_record`, and stores `new_record` as the local record. After an error, the old
+    /// manifest remains valid.
     pub(crate) async fn commit_record(&self, new_record: Record) -> Result<(), Error> {
         let old_record = self.record();
         let register = self.register();

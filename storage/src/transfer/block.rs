@@ -189,7 +189,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends `length` bytes of a file. If the file has been truncated, pads with zeros, or fails if `must_be_complete` is set.
+    /// Appends `length` bytes of a file. If the file has been truncated, pads with zeros, or fails if
+    /// `must_be_complete` is set.
     pub(super) fn put_file(&mut self, file: &File, mut at: u64, length: u64, must_be_complete: bool) -> io::Result<()> {
         let end = at.saturating_add(length);
         while at < end {

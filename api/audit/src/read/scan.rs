@@ -16,8 +16,8 @@ use crate::segments::{self, none_if_not_found};
 /// Bytes read at a time. Records are much shorter.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// Returns the selected records with sequence numbers below `before_sequence`. Stops at the limit, or after the first block that
-/// ends later than `deadline`. Blocks.
+/// Returns the selected records with sequence numbers below `before_sequence`. Stops at the limit, or after the first
+/// block that ends later than `deadline`. Blocks.
 pub(super) fn scan(directory: &Path, query: &Query, before_sequence: u64, deadline: Instant) -> io::Result<MemberPage> {
     let needles = query.required_substrings();
     let finders: Vec<Finder<'_>> = needles.iter().map(Finder::new).collect();

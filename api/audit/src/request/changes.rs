@@ -23,7 +23,8 @@ pub fn field_ignoring_case<'a>(body: &'a Value, name: &str) -> Option<&'a Value>
 }
 
 /// Returns the names of the keys, devices and fields in `body` that differ from the object `old_object`. Fields that
-/// `old_object` lacks are ignored. If `is_replacement` is set, keys and devices that are missing from `body` count as changed.
+/// `old_object` lacks are ignored. If `is_replacement` is set, keys and devices that are missing from `body` count as
+/// changed.
 pub fn changed_names(body: &Value, old_object: &Value, is_replacement: bool) -> Vec<String> {
     let mut names = BTreeSet::new();
     if let Some(config) = field_ignoring_case(body, "config").and_then(Value::as_object) {

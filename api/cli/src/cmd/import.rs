@@ -53,8 +53,8 @@ pub(crate) async fn import(context: &Context, args: Import) -> Result<()> {
     context.report(format!("Created instance {name}"))
 }
 
-/// Uploads a backup file to the collection `collection`, and returns the name of the new object. `pool` is only for collections
-/// whose path names no pool.
+/// Uploads a backup file to the collection `collection`, and returns the name of the new object. `pool` is only for
+/// collections whose path names no pool.
 pub(crate) async fn upload(
     context: &Context,
     client: &Client,

@@ -232,8 +232,8 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     }
 }
 
-/// Formats the downtime of a move, with an explanation if it exceeds `max_downtime_ms`. Times are in milliseconds. `parts` are
-/// the durations of shutdown, last copy and start, if the instance was restarted.
+/// Formats the downtime of a move, with an explanation if it exceeds `max_downtime_ms`. Times are in milliseconds.
+/// `parts` are the durations of shutdown, last copy and start, if the instance was restarted.
 fn downtime_message(name: &str, downtime_ms: u64, parts: Option<[u64; 3]>, max_downtime_ms: Option<u64>) -> String {
     let seconds = |millis| format!("{:.1} s", Duration::from_millis(millis).as_secs_f64());
     let mut message = format!("Moved {name}, which was down for {}", seconds(downtime_ms));

@@ -86,7 +86,8 @@ impl Upload {
         let _ = self.files.remove_file(self.tree, &self.temporary_path).await;
     }
 
-    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `attributes` lacks.
+    /// Gives the guest the new content, and returns its file. An existing file keeps the attributes that `attributes`
+    /// lacks.
     ///
     /// # Errors
     /// The file is unchanged, unless the error names the temporary file.
@@ -140,8 +141,8 @@ impl Upload {
 
     async fn replace(&self, existing: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {
         let old = existing.attributes().await?;
-        // The old attributes are applied before `attributes`, so that a new owner clears the set-uid bits, as it would on the
-        // old file.
+        // The old attributes are applied before `attributes`, so that a new owner clears the set-uid bits, as it would
+        // on the old file.
         let old_attributes =
             SetAttributes { uid: Some(old.uid), gid: Some(old.gid), mode: Some(old.mode), ..SetAttributes::default() };
         self.temporary.set_attributes(old_attributes).await?;

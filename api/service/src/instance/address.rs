@@ -44,7 +44,8 @@ pub(crate) fn remove_source_addresses(given: &mut Devices, source: &Devices, cur
     warnings
 }
 
-/// Like [`remove_source_addresses`], for a copy that is refreshed: it also keeps the addresses that its source does not fix.
+/// Like [`remove_source_addresses`], for a copy that is refreshed: it also keeps the addresses that its source does not
+/// fix.
 pub(crate) fn keep_own_addresses(given: &mut Devices, source: &Devices, current: &Devices) {
     remove_source_addresses(given, source, current);
     for (name, properties) in given {

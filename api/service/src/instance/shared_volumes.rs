@@ -23,8 +23,8 @@ const MAX_WARNINGS: usize = 20;
 const SHARE_ADVICE: &str = "To share it, use --share-disks or add the device afterwards";
 
 /// Detaches all volumes from an instance that is restored in addition to its original, and from its snapshots, which
-/// would attach them again when they are restored. The volumes in `restored_volumes` stay, and so do unused volumes that are not the
-/// original's (`is_unrelated`). Returns descriptions of the detached devices.
+/// would attach them again when they are restored. The volumes in `restored_volumes` stay, and so do unused volumes
+/// that are not the original's (`is_unrelated`). Returns descriptions of the detached devices.
 pub(crate) fn detach_original_volumes(
     view: &StateView,
     instance: &mut Instance,

@@ -10,8 +10,8 @@ use crate::backup::index::describe_for_export;
 use crate::error::Error;
 use crate::snapshot;
 
-/// Describes the snapshot with this name if there is one, or else the current state, with its snapshots unless `without_snapshots`
-/// is set.
+/// Describes the snapshot with this name if there is one, or else the current state, with its snapshots unless
+/// `without_snapshots` is set.
 pub(super) fn build_payload(
     view: &StateView,
     volume: Volume<'_>,

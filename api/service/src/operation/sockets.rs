@@ -10,9 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 /// Sockets of one secret that may wait until the work takes them.
 const QUEUE_LENGTH: usize = 16;
 
-/// A [`SocketSender`] for each secret that can be redeemed. Only the code that creates and attaches streams knows the type of
-/// their sockets. They are kept after the end: a client whose streams attach too late has the right secrets, and reads the
-/// result from the operation.
+/// A [`SocketSender`] for each secret that can be redeemed. Only the code that creates and attaches streams knows the
+/// type of their sockets. They are kept after the end: a client whose streams attach too late has the right secrets,
+/// and reads the result from the operation.
 #[derive(Debug, Default)]
 pub(super) struct Sockets(Mutex<BTreeMap<String, Box<dyn Any + Send>>>);
 

@@ -100,8 +100,8 @@ fn new_clashes_of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec,
     find_new_clashes(before, state.parsed_devices(project, spec))
 }
 
-/// Checks the containers that use `profile`, which gets new `devices`. `can_see_project` indicates whether the caller may see
-/// those in a project.
+/// Checks the containers that use `profile`, which gets new `devices`. `can_see_project` indicates whether the caller
+/// may see those in a project.
 ///
 /// # Errors
 /// Names the profile's device, and the first container in which it clashes with another device.

@@ -1,6 +1,6 @@
 //! Final validation of a whole spec, whose type, keys, devices and profiles must be consistent.
 //!
-//! A spec often replaces the `present` one. What stays the same is not checked, as in [`Given`](super::Given).
+//! A spec often replaces the `present` one. What stays the same is not checked, as in [`ConfigInput`](super::ConfigInput).
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};

@@ -55,8 +55,8 @@ pub fn warnings(state: &ClusterState, given: &Devices, current: &Devices) -> Vec
     super::changed_devices(given, current).filter_map(warning).collect()
 }
 
-/// Names the first proxy that listens on a port that `network` is about to take. `can_see_project` indicates whether the caller may see
-/// the objects of a project.
+/// Names the first proxy that listens on a port that `network` is about to take. `can_see_project` indicates whether
+/// the caller may see the objects of a project.
 pub fn describe_displaced_proxy(
     state: &ClusterState,
     network: &NetworkKey,

@@ -86,8 +86,8 @@ pub(super) fn check(
     Err(Error::invalid(limit.field(), why))
 }
 
-/// Checks the containers that use a profile, which becomes `changed`. `can_see_project` indicates whether the caller may see those
-/// in a project.
+/// Checks the containers that use a profile, which becomes `changed`. `can_see_project` indicates whether the caller
+/// may see those in a project.
 ///
 /// # Errors
 /// Names a limit, and the first container that would newly have it.

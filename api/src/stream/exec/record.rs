@@ -68,8 +68,8 @@ impl Recordings {
     }
 }
 
-/// Runs a program without websockets. Returns its exit code and, with `recording_name`, the names of the recordings of stdout
-/// and stderr.
+/// Runs a program without websockets. Returns its exit code and, with `recording_name`, the names of the recordings of
+/// stdout and stderr.
 pub(crate) async fn run_recorded(
     guests: &dyn Guests,
     recordings: &Recordings,

@@ -32,7 +32,8 @@ pub(crate) struct FilesystemVolume {
     pub(crate) root: Root,
 }
 
-/// Builds the disk for a volume, with its [`FilesystemVolume`] if it is a file system. `None` if it is missing and optional.
+/// Builds the disk for a volume, with its [`FilesystemVolume`] if it is a file system. `None` if it is missing and
+/// optional.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,

@@ -30,8 +30,8 @@ pub(super) fn pid_file_argument(path: &std::path::Path) -> String {
     format!("--pid-file={}", path.display())
 }
 
-/// Returns the value of [`TAG_VARIABLE`]. It covers what dnsmasq reads only at startup: the interface index, the addresses and
-/// the user's `lines`.
+/// Returns the value of [`TAG_VARIABLE`]. It covers what dnsmasq reads only at startup: the interface index, the
+/// addresses and the user's `lines`.
 pub(super) fn tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
     let mut tag = format!("{} {index}", spec.name);
     // Writing to a string cannot fail.

@@ -18,8 +18,8 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// `current_leases` are the current leases. A fixed address is left out if it is outside the subnet or an earlier line has
-    /// it; its client gets a dynamic address.
+    /// `current_leases` are the current leases. A fixed address is left out if it is outside the subnet or an earlier
+    /// line has it; its client gets a dynamic address.
     pub(super) fn new(spec: &BridgeSpec, current_leases: &[Lease]) -> Self {
         let mut all: Vec<&StaticLease> = spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
         all.sort();

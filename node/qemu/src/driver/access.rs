@@ -59,8 +59,8 @@ impl QemuDriver {
         self.host.guest_agent(id)
     }
 
-    /// Like [`Self::require_guest_agent`], but first waits for the agent of a guest that has just resumed. Used for requests of
-    /// users.
+    /// Like [`Self::require_guest_agent`], but first waits for the agent of a guest that has just resumed. Used for
+    /// requests of users.
     pub(super) async fn wait_for_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let call = || async move {
             let _call = self.host.agent_calls.block_pauses(id).await;

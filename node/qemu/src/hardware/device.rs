@@ -234,7 +234,8 @@ impl PluggedDevice {
         device
     }
 
-    /// The adapter that a disk on USB needs: what QEMU calls it, and its arguments as in [`PluggedDevice::frontend_arguments`].
+    /// The adapter that a disk on USB needs: what QEMU calls it, and its arguments as in
+    /// [`PluggedDevice::frontend_arguments`].
     pub(crate) fn usb_adapter(&self) -> Option<(String, Value)> {
         match &self.device {
             Device::Drive(drive) if drive.io.bus == DiskBus::Usb => {

@@ -32,7 +32,8 @@ pub(crate) struct DevicePositions {
     ports: usize,
     /// Position of each device, by its name in the instance's configuration.
     devices: BTreeMap<String, usize>,
-    /// Controllers of devices that are not on the default one: PCIe ports for interfaces, and the SCSI controller for disks.
+    /// Controllers of devices that are not on the default one: PCIe ports for interfaces, and the SCSI controller for
+    /// disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rows: BTreeMap<String, Controller>,
     /// See [`HARDWARE_REVISION`]. 0 if the record has none.

@@ -168,8 +168,8 @@ struct TextProperties {
 }
 
 /// Updates the share when the guest reboots from inside, because its agent then finds this start's templates again. If
-/// the agent had started serving (`has_started_serving`), it has written them, and must now write only missing files. That always
-/// applies to cloud-init's files: after writing them, the agent reboots the guest before it starts serving.
+/// the agent had started serving (`has_started_serving`), it has written them, and must now write only missing files.
+/// That always applies to cloud-init's files: after writing them, the agent reboots the guest before it starts serving.
 pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result<(), ShareError> {
     let path = share.join("files");
     let failed = |source| ShareError::File { path: path.join(METADATA), source };

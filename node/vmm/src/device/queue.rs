@@ -1,4 +1,5 @@
-//! Requests of the guest, from split virtqueues (VIRTIO 1.2, section 2.7). Devices see only chains that have passed [`validate_chain`].
+//! Requests of the guest, from split virtqueues (VIRTIO 1.2, section 2.7). Devices see only chains that have passed
+//! [`validate_chain`].
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

@@ -27,7 +27,8 @@ pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
 }
 
 impl Repository {
-    /// Of `backups` backups of a series, returns those that were found damaged, or depend on one that is damaged or missing.
+    /// Of `backups` backups of a series, returns those that were found damaged, or depend on one that is damaged or
+    /// missing.
     pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<Guid>, Error> {
         let marked = self.list_damage_marks(series).await?;
         let is_good =

@@ -90,7 +90,8 @@ impl Repository {
         Ok((last_good, backups.iter().filter(|saved| damaged.contains(&saved.guid)).count()))
     }
 
-    /// Like [`Repository::list_damaged`], and adds the backups with a damaged storage volume in one of the `stored_series` series.
+    /// Like [`Repository::list_damaged`], and adds the backups with a damaged storage volume in one of the
+    /// `stored_series` series.
     pub(super) async fn list_damaged_groups(
         &self,
         root: VolumeId,

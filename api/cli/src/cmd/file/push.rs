@@ -73,7 +73,8 @@ pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -
     Ok(())
 }
 
-/// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `overrides` has others.
+/// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `overrides` has
+/// others.
 async fn push_tree(
     context: &Context,
     client: &Client,

@@ -21,7 +21,8 @@ impl Extents {
         Self { disk_size: size, ranges: Vec::new(), granularity: GRANULARITY }
     }
 
-    /// Adds an extent that does not begin before the last one. If there are too many, small gaps between them count as data.
+    /// Adds an extent that does not begin before the last one. If there are too many, small gaps between them count as
+    /// data.
     pub(super) fn add(&mut self, extent: Range<u64>) {
         self.join(extent);
         while self.ranges.len() > MAX_EXTENTS {

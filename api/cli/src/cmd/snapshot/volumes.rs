@@ -77,7 +77,8 @@ async fn read_attached_volumes(client: &Client, instance: &Instance, name: &str)
     Ok(all)
 }
 
-/// Runs the restore of the `restore_root` volume, with the storage volumes if requested, and names those that it leaves unchanged.
+/// Runs the restore of the `restore_root` volume, with the storage volumes if requested, and names those that it leaves
+/// unchanged.
 pub(super) async fn restore(
     context: &Context,
     client: &Client,

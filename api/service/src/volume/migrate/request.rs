@@ -88,7 +88,8 @@ impl ReceiveRequest {
         Ok(ChosenSnapshots { names: missing.into_iter().map(|offered| offered.name).collect(), records, obsolete })
     }
 
-    /// Returns the records of the volume and of the snapshots of these names, which `source_config` describes, and what was left out.
+    /// Returns the records of the volume and of the snapshots of these names, which `source_config` describes, and what
+    /// was left out.
     fn build_records(&self, call: &Call, source_config: &Config, names: Vec<String>) -> Result<import::Records, Error> {
         let mut volume = self.volume.clone();
         let size = source_config.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));

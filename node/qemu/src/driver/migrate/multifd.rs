@@ -164,9 +164,9 @@ pub(super) fn listen_for_qemu(path: &Path, user: u32) -> io::Result<UnixListener
     })
 }
 
-/// Connects to QEMU once per connection, but only when all have data: QEMU's main loop, which also serves the disks, waits for
-/// the first bytes of each connection. Nothing is forwarded yet, so no data from the source has reached the process that owns
-/// the path.
+/// Connects to QEMU once per connection, but only when all have data: QEMU's main loop, which also serves the disks,
+/// waits for the first bytes of each connection. Nothing is forwarded yet, so no data from the source has reached the
+/// process that owns the path.
 async fn connect_once_all_have_data(
     path: &Path,
     connections: impl Iterator<Item = Box<dyn ByteStream>>,

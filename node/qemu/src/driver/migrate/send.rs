@@ -142,7 +142,8 @@ impl QemuDriver {
             // Stop listening, or QEMU would keep reconnecting after a failure.
             drop(listener);
             let _ = fs::remove_file(path);
-            // The target connects to its NBD server only after `DISK_READY_BYTE`, because that server closes idle connections.
+            // The target connects to its NBD server only after `DISK_READY_BYTE`, because that server closes idle
+            // connections.
             if connection.write_all(&[DISK_READY_BYTE]).await.is_ok() {
                 let _ = spawn_relay("disk of a VM", qemu_socket, connection).join().await;
             }

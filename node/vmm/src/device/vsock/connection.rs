@@ -154,8 +154,8 @@ impl Connection {
         true
     }
 
-    /// Returns the events to poll for. An empty set still reports a hang-up, and is returned only if [`Self::flush_and_update`]
-    /// would act on one.
+    /// Returns the events to poll for. An empty set still reports a hang-up, and is returned only if
+    /// [`Self::flush_and_update`] would act on one.
     pub(super) fn poll_events(&self, guest_has_space: bool) -> Option<(RawFd, i16)> {
         let input = if guest_has_space && self.available_credit() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };

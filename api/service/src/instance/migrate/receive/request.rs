@@ -162,7 +162,7 @@ impl ReceiveRequest {
                     snapshot.volume = id.into();
                 }
                 if !self.options.share_disks {
-                    // The instance itself may have been given a path on request, which `keep_own` considers.
+                    // The instance itself may have been given a path on request, which `keep_own_disks` considers.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
                 address::keep_own_addresses(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
