@@ -9,7 +9,7 @@ use std::env::var;
 fn main() {
     version::main();
     let is = |name: &str, expected: &str| var(name).is_ok_and(|value| value == expected);
-    // Folding needs LLD, which rustup's toolchains use on this target unless another linker is configured.
+    // Identical code folding needs LLD, which rustup's toolchains use on this target unless another linker is configured.
     let other_linker =
         var("RUSTC_LINKER").is_ok() || var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
     let lld = is("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && !other_linker;
@@ -18,7 +18,7 @@ fn main() {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all,-z,pack-relative-relocs");
     }
     if is("OPT_LEVEL", "0") {
-        // The test `file_calls` reads the call graph from them.
+        // The test `file_calls` reads the call graph from the relocations that this keeps.
         println!("cargo::rustc-link-arg-bins=-Wl,--emit-relocs");
     }
 }

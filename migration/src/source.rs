@@ -21,7 +21,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
     let target_epoch = moving.target_epoch;
     match moving.stage() {
         Some(LiveStage::Stopping) => {}
-        // The instance's task is skipped while a VM is sent (see `vm`), so this stage was left by an earlier agent.
+        // The instance's task is skipped while a VM is sent (see `vm`), so an earlier agent process set this stage.
         Some(LiveStage::Paused) => {
             abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
@@ -66,6 +66,6 @@ async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result
         }
         stopped => stopped?,
     }
-    // The target does not wait for a source that is lost after this.
+    // If this member is lost later, the target starts without waiting for it.
     Ok(ctx.pools.flush(view, instance).await?)
 }

@@ -49,7 +49,7 @@ pub enum Trust {
 
 /// Caller of a request, as passed between members (JSON in base64).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForwardedIdentity {
+pub struct Principal {
     pub access: Trust,
     pub protocol: Protocol,
     /// Id of the identity, such as a user name or a fingerprint.
@@ -94,7 +94,7 @@ impl Protocol {
 /// Caller of a request.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    pub principal: ForwardedIdentity,
+    pub principal: Principal,
     /// Whether another member sent the request, for itself or for its caller. If so, answer for this member alone.
     pub is_from_member: bool,
     /// Certificate of a TLS caller connected directly to this member.
@@ -109,7 +109,7 @@ pub struct Identity {
 
 impl Identity {
     /// Returns a caller that is connected to this member and has the rights of its trust.
-    pub fn new(seen: ForwardedIdentity) -> Self {
+    pub fn new(seen: Principal) -> Self {
         let rights = Arc::new(seen.access.rights());
         Identity {
             principal: seen,
@@ -141,7 +141,7 @@ impl Identity {
             id.id.clone(),
             address,
         );
-        Identity { rights: Arc::default(), ..Identity::new(ForwardedIdentity { login, ..seen }) }
+        Identity { rights: Arc::default(), ..Identity::new(Principal { login, ..seen }) }
     }
 
     /// Returns who the caller is; `None` if it is untrusted, or is a member.
@@ -154,7 +154,7 @@ impl Identity {
         self.id().map_or_else(|| self.principal.username.clone(), |id| display_name(view, &id))
     }
 
-    /// Whether the caller is authenticated. It may have no rights at all.
+    /// Whether the caller is authenticated, other than by a metrics certificate. It may have no rights at all.
     pub fn is_trusted(&self) -> bool {
         matches!(self.principal.access, Trust::Full | Trust::Projects(_))
     }
@@ -176,7 +176,8 @@ impl Identity {
         !permanent && self.principal.access != Trust::Untrusted
     }
 
-    /// Whether the caller has the right that its request needs in a project.
+    /// Whether the caller has the right that its request needs in a project. An untrusted caller, which only reaches
+    /// the public routes, is allowed in the default project.
     pub fn is_allowed_in(&self, project: &ProjectName) -> bool {
         match &self.principal.access {
             Trust::Full => true,
@@ -250,19 +251,14 @@ impl Identity {
     pub fn to_header_value(&self) -> String {
         match self.principal.checked_at {
             // The receiver derives the trust, which may be too long for a header.
-            Some(_) => token::encode(&ForwardedIdentity { access: Trust::Untrusted, ..self.principal.clone() }),
+            Some(_) => token::encode(&Principal { access: Trust::Untrusted, ..self.principal.clone() }),
             None => token::encode(&self.principal),
         }
     }
 }
 
-pub fn new_forwarded_identity(
-    access: Trust,
-    protocol: Protocol,
-    username: String,
-    address: String,
-) -> ForwardedIdentity {
-    ForwardedIdentity { access, protocol, username, address, login: None, checked_at: None }
+pub fn new_forwarded_identity(access: Trust, protocol: Protocol, username: String, address: String) -> Principal {
+    Principal { access, protocol, username, address, login: None, checked_at: None }
 }
 
 /// Returns all identities, including the certificates that have no record.

@@ -1,4 +1,4 @@
-//! The index that follows the headers: the configuration of a backup file, in JSON and with names in capital letters.
+//! The index message of LXD's migration protocol: the configuration of a backup file, as JSON with PascalCase keys.
 
 use basalt_port::PortError;
 use basalt_types::backup_file::Config;

@@ -126,7 +126,7 @@ impl IncomingVolumes {
         };
         let fill = async {
             match store.volumes.directory_on_state_disk() {
-                Some(directory) => reserve::run_until_reserve(directory, content.fill(store, to)).await,
+                Some(directory) => reserve::run_while_space_remains(directory, content.fill(store, to)).await,
                 None => content.fill(store, to).await,
             }
         };

@@ -54,7 +54,7 @@ impl Core {
                 () = tokio::time::sleep(wait) => {}
             }
             wait = CHECK_INTERVAL;
-            self.purge_large_entries().await?;
+            self.purge_to_byte_limit().await?;
             if !self.snapshot_is_due() {
                 continue;
             }
@@ -73,11 +73,11 @@ impl Core {
         let bytes = || self.log.bytes_after(self.snapshots.saved_index());
         behind >= self.limits.snapshot_entries
             || behind > 0 && bytes() >= self.limits.snapshot_bytes
-            || self.snapshots.lacks_level_rise()
+            || self.snapshots.predates_feature_level()
     }
 
     /// Purges entries beyond the limit in bytes. The engine itself keeps a fixed number of them, whatever their size.
-    async fn purge_large_entries(&self) -> Result<(), BoxError> {
+    async fn purge_to_byte_limit(&self) -> Result<(), BoxError> {
         let purged = self.log.last_purged().map_or(0, |id| id.index());
         let last =
             self.log.purge_index_for_limit(self.limits.keep_bytes).unwrap_or(0).min(self.snapshots.saved_index());

@@ -299,7 +299,7 @@ impl Snapshots {
 
     /// Whether the snapshot on disk lacks a rise of the feature level, so that a restart would replay entries under the
     /// rules of an earlier level.
-    pub(crate) fn lacks_level_rise(&self) -> bool {
+    pub(crate) fn predates_feature_level(&self) -> bool {
         self.latest().level_raised_at > self.saved_index()
     }
 

@@ -60,7 +60,7 @@ impl ImageStore {
         let disk = match disk_of(&view).map_err(|error| Error::io("volume", "look for disk", error))? {
             Some(raw) => {
                 let packed = import.temporary_file("disk");
-                super::reserve::run_until_reserve(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
+                super::reserve::run_while_space_remains(self.directory(), qcow2::pack(runner, &raw, &packed.0)).await?;
                 Some(packed)
             }
             None => None,

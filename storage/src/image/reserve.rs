@@ -67,7 +67,7 @@ pub(super) async fn check(directory: &Path, bytes: u64) -> Result<(), Error> {
 }
 
 /// Runs `work`, which writes to the directory, and cancels it when it reaches the reserve.
-pub async fn run_until_reserve<E: From<Error>>(
+pub async fn run_while_space_remains<E: From<Error>>(
     directory: &Path,
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<(), E> {

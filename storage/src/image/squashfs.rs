@@ -71,7 +71,7 @@ pub(super) async fn extract(runner: &dyn CommandRunner, job: UnpackJob<'_>, mut 
             .map(drop)
             .map_err(|error| classify_failure(job.error_context, "unpack squashfs", error))
     };
-    let done = reserve::run_until_reserve(job.target, run).await;
+    let done = reserve::run_while_space_remains(job.target, run).await;
     if done.as_ref().is_err_and(|error| error.kind() == ErrorKind::NoSpace) {
         // The program was killed when its future was dropped. The caller removes what it has written.
         tokio::time::sleep(KILL_GRACE).await;

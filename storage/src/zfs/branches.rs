@@ -1,4 +1,7 @@
 //! The datasets of a volume, and removed datasets that clones of other volumes still need.
+//!
+//! A branch is a former dataset of a volume that is kept for its snapshots. The next branch is a dataset that is about to
+//! replace the volume's current one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +79,7 @@ impl ZfsStore {
         let next = self.zfs.exists(&self.names.next_branch(id).name).await?;
         match (has_volume, next) {
             // The old volume was moved away, and the new one has not taken its place yet.
-            (false, true) => self.promote_next_branch(id).await?,
+            (false, true) => self.install_next_branch(id).await?,
             (true, true) => self.remove(&self.names.next_branch(id)).await?,
             (true | false, false) => {}
         }
@@ -87,7 +90,7 @@ impl ZfsStore {
     }
 
     /// Turns the next branch into the volume.
-    pub(super) async fn promote_next_branch(&self, id: VolumeId) -> Result<(), Error> {
+    pub(super) async fn install_next_branch(&self, id: VolumeId) -> Result<(), Error> {
         self.move_into_place(&self.names.next_branch(id), &self.names.volume(id)).await
     }
 
@@ -140,7 +143,7 @@ impl ZfsStore {
     }
 
     /// A branch number that is higher than all others of the volume.
-    pub(super) async fn next_branch_number(&self, id: VolumeId) -> Result<u64, Error> {
+    pub(super) async fn unused_branch_number(&self, id: VolumeId) -> Result<u64, Error> {
         let own = self.all_branches().await?.into_iter().filter(|branch| branch.0 == id);
         Ok(own.filter_map(|(_, number)| number).max().map_or(1, |number| number + 1))
     }

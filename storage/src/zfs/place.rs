@@ -82,7 +82,7 @@ impl ZfsStore {
         self.zfs.rename("move replaced volume to deleted", &volume.name, &replaced.name).await?;
         // A file read may have mounted the old dataset again, and the new volume needs its mount point.
         self.unmount_when_idle(&replaced).await?;
-        self.promote_next_branch(id).await?;
+        self.install_next_branch(id).await?;
         unfinished.finish();
         // Space that is not freed now will be when the pool is opened next.
         if let Err(error) = self.collect_garbage().await {

@@ -234,11 +234,11 @@ impl ZfsStore {
         origins_guard: RwLockReadGuard<'_, ()>,
     ) -> Result<(), Error> {
         let volume = self.names.volume(id);
-        let old = self.names.branch(id, self.next_branch_number(id).await?);
+        let old = self.names.branch(id, self.unused_branch_number(id).await?);
         self.zfs.rename("move old volume to branches", &volume.name, &old.name).await?;
         // A file read may have mounted the old dataset again.
         self.unmount_when_idle(&old).await?;
-        self.promote_next_branch(id).await?;
+        self.install_next_branch(id).await?;
         unfinished.finish();
         drop(origins_guard);
         // The change is done; space that is not freed now will be when the pool is opened next.

@@ -54,7 +54,7 @@ impl ZfsStore {
         let stamps = self.new_stamps(new_volume);
         let mut properties = stamps.properties();
         // The volume that is replaced may already have branches.
-        let first = if selection.snapshots.is_empty() { 1 } else { self.next_branch_number(new_volume.id).await? };
+        let first = if selection.snapshots.is_empty() { 1 } else { self.unused_branch_number(new_volume.id).await? };
         for (number, (old, new)) in (first..).zip(&selection.snapshots) {
             let source = self.find_snapshot(from, *old).await?;
             let branch = self.names.branch(new_volume.id, number);

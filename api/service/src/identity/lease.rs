@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::local_login::{self, LocalLogin};
-use super::{ForwardedIdentity, Identity, Protocol, Trust, isolation};
+use super::{Identity, Principal, Protocol, Trust, isolation};
 
 /// Interval at which a stream checks whether its caller's certificate has expired.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct RightsLease {
     cluster: Arc<dyn Cluster>,
-    caller: ForwardedIdentity,
+    caller: Principal,
     need: Need,
     local_login: Option<LocalLogin>,
     opened_at: Instant,
@@ -107,7 +107,7 @@ impl RightsLease {
     }
 }
 
-impl ForwardedIdentity {
+impl Principal {
     pub(super) fn has_expired_certificate(&self, view: &StateView) -> bool {
         let valid = |pem: &str| crate::token::pem_to_der(pem).is_some_and(|der| super::check_certificate(&der).is_ok());
         self.certificate(view).is_some_and(|known| !valid(&known.certificate))

@@ -7,7 +7,7 @@ use basalt_model::identity::{Certificate, CertificateKind};
 use basalt_model::{ProjectName, StateView};
 use basalt_port::clock;
 
-use super::{ForwardedIdentity, Identity, Protocol, Trust};
+use super::{Identity, Principal, Protocol, Trust};
 use crate::error::Error;
 
 impl Trust {
@@ -45,7 +45,7 @@ impl Trust {
     }
 }
 
-impl ForwardedIdentity {
+impl Principal {
     pub(super) fn id(&self) -> Option<IdentityId> {
         let method = match self.protocol {
             Protocol::Unix => Method::Unix,

@@ -36,7 +36,7 @@ pub(crate) fn for_new_volume(state: &ClusterState, pool: &Pool, content: Content
 /// Whether a default of the pool means something for a volume with this content.
 fn default_applies_to(content: Content, key: &str) -> bool {
     match content {
-        // Only root disks have layers.
+        // Only root disks can have qcow2 layers.
         _ if pool::VOLUME_BLOCK_TYPE.name().strip_prefix("volume.") == Some(key) => false,
         Content::Files => key != volume::SECURITY_SHARED.name(),
         Content::Block => !INITIAL_KEYS.contains(&key) && !OWNERSHIP_KEYS.contains(&key),

@@ -146,12 +146,12 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
     with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), rebuilt).await
 }
 
-/// Waits until an instance is restored, and its guest in the `desired_phase` phase again, which `request` asked for.
+/// Waits until the restore with the number `request` has ended, and the guest has reached `desired_phase`.
 ///
 /// # Errors
 /// The instance has kept its old content, its guest could not be started, or its owner is offline.
 pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, desired_phase: Phase) -> Result<(), Error> {
-    // The guest starts again in any case.
+    // The guest is restarted even if the restore fails.
     let settled = settled(tasks, id, request, desired_phase).await;
     let view = tasks.view();
     let Some(instance) = view.instances.get(&id) else { return settled };
