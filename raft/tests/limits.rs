@@ -7,10 +7,10 @@ use basalt_raft::Options;
 
 /// Where a limit is defined, its definition, and how the manual shows it.
 const LIMITS: [(&str, &str, &str); 9] = [
-    ("api/src/body.rs", "MAX_JSON: usize = 1 << 20;", "| JSON body of a request | 1 MiB,"),
+    ("api/src/body.rs", "MAX_JSON_BYTES: usize = 1 << 20;", "| JSON body of a request | 1 MiB,"),
     ("api/src/body.rs", "BODY_DEADLINE: Duration = Duration::from_secs(30);", "within 30 s;"),
-    ("raft/src/store/log.rs", "MAX_COMMAND: usize = 1 << 20;", "as the cluster stores it | 1 MiB |"),
-    ("api/port/src/parts.rs", "MAX_TEMPLATE: usize = 1 << 20;", "| template for a file in a guest | 1 MiB |"),
+    ("raft/src/store/log.rs", "MAX_COMMAND_BYTES: usize = 1 << 20;", "as the cluster stores it | 1 MiB |"),
+    ("api/port/src/parts.rs", "MAX_TEMPLATE_SIZE: usize = 1 << 20;", "| template for a file in a guest | 1 MiB |"),
     ("api/src/serve.rs", "header_bytes: 64 * 1024,", "| head of a request | 64 KiB |"),
     ("api/src/serve.rs", "connections: 4096,", "| connections to one port | 4096,"),
     ("api/src/serve.rs", "usize::try_from(files / 4)", "a quarter of `LimitNOFILE`"),

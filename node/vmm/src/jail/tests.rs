@@ -50,7 +50,7 @@ fn a_thread_cannot_leave_its_role() {
             .unwrap();
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    for role in ["Control", "Processor", "Serial", "Disk", "Network", "Vsock", "Share", "Plain"] {
+    for role in ["Control", "Processor", "Serial", "Disk", "Network", "Vsock", "Share", "SelfContained"] {
         for (attempt, call) in
             [("open", 257), ("network", 41), ("ioctl", 16), ("exec", 59), ("discard", 16), ("random", 0)]
         {
