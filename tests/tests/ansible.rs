@@ -77,6 +77,7 @@ fn inventory(bed: &Testbed) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn playbooks() {
     require!(missing());
     let bed = Cli::cluster().unwrap();

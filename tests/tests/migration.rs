@@ -455,6 +455,7 @@ fn complete(api: &Api, step: &Step<'_>) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn killed_at_any_moment_on_dir() {
     require!(facility::containers());
     killed_at_any_moment("dir", 2);

@@ -114,6 +114,7 @@ fn summary(output: &str) -> String {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn every_response_is_described_by_the_document() {
     // No time limit: on a busy host, it would end the run before it has reached every operation.
     fuzz(&["--phases", "fuzzing", "--max-examples", "3"]);

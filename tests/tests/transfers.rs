@@ -111,6 +111,7 @@ impl Step<'_> {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn either_end_may_die() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(3)).unwrap();

@@ -204,6 +204,7 @@ pub(super) fn sample(bed: &Testbed, kind: Kind, phases: &[Phase]) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn containers_survive_a_fault_in_each_phase() {
     require!(facility::containers());
     sample(&live::counting(true).unwrap(), Kind::Container, &Phase::of(Kind::Container));

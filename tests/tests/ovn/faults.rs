@@ -47,6 +47,7 @@ fn guests_do_not_notice_faults() {
 
 /// The chassis of a network's gateway dies.
 #[test]
+#[ignore = "make deep"]
 fn another_gateway_takes_over() {
     require!(facility::ovn());
     let world = World::new();

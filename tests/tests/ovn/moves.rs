@@ -123,6 +123,7 @@ fn relocate(world: &World) -> Result<()> {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn connections_survive_the_move_of_a_vm() {
     require!(facility::ovn().or_else(facility::machines));
     let world = World::new();

@@ -16,6 +16,7 @@ const OUTAGE: Duration = Duration::from_secs(60);
 const PROMPT: Duration = Duration::from_secs(10);
 
 #[test]
+#[ignore = "make deep"]
 fn guests_and_requests_survive_database_outages() {
     require!(facility::ovn());
     let world = World::new();

@@ -38,6 +38,7 @@ fn all_clients_use_one_vm() {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn a_small_vm_is_saved_and_restarted() {
     require!(facility::machines());
     let (mut rows, bed) = start(Client::Basalt);
