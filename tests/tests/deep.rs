@@ -187,6 +187,19 @@ fn the_lxc_driver_works_under_apparmor_in_a_vm() {
     });
 }
 
+/// The first-tier tests of ACLs, forwards and confinement. Debian's kernel refuses rules that later ones accept.
+#[test]
+#[ignore = "make deep"]
+fn the_firewall_works_on_the_stock_kernel_in_a_vm() {
+    require!(facility::emulation());
+    let files = &[test_program("net").unwrap(), host::which("ethtool").unwrap()];
+    let command = "cp /job/ethtool /sbin && ln -s /bin/busybox /usr/local/bin/ping &&
+        /job/net-* --nocapture --color never acl:: confiner::";
+    let output =
+        vm::run(&Job { name: "firewall", kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    assert!(!output.contains(" 0 passed"), "{output}");
+}
+
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep").join(name)
 }

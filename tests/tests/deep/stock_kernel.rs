@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used)] // fails by panicking
 
+use std::time::Duration;
+
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{host, image};
+use basalt_tests::{host, image, wait};
 
 fn run(node: &Node, line: &str) -> String {
     node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap()
@@ -20,8 +22,25 @@ fn a_container_is_confined_and_has_vlans() {
     run(node, "launch busybox c -c limits.memory=64MiB");
     let seen = run(node, "exec c -- cat /proc/self/attr/current /sys/fs/cgroup/memory.max");
     assert_eq!(seen.trim(), "lxc-basalt-unprivileged (enforce)\n67108864");
+    confines_a_tenant(node);
     has_vlans(node);
     names_of_interfaces_load_no_modules(node);
+}
+
+/// A tenant has an address and resolves its own name, but only the provider's container reaches the API.
+fn confines_a_tenant(node: &Node) {
+    run(node, "project create tenant -c restricted=true -c features.images=false -c features.profiles=false");
+    run(node, "launch busybox web --project tenant");
+    let succeeds = |project: &str, instance: &str, script: &str| {
+        node.basalt(&["exec", instance, "--project", project, "--", "sh", "-c", script]).is_ok()
+    };
+    let connect = format!("nc -w 10 {} 8443 </dev/null", node.address);
+    let timeout = Duration::from_secs(120);
+    wait::until_true("the provider reaches the API", timeout, || Ok(succeeds("default", "c", &connect))).unwrap();
+    let resolve = "nslookup -type=a web.basalt";
+    wait::until_true("the tenant resolves its name", timeout, || Ok(succeeds("tenant", "web", resolve))).unwrap();
+    assert!(succeeds("tenant", "web", &format!("{connect} 2>&1 | grep -q refused")));
+    run(node, "delete --force web --project tenant");
 }
 
 /// When root looks up a missing interface by ioctl, the kernel loads the module of that name.

@@ -130,7 +130,8 @@ fn group_mark(group_number: u32) -> Field {
 /// Returns the elements of an interface in the group with this number.
 pub(super) fn port_elements(port: &Port, group_number: u32, is_enclosed: bool) -> Vec<Element> {
     let interface_element = |set| Element::bridge(set, vec![Field::Interface(port.name.clone())]);
-    let mut elements = vec![interface_element("groups").with_value(group_mark(group_number))];
+    let mut elements =
+        vec![interface_element("confined"), interface_element("groups").with_value(group_mark(group_number))];
     if is_enclosed {
         elements.push(interface_element("enclosed"));
     }
@@ -184,6 +185,7 @@ pub(super) fn group_elements(id: &GroupId, group: &Group, group_number: u32, res
     if let Some(port) = resolver {
         for &client in &group.dns_clients {
             let key = vec![Field::Interface(id.bridge.clone()), Field::Mac(client)];
+            elements.push(Element::inet("resolver_clients", key.clone()));
             elements.push(Element::inet("resolvers", key).with_value(Field::Port(port)));
         }
     }
