@@ -37,7 +37,7 @@ fn confines_a_tenant(node: &Node) {
     let connect = format!("nc -w 10 {} 8443 </dev/null", node.address);
     let timeout = Duration::from_secs(120);
     wait::until_true("the provider reaches the API", timeout, || Ok(succeeds("default", "c", &connect))).unwrap();
-    let resolve = "nslookup -type=a web.basalt";
+    let resolve = "nslookup -type=a web.tenant.basalt";
     wait::until_true("the tenant resolves its name", timeout, || Ok(succeeds("tenant", "web", resolve))).unwrap();
     assert!(succeeds("tenant", "web", &format!("{connect} 2>&1 | grep -q refused")));
     run(node, "delete --force web --project tenant");
