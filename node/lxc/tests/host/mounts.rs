@@ -72,6 +72,7 @@ async fn nothing_in_a_read_only_disk_can_be_written() {
     let below = data.join("below");
     let later = data.join("later");
     let mount_shared = |place: &Path| {
+        std::fs::set_permissions(place, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
         // Not a tmpfs, whose IDs Linux 6.1 cannot map.
         mount(Some(place), place, NONE, MsFlags::MS_BIND, NONE).unwrap();
         mount(NONE, place, NONE, MsFlags::MS_SHARED, NONE).unwrap();
