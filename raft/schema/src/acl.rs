@@ -32,7 +32,8 @@ pub enum RuleState {
     Logged,
 }
 
-macro_rules! words {
+/// Implements `as_str` and `FromStr` for an enum, from the API name of each variant.
+macro_rules! api_names {
     ($kind:ident: $($variant:ident = $word:literal),+) => {
         impl $kind {
             /// Returns the name that the API uses.
@@ -53,8 +54,8 @@ macro_rules! words {
     };
 }
 
-words!(Action: Allow = "allow", AllowStateless = "allow-stateless", Drop = "drop", Reject = "reject");
-words!(RuleState: Enabled = "enabled", Disabled = "disabled", Logged = "logged");
+api_names!(Action: Allow = "allow", AllowStateless = "allow-stateless", Drop = "drop", Reject = "reject");
+api_names!(RuleState: Enabled = "enabled", Disabled = "disabled", Logged = "logged");
 
 /// Defaults for traffic that no rule of an interface's lists matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -75,31 +76,31 @@ pub const KEYS: [&str; 5] = [
     nic::SECURITY_ACLS_DEFAULT_EGRESS_LOGGED.name(),
 ];
 
-/// Reads [`KEYS`] from the configuration of a network or an interface.
+/// Reads [`KEYS`] from the configuration of a network or an interface. Returns the assigned lists and the defaults.
 pub fn parse_assignment(config: &BTreeMap<String, String>) -> Result<(Vec<AclName>, Defaults), InvalidKey> {
-    let text = |key: &str| config.get(key).map(String::as_str).unwrap_or_default();
+    let value_of = |key: &str| config.get(key).map(String::as_str).unwrap_or_default();
     let mut names = Vec::new();
-    for name in text(KEYS[0]).split(',').map(str::trim).filter(|name| !name.is_empty()) {
+    for name in value_of(KEYS[0]).split(',').map(str::trim).filter(|name| !name.is_empty()) {
         let name = AclName::new(name).map_err(|e| key_error(KEYS[0], e.to_string()))?;
         if !names.contains(&name) {
             names.push(name);
         }
     }
-    let action = |key: &str| match text(key) {
+    let parse_action = |key: &str| match value_of(key) {
         "" => Ok(None),
         word => word.parse::<Action>().map(Some).map_err(|why| key_error(key, why)),
     };
-    let logged = |key: &str| match text(key) {
+    let parse_logged = |key: &str| match value_of(key) {
         "" => Ok(None),
         word if is_true(word) => Ok(Some(true)),
         word if is_false(word) => Ok(Some(false)),
         word => Err(key_error(key, format!("{word:?} is neither true nor false"))),
     };
     let defaults = Defaults {
-        ingress: action(KEYS[1])?,
-        egress: action(KEYS[2])?,
-        ingress_logged: logged(KEYS[3])?,
-        egress_logged: logged(KEYS[4])?,
+        ingress: parse_action(KEYS[1])?,
+        egress: parse_action(KEYS[2])?,
+        ingress_logged: parse_logged(KEYS[3])?,
+        egress_logged: parse_logged(KEYS[4])?,
     };
     Ok((names, defaults))
 }

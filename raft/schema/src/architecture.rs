@@ -16,8 +16,8 @@ const ARCHITECTURES: &[(&str, &[&str])] = &[
 
 /// Returns the kernel's name for an architecture. An error lists the known architectures.
 pub fn kernel_name(text: &str) -> Result<&'static str, String> {
-    let found = ARCHITECTURES.iter().find(|(name, others)| *name == text || others.contains(&text));
-    found.map(|(name, _)| *name).ok_or_else(|| {
+    let architecture = ARCHITECTURES.iter().find(|(name, aliases)| *name == text || aliases.contains(&text));
+    architecture.map(|(name, _)| *name).ok_or_else(|| {
         let names: Vec<&str> = ARCHITECTURES.iter().map(|(name, _)| *name).collect();
         format!("{text:?} is not one of {}", names.join(", "))
     })
@@ -25,8 +25,8 @@ pub fn kernel_name(text: &str) -> Result<&'static str, String> {
 
 /// Returns LXD's number for an architecture, if it has one.
 pub fn number(name: &str) -> Option<i32> {
-    let (_, others) = ARCHITECTURES.iter().find(|(found, _)| *found == name)?;
-    others.first()?.parse().ok()
+    let (_, aliases) = ARCHITECTURES.iter().find(|(known_name, _)| *known_name == name)?;
+    aliases.first()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -45,39 +45,42 @@ pub struct Data {
 impl Data {
     /// Reads the expanded configuration of an instance.
     pub fn of(config: &Config) -> Self {
-        let set = |name: &str| config.get(name).filter(|text| !text.is_empty()).cloned();
-        let either = |key: &OptionalKey<String>| set(key.name()).or_else(|| set(&legacy_key_name(key)));
+        let non_empty_value = |name: &str| config.get(name).filter(|text| !text.is_empty()).cloned();
+        let current_or_legacy_value =
+            |key: &OptionalKey<String>| non_empty_value(key.name()).or_else(|| non_empty_value(&legacy_key_name(key)));
         let mut data = Data {
-            user: either(&CLOUD_INIT_USER_DATA),
-            vendor: either(&CLOUD_INIT_VENDOR_DATA),
-            network: either(&CLOUD_INIT_NETWORK_CONFIG),
+            user: current_or_legacy_value(&CLOUD_INIT_USER_DATA),
+            vendor: current_or_legacy_value(&CLOUD_INIT_VENDOR_DATA),
+            network: current_or_legacy_value(&CLOUD_INIT_NETWORK_CONFIG),
         };
         data.add_users(users_with_ssh_keys(config));
         data
     }
 
-    /// Adds users to the user data, or to the vendor data if only that lists users: cloud-init uses only one list.
+    /// Adds users to the user data, or to the vendor data if only the vendor data lists users: cloud-init uses only one
+    /// list.
     fn add_users(&mut self, users: Vec<Value>) {
         if users.is_empty() {
             return;
         }
         let [user, vendor] = [&self.user, &self.vendor].map(|text| text.as_deref().unwrap_or_default());
-        let only_vendor_has = UserList::of(vendor).is_some() && UserList::of(user).is_none();
-        let place = match (can_be_part(user), can_be_part(vendor)) {
+        let only_vendor_lists_users = UserList::of(vendor).is_some() && UserList::of(user).is_none();
+        let target_data = match (can_be_part(user), can_be_part(vendor)) {
             (false, false) => return,
-            (true, true) if !only_vendor_has => &mut self.user,
+            (true, true) if !only_vendor_lists_users => &mut self.user,
             (true, false) => &mut self.user,
             (_, true) => &mut self.vendor,
         };
-        *place = Some(with_users(place.as_deref().unwrap_or_default(), users));
+        *target_data = Some(with_users(target_data.as_deref().unwrap_or_default(), users));
     }
 }
 
 /// Returns the configuration for image templates, which may read the data under its current or its former key.
 pub fn for_templates(mut config: Config) -> Config {
     let Data { user, vendor, network } = Data::of(&config);
-    let all = [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor), (CLOUD_INIT_NETWORK_CONFIG, network)];
-    for (key, text) in all {
+    let texts_by_key =
+        [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor), (CLOUD_INIT_NETWORK_CONFIG, network)];
+    for (key, text) in texts_by_key {
         let Some(text) = text else { continue };
         config.insert(key.name().to_owned(), text.clone());
         config.insert(legacy_key_name(&key), text);
@@ -87,20 +90,21 @@ pub fn for_templates(mut config: Config) -> Config {
 
 /// Whether a guest may read this key of its instance.
 pub fn is_for_guest(name: &str) -> bool {
-    let own = [CLOUD_INIT_NETWORK_CONFIG.name(), CLOUD_INIT_USER_DATA.name(), CLOUD_INIT_VENDOR_DATA.name()];
-    USER.wildcard_part(name).is_some() || own.contains(&name)
+    let cloud_init_keys =
+        [CLOUD_INIT_NETWORK_CONFIG.name(), CLOUD_INIT_USER_DATA.name(), CLOUD_INIT_VENDOR_DATA.name()];
+    USER.wildcard_part(name).is_some() || cloud_init_keys.contains(&name)
 }
 
 /// Returns the part of the configuration that the guest itself may read.
 pub fn for_guest(config: &Config) -> Config {
-    let read = config.iter().filter(|(name, text)| is_for_guest(name) && !text.is_empty());
-    let mut read: Config = read.map(|(name, text)| (name.clone(), text.clone())).collect();
+    let entries = config.iter().filter(|(name, text)| is_for_guest(name) && !text.is_empty());
+    let mut guest_config: Config = entries.map(|(name, text)| (name.clone(), text.clone())).collect();
     if CLOUD_INIT_SSH_KEYS.of(config).next().is_some() {
         let Data { user, vendor, .. } = Data::of(config);
-        let all = [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor)];
-        read.extend(all.into_iter().filter_map(|(key, text)| Some((key.name().to_owned(), text?))));
+        let texts_by_key = [(CLOUD_INIT_USER_DATA, user), (CLOUD_INIT_VENDOR_DATA, vendor)];
+        guest_config.extend(texts_by_key.into_iter().filter_map(|(key, text)| Some((key.name().to_owned(), text?))));
     }
-    read
+    guest_config
 }
 
 /// Returns all keys of the configuration that are data for cloud-init, with their values.
@@ -108,14 +112,14 @@ pub fn configured_data(config: &Config) -> BTreeMap<&str, &str> {
     let keys = [CLOUD_INIT_NETWORK_CONFIG, CLOUD_INIT_USER_DATA, CLOUD_INIT_VENDOR_DATA];
     let names: Vec<String> = keys.iter().flat_map(|key| [key.name().to_owned(), legacy_key_name(key)]).collect();
     let is_data = |name: &String| names.contains(name) || CLOUD_INIT_SSH_KEYS.wildcard_part(name).is_some();
-    let given = config.iter().filter(|(name, text)| is_data(name) && !text.is_empty());
-    given.map(|(name, text)| (name.as_str(), text.as_str())).collect()
+    let entries = config.iter().filter(|(name, text)| is_data(name) && !text.is_empty());
+    entries.map(|(name, text)| (name.as_str(), text.as_str())).collect()
 }
 
-/// Returns the metadata of an instance. Users may add to it.
+/// Returns the metadata of an instance, followed by the value of `user.meta-data`.
 pub fn metadata(config: &Config, id: &str, name: &str) -> String {
-    let more = config.get(&USER.key_for("meta-data")).map(String::as_str).unwrap_or_default();
-    format!("instance-id: {id}\nlocal-hostname: {name}\n{more}")
+    let user_metadata = config.get(&USER.key_for("meta-data")).map(String::as_str).unwrap_or_default();
+    format!("instance-id: {id}\nlocal-hostname: {name}\n{user_metadata}")
 }
 
 /// Returns the name that a key had in earlier releases of LXD: `user.user-data`.
@@ -131,7 +135,7 @@ fn users_with_ssh_keys(config: &Config) -> Vec<Value> {
         let [keys, accounts] = users.entry(user).or_default();
         if key.contains(' ') { keys.push(key) } else { accounts.push(key) }
     }
-    let entry = |(name, [keys, accounts]): (&str, [Vec<&str>; 2])| {
+    let to_entry = |(name, [keys, accounts]): (&str, [Vec<&str>; 2])| {
         let mut user = json!({ "name": name });
         for (field, list) in SSH_FIELDS.into_iter().zip([keys, accounts]) {
             if !list.is_empty() {
@@ -140,25 +144,25 @@ fn users_with_ssh_keys(config: &Config) -> Vec<Value> {
         }
         user
     };
-    users.into_iter().map(entry).collect()
+    users.into_iter().map(to_entry).collect()
 }
 
 /// Whether the data can be one part of a multi-part archive.
 fn can_be_part(text: &str) -> bool {
     let text = text.trim_start().to_ascii_lowercase();
-    let begins = |all: &[&str]| all.iter().any(|word| text.starts_with(word));
-    text.is_empty() || begins(&PART_HEADERS) && !begins(&NON_PART_HEADERS)
+    let starts_with_any = |headers: &[&str]| headers.iter().any(|header| text.starts_with(header));
+    text.is_empty() || starts_with_any(&PART_HEADERS) && !starts_with_any(&NON_PART_HEADERS)
 }
 
 /// Returns the data with additional users. They are written as JSON, which is valid YAML.
 fn with_users(text: &str, mut users: Vec<Value>) -> String {
-    let mut merge = MERGE_APPEND;
+    let mut merge_how = MERGE_APPEND;
     match UserList::of(text) {
         Some(UserList { entries, is_list }) => {
             users.iter_mut().for_each(|user| merge_user_keys(user, &entries));
             if !is_list {
                 users = [entries, users].concat();
-                merge = MERGE_REPLACE;
+                merge_how = MERGE_REPLACE;
             }
         }
         // Keep the default user, which the image would create if there were no list.
@@ -167,32 +171,32 @@ fn with_users(text: &str, mut users: Vec<Value>) -> String {
     if text.trim().is_empty() {
         return format!("#cloud-config\n{}\n", json!({ "users": users }));
     }
-    let more = format!("#cloud-config\n{}\n", json!({ "merge_how": merge, "users": users }));
-    format!("#cloud-config-archive\n{}\n", json!([{ "content": text }, { "content": more }]))
+    let users_part = format!("#cloud-config\n{}\n", json!({ "merge_how": merge_how, "users": users }));
+    format!("#cloud-config-archive\n{}\n", json!([{ "content": text }, { "content": users_part }]))
 }
 
 /// Makes cloud-init add the keys of a user to those that the same user has in `entries`. cloud-init merges entries
 /// before it converts `-` in field names to `_`, so the spelling of the fields must match.
 fn merge_user_keys(user: &mut Value, entries: &[Value]) {
-    let own: Vec<&Value> = entries.iter().filter(|entry| entry["name"] == user["name"]).collect();
-    let present = SSH_FIELDS.map(|field| {
-        let mut fields = own.iter().filter_map(|entry| entry.as_object()).flatten();
+    let user_entries: Vec<&Value> = entries.iter().filter(|entry| entry["name"] == user["name"]).collect();
+    let existing_fields = SSH_FIELDS.map(|field| {
+        let mut fields = user_entries.iter().filter_map(|entry| entry.as_object()).flatten();
         fields.find(|(name, _)| name.replace('-', "_") == field)
     });
-    let appends = present.iter().flatten().all(|(_, old)| old.is_array());
+    let can_append = existing_fields.iter().flatten().all(|(_, old_value)| old_value.is_array());
     let Some(user) = user.as_object_mut() else { return };
-    for (field, present) in SSH_FIELDS.into_iter().zip(present) {
-        let Some((spelling, old)) = present else { continue };
-        let Some(Value::Array(new)) = user.remove(field) else { continue };
-        let kept = match old {
-            Value::Array(old) if !appends => old.clone(),
-            Value::String(_) => vec![old.clone()],
-            Value::Object(old) => old.values().cloned().collect(),
+    for (field, existing_field) in SSH_FIELDS.into_iter().zip(existing_fields) {
+        let Some((spelling, old_value)) = existing_field else { continue };
+        let Some(Value::Array(new_keys)) = user.remove(field) else { continue };
+        let existing_keys = match old_value {
+            Value::Array(old_value) if !can_append => old_value.clone(),
+            Value::String(_) => vec![old_value.clone()],
+            Value::Object(old_value) => old_value.values().cloned().collect(),
             Value::Array(_) | Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
         };
-        user.insert(spelling.clone(), [kept, new].concat().into());
+        user.insert(spelling.clone(), [existing_keys, new_keys].concat().into());
     }
-    user.insert("merge_how".to_owned(), if appends { MERGE_APPEND } else { MERGE_REPLACE }.into());
+    user.insert("merge_how".to_owned(), if can_append { MERGE_APPEND } else { MERGE_REPLACE }.into());
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl Engine {
 /// A guest feature that only some engines support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ability {
-    /// Mounting single files of the host, and entering its network.
+    /// Mounting single files of the host, and access to the host's network namespace.
     Mounts,
     /// Attaching block devices and disk images of the host as disks.
     Drives,

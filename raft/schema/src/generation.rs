@@ -31,12 +31,12 @@ counter!(
     Version
 );
 counter!(
-    /// Counter of user edits to an object's intent: compare-and-set for `If-Match`.
+    /// Counter of user edits to an object's configuration, for compare-and-set with `If-Match`.
     Generation
 );
 counter!(
-    /// Counter of an instance's ownership changes. The fencing token: stamped on datasets, runtime directories and
-    /// reports.
+    /// Counter of an instance's ownership changes. It serves as a fencing token, and is recorded in datasets, runtime
+    /// directories and reports.
     Epoch
 );
 

@@ -28,19 +28,20 @@ impl FromStr for PciAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = || {
+        let parse_address = || {
             let (rest, function) = text.split_once('.')?;
             let (domain, bus, slot) = match rest.split(':').collect::<Vec<_>>()[..] {
                 [domain, bus, slot] => (domain, bus, slot),
                 [bus, slot] => ("0", bus, slot),
                 _ => return None,
             };
-            let below = |digits, end| u8::try_from(parse_hexadecimal(digits, 2).filter(|number| *number < end)?).ok();
+            let parse_below =
+                |digits, limit| u8::try_from(parse_hexadecimal(digits, 2).filter(|number| *number < limit)?).ok();
             let domain = parse_hexadecimal(domain, 8)?;
-            let bus = below(bus, 256)?;
-            Some(PciAddress { domain, bus, slot: below(slot, 32)?, function: below(function, 8)? })
+            let bus = parse_below(bus, 256)?;
+            Some(PciAddress { domain, bus, slot: parse_below(slot, 32)?, function: parse_below(function, 8)? })
         };
-        read().ok_or_else(|| format!("{text:?} is not a PCI address such as 0000:03:00.0"))
+        parse_address().ok_or_else(|| format!("{text:?} is not a PCI address such as 0000:03:00.0"))
     }
 }
 
@@ -83,7 +84,7 @@ fn parse_hexadecimal(digits: &str, max_digits: usize) -> Option<u32> {
 pub enum NumaNodes {
     /// The node that other VMs use least.
     Balanced,
-    /// Sorted numbers.
+    /// Node numbers, sorted.
     Set(Vec<u32>),
 }
 
@@ -102,7 +103,7 @@ impl FromStr for NumaNodes {
 
 /// Parses numbers and ranges as the kernel lists CPUs and nodes: `1`, `0-3,8-11`.
 pub fn parse_set(text: &str) -> Option<Vec<u32>> {
-    // In `limits.cpu`, a single number would be a count.
+    // The text is doubled because `parse_cpu` would read a single number as a count.
     match parse_cpu(&format!("{text},{text}")) {
         Ok(Cpu::Set(set)) => Some(set),
         Ok(Cpu::Count(_)) | Err(_) => None,

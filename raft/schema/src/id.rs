@@ -175,7 +175,7 @@ macro_rules! text_name {
 }
 
 /// Accepts RFC 1123 labels, because the name becomes the instance's host name.
-fn host_label(s: &str) -> Result<(), &'static str> {
+fn check_host_label(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 63 {
         return Err("must be 1 to 63 characters long");
     }
@@ -192,7 +192,7 @@ fn host_label(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts host names; dots and leading digits are allowed.
-fn host_name(s: &str) -> Result<(), &'static str> {
+fn check_host_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 63 {
         return Err("must be 1 to 63 characters long");
     }
@@ -206,7 +206,7 @@ fn host_name(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts names that can be used as one path or URL segment.
-fn segment(s: &str) -> Result<(), &'static str> {
+fn check_segment(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 63 {
         return Err("must be 1 to 63 characters long");
     }
@@ -223,7 +223,7 @@ fn segment(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts names of snapshots, which often contain a time of day.
-fn snapshot_name(s: &str) -> Result<(), &'static str> {
+fn check_snapshot_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 128 {
         return Err("must be 1 to 128 characters long");
     }
@@ -240,7 +240,7 @@ fn snapshot_name(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts names that are displayed and used in URLs, but never in a path on the host.
-fn display_name(s: &str) -> Result<(), &'static str> {
+fn check_display_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.chars().count() > 128 {
         return Err("must be 1 to 128 characters long");
     }
@@ -254,12 +254,12 @@ fn display_name(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts segments that begin with a letter.
-fn segment_starting_with_letter(s: &str) -> Result<(), &'static str> {
-    if s.starts_with(|c: char| c.is_ascii_alphabetic()) { segment(s) } else { Err("must begin with a letter") }
+fn check_segment_starting_with_letter(s: &str) -> Result<(), &'static str> {
+    if s.starts_with(|c: char| c.is_ascii_alphabetic()) { check_segment(s) } else { Err("must begin with a letter") }
 }
 
 /// Accepts lower-case DNS domains short enough to be prefixed with an instance name.
-fn zone(s: &str) -> Result<(), &'static str> {
+fn check_zone_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
     }
@@ -271,12 +271,12 @@ fn zone(s: &str) -> Result<(), &'static str> {
 }
 
 fn is_dns_label(s: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
-    !s.is_empty() && s.len() < 64 && s.bytes().all(plain)
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
+    !s.is_empty() && s.len() < 64 && s.bytes().all(is_allowed)
 }
 
 /// Accepts record names relative to a zone: `@` is the zone itself, `*` stands for all names that do not exist.
-fn in_zone(s: &str) -> Result<(), &'static str> {
+fn check_record_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
     }
@@ -289,15 +289,15 @@ fn in_zone(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts names of kernel network interfaces (IFNAMSIZ is 16, including the NUL byte).
-fn interface(s: &str) -> Result<(), &'static str> {
+fn check_interface_name(s: &str) -> Result<(), &'static str> {
     if s.len() < 2 || s.len() > 15 {
         return Err("must be 2 to 15 characters long, as it names an interface");
     }
-    segment(s)
+    check_segment(s)
 }
 
 /// Accepts image aliases, which may be paths such as `debian/12`.
-fn alias(s: &str) -> Result<(), &'static str> {
+fn check_alias(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 255 {
         return Err("must be 1 to 255 characters long");
     }
@@ -307,7 +307,7 @@ fn alias(s: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn sha256_hex(s: &str) -> Result<(), &'static str> {
+fn check_sha256_hex(s: &str) -> Result<(), &'static str> {
     if s.len() == 64 && s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
         Ok(())
     } else {
@@ -319,115 +319,115 @@ text_name!(
     /// An address set's name.
     SetName,
     "network address set name",
-    segment_starting_with_letter
+    check_segment_starting_with_letter
 );
 text_name!(
     /// An instance's name: unique in its project, and the guest's host name.
     InstanceName,
     "instance name",
-    host_label
+    check_host_label
 );
 text_name!(
     /// A snapshot's name: unique among those of its instance or storage volume.
     SnapshotName,
     "snapshot name",
-    snapshot_name
+    check_snapshot_name
 );
 text_name!(
     /// A backup's name: unique among those of its instance or storage volume.
     BackupName,
     "backup name",
-    snapshot_name
+    check_snapshot_name
 );
 text_name!(
     /// A member's name: unique in the cluster.
     MemberName,
     "member name",
-    host_name
+    check_host_name
 );
 text_name!(
     /// A storage pool's name.
     PoolName,
     "storage pool name",
-    segment
+    check_segment
 );
 text_name!(
     /// A storage volume's name: unique in its pool and project on each member.
     VolumeName,
     "storage volume name",
-    display_name
+    check_display_name
 );
 text_name!(
-    /// A backup target's name. Its files on the members are called after it.
+    /// A backup target's name, which is also used in the names of its files on the members.
     BackupTargetName,
     "backup target name",
-    segment_starting_with_letter
+    check_segment_starting_with_letter
 );
 text_name!(
     /// A network's name; for a bridge also its interface on every member.
     NetworkName,
     "network name",
-    interface
+    check_interface_name
 );
 text_name!(
     /// An access control list's name; cannot be mistaken for an address.
     AclName,
     "network ACL name",
-    segment_starting_with_letter
+    check_segment_starting_with_letter
 );
 text_name!(
     /// A peering's name: unique in its network.
     PeerName,
     "network peer name",
-    segment
+    check_segment
 );
 text_name!(
     /// A network zone's name: a DNS domain, unique in the cluster.
     ZoneName,
     "network zone name",
-    zone
+    check_zone_name
 );
 text_name!(
     /// The name of a record, relative to its zone.
     RecordName,
     "network zone record name",
-    in_zone
+    check_record_name
 );
 text_name!(
     /// A profile's name.
     ProfileName,
     "profile name",
-    segment
+    check_segment
 );
 text_name!(
     /// A project's name.
     ProjectName,
     "project name",
-    segment
+    check_segment
 );
 text_name!(
     /// A member group's name.
     GroupName,
     "cluster group name",
-    segment
+    check_segment
 );
 text_name!(
     /// The name of a group of identities.
     AuthGroupName,
     "group name",
-    segment
+    check_segment
 );
 text_name!(
     /// An image alias.
     AliasName,
     "image alias",
-    alias
+    check_alias
 );
 text_name!(
     /// A SHA-256, in lower-case hexadecimal: of an image, or of a certificate's DER form.
     Fingerprint,
     "fingerprint",
-    sha256_hex
+    check_sha256_hex
 );
 
 impl ProjectName {
@@ -484,18 +484,18 @@ impl fmt::Display for Mac {
 impl FromStr for Mac {
     type Err = InvalidName;
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let bad = |why| InvalidName { what: "MAC address", given: text.to_owned(), why };
+        let invalid = |why| InvalidName { what: "MAC address", given: text.to_owned(), why };
         let mut bytes = [0u8; 6];
         let mut parts = text.split(':');
         for byte in &mut bytes {
-            let part = parts.next().filter(|p| p.len() == 2).ok_or_else(|| bad("must be six pairs of digits"))?;
-            *byte = u8::from_str_radix(part, 16).map_err(|_| bad("must be hexadecimal"))?;
+            let part = parts.next().filter(|p| p.len() == 2).ok_or_else(|| invalid("must be six pairs of digits"))?;
+            *byte = u8::from_str_radix(part, 16).map_err(|_| invalid("must be hexadecimal"))?;
         }
         if parts.next().is_some() {
-            return Err(bad("must be six pairs of digits"));
+            return Err(invalid("must be six pairs of digits"));
         }
         if bytes[0] & 1 == 1 {
-            return Err(bad("is a multicast address"));
+            return Err(invalid("is a multicast address"));
         }
         Ok(Mac(bytes))
     }

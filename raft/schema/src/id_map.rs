@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 /// Maximum number of lines. The kernel reads at most one page for the whole map of a container.
 const MAX_LINES: usize = 50;
 
-/// What an ID belongs to.
+/// Whether an ID is a user ID or a group ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdKind {
     User,
@@ -26,8 +26,10 @@ pub struct HostIds {
 impl HostIds {
     /// Whether the ranges of two lines overlap, on the host or in the container: no ID can map to two others.
     fn conflicts(&self, other: &HostIds) -> bool {
-        let meet = |one: u32, two: u32| one < two + other.count && two < one + self.count;
-        self.kind == other.kind && (meet(self.host, other.host) || meet(self.guest, other.guest))
+        let overlaps = |own_start: u32, other_start: u32| {
+            own_start < other_start + other.count && other_start < own_start + self.count
+        };
+        self.kind == other.kind && (overlaps(self.host, other.host) || overlaps(self.guest, other.guest))
     }
 }
 
@@ -37,16 +39,16 @@ pub fn parse_host_ids(text: &str) -> Result<Vec<HostIds>, String> {
     if lines.len() > MAX_LINES {
         return Err(format!("has {} lines: the kernel accepts no more than {MAX_LINES}", lines.len()));
     }
-    let mut all = Vec::<HostIds>::new();
+    let mut mappings = Vec::<HostIds>::new();
     for (line, number) in lines {
         for ids in parse_line(line).map_err(|why| format!("line {number}: {why}"))? {
-            if all.iter().any(|other| other.conflicts(&ids)) {
+            if mappings.iter().any(|other| other.conflicts(&ids)) {
                 return Err(format!("line {number}: an earlier line has some of these IDs"));
             }
-            all.push(ids);
+            mappings.push(ids);
         }
     }
-    Ok(all)
+    Ok(mappings)
 }
 
 fn parse_line(line: &str) -> Result<Vec<HostIds>, String> {
@@ -71,7 +73,7 @@ pub fn parse_id_ranges(text: &str) -> Result<Vec<RangeInclusive<u32>>, String> {
     text.split(',').map(str::trim).map(parse_range).collect()
 }
 
-/// Parses `1000` or `1000-1010`. The highest ID means "no user".
+/// Parses `1000` or `1000-1010`. `u32::MAX` is refused because it means "no user".
 fn parse_range(text: &str) -> Result<RangeInclusive<u32>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.parse::<u32>(), last.parse::<u32>()) {

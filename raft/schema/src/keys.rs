@@ -7,9 +7,10 @@
 //!   keys::cluster::TABLE                           source of node/docs/config-keys.md and `/1.0/metadata/configuration`
 //! ```
 //!
-//! **Invariants.** Keys with a dot are written as text only in these tables (`tests/layering` checks this).
-//! Values are checked against the feature level of the cluster, never against what this build knows: members of an
-//! earlier release must accept and refuse the same.
+//! **Invariants.** Key names that contain a dot appear as string literals only in these tables (`tests/layering` checks
+//! this).
+//! Values are checked against the feature level of the cluster, never against the level of this build: members of an
+//! earlier release must accept and refuse the same values.
 
 pub mod acl;
 pub mod address_set;
@@ -63,9 +64,9 @@ fn text<'a>(config: &'a Config, name: &str) -> Option<&'a str> {
 /// Returns the value of a key, if it is set, or an error if it is invalid.
 fn checked<T>(entry: &Entry, value_format: &ValueFormat<T>, config: &Config) -> Result<Option<T>, InvalidKey> {
     let Some(text) = text(config, entry.name) else { return Ok(None) };
-    let wrong = |why| InvalidKey { key: entry.name.to_owned(), why };
-    entry.check.accepts(text).map_err(wrong)?;
-    value_format.read(text).map(Some).ok_or_else(|| wrong(format!("{text:?} is not {}", entry.check.describe())))
+    let invalid_key = |why| InvalidKey { key: entry.name.to_owned(), why };
+    entry.check.accepts(text).map_err(invalid_key)?;
+    value_format.read(text).map(Some).ok_or_else(|| invalid_key(format!("{text:?} is not {}", entry.check.describe())))
 }
 
 /// A key that always has a value, because its default is a valid value.
@@ -104,14 +105,14 @@ impl<T> Key<T> {
 
     /// Parses `text`. Returns the default if it is missing or invalid.
     pub fn read(&self, text: Option<&str>) -> T {
-        let given = text.and_then(|text| self.value_format.read(text));
-        given.or_else(|| self.value_format.read(self.entry.default)).expect("a test reads each default")
+        let configured_value = text.and_then(|text| self.value_format.read(text));
+        configured_value.or_else(|| self.value_format.read(self.entry.default)).expect("a test reads each default")
     }
 
     /// Returns the value in effect, or an error if the key is set to an invalid value.
     pub fn checked(&self, config: &Config) -> Result<T, InvalidKey> {
-        let given = checked(&self.entry, &self.value_format, config)?;
-        Ok(given.unwrap_or_else(|| self.read(None)))
+        let configured_value = checked(&self.entry, &self.value_format, config)?;
+        Ok(configured_value.unwrap_or_else(|| self.read(None)))
     }
 
     /// Returns the text of the key as written, if it is set.
@@ -187,9 +188,9 @@ impl Family {
         self.entry.wildcard_part(name)
     }
 
-    /// Returns the key of the family with `rest` in place of the `*`.
-    pub fn key_for(&self, rest: impl fmt::Display) -> String {
-        self.entry.name.replacen('*', &rest.to_string(), 1)
+    /// Returns the key of the family with `wildcard_part` in place of the `*`.
+    pub fn key_for(&self, wildcard_part: impl fmt::Display) -> String {
+        self.entry.name.replacen('*', &wildcard_part.to_string(), 1)
     }
 
     /// Returns the keys of the family that are set: the part of each that matches the `*`, and its value.
@@ -264,23 +265,23 @@ pub struct InvalidKey {
     pub why: String,
 }
 
-/// Returns the row that `name` belongs to.
+/// Returns the table entry that matches the key `name`.
 pub fn find(table: &'static [Entry], name: &str) -> Option<&'static Entry> {
     table.iter().find(|entry| entry.matches_key(name))
 }
 
 /// Validates every key of `config` by the rules of this feature level. Returns all unknown and invalid keys together.
 pub fn validate(table: &'static [Entry], config: &Config, level: u32) -> Result<(), Vec<InvalidKey>> {
-    let verdict = |name: &str, value: &str| match find(table, name) {
+    let check_key = |name: &str, value: &str| match find(table, name) {
         None => Err(format!("Unknown configuration key{}", hint(table, name, level))),
         Some(entry) => entry.accepts_name(name, level).and_then(|()| entry.accepts(value, level)),
     };
-    let wrong = |(name, value): (&String, &String)| {
-        let why = verdict(name, value).err()?;
+    let to_error = |(name, value): (&String, &String)| {
+        let why = check_key(name, value).err()?;
         Some(InvalidKey { key: name.clone(), why })
     };
-    let wrong: Vec<InvalidKey> = config.iter().filter_map(wrong).collect();
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+    let invalid_keys: Vec<InvalidKey> = config.iter().filter_map(to_error).collect();
+    if invalid_keys.is_empty() { Ok(()) } else { Err(invalid_keys) }
 }
 
 #[cfg(test)]

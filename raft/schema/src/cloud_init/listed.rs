@@ -20,9 +20,10 @@ struct Document {
     users: Option<Value>,
 }
 
-/// An empty `users` is not the same as none: it removes the image's default user.
-fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
-    Value::deserialize(from).map(Some)
+/// Deserializes any value, even null, as `Some`. An empty `users` differs from a missing one: it removes the image's
+/// default user.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(deserializer).map(Some)
 }
 
 impl UserList {
