@@ -9,33 +9,33 @@ use super::petname;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the name in the request, or a free one.
-pub(crate) fn choose_name(call: &Call, project: &ProjectName, given: &str) -> Result<InstanceName, Error> {
+/// Returns the name in the request, or generates an unused one if that is empty.
+pub(crate) fn choose_name(call: &Call, project: &ProjectName, requested_name: &str) -> Result<InstanceName, Error> {
     let is_taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
-    match given.is_empty() {
+    match requested_name.is_empty() {
         true => InstanceName::new(petname::generate(is_taken)),
-        false => InstanceName::new(given),
+        false => InstanceName::new(requested_name),
     }
     .map_err(|e| Error::invalid("name", e))
 }
 
 /// Returns the target in `?target=member` or `?target=@group`, if the project allows it.
 pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
-    let requested = parse_target(call)?;
+    let requested_target = parse_target(call)?;
     // Callers with full access may place instances anywhere.
     if call.caller.has_full_access() {
-        return Ok(requested);
+        return Ok(requested_target);
     }
-    let Some(project) = call.view.projects.get(project) else { return Ok(requested) };
-    let is_allowed = match &requested {
+    let Some(project) = call.view.projects.get(project) else { return Ok(requested_target) };
+    let is_allowed = match &requested_target {
         Target::Any => true,
         Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
         Target::Group(group) => restriction::allowed_groups(project).is_none_or(|groups| groups.contains(group)),
     };
     if is_allowed {
-        Ok(requested)
+        Ok(requested_target)
     } else {
-        let key = match requested {
+        let key = match requested_target {
             Target::Group(_) => keys::project::RESTRICTED_CLUSTER_GROUPS.name(),
             Target::Any | Target::Member(_) => keys::project::RESTRICTED_CLUSTER_TARGET.name(),
         };

@@ -1,4 +1,4 @@
-//! Requests that only an instance's owner can answer.
+//! Finds an instance for a request that only its owner can answer, and checks that its guest is running.
 
 use basalt_model::instance::{Instance, Phase};
 

@@ -24,13 +24,13 @@ const ANIMALS: &[&str] = &[
 /// Returns a name that `is_taken` does not report as in use.
 pub(crate) fn generate(is_taken: impl Fn(&str) -> bool) -> String {
     let mut random = rand::rng();
-    let mut pick = |words: &[&'static str]| words.choose(&mut random).copied().unwrap_or("guest");
-    let mut name = format!("{}-{}", pick(ADJECTIVES), pick(ANIMALS));
+    let mut pick_word = |words: &[&'static str]| words.choose(&mut random).copied().unwrap_or("guest");
+    let mut name = format!("{}-{}", pick_word(ADJECTIVES), pick_word(ANIMALS));
     while is_taken(&name) {
         // Longer each time, so that the loop ends even if every short name is in use.
-        name = format!("{}-{name}", pick(ADJECTIVES));
+        name = format!("{}-{name}", pick_word(ADJECTIVES));
         if name.len() > 60 {
-            name = format!("{}-{}", pick(ADJECTIVES), pick(ANIMALS));
+            name = format!("{}-{}", pick_word(ADJECTIVES), pick_word(ANIMALS));
         }
     }
     name

@@ -17,29 +17,31 @@ use crate::outcome::{self, ObjectResult};
 
 /// Returns `None` for an instance without an owner, and for one that was placed below feature level 10.
 pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
-    let Some(Placed { cause, from, why }) = instance.pending.placed.as_deref() else {
+    let Some(Placed { cause, from: source_member, why }) = instance.pending.placed.as_deref() else {
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
         let cause = "import".into();
         let message = "Imported on this member".into();
         return is_imported.then(|| Placement { cause, message, reason: String::new() });
     };
-    let from = from.and_then(|node| call.view.members.get(&node));
-    let from = from.map_or("a former member", |member| member.name.as_str());
-    // Evacuations, rebalancing and failover choose members for many instances at once, always by the same rule.
-    let (cause, message, rule) = match cause {
+    let source_member = source_member.and_then(|node| call.view.members.get(&node));
+    let source_member = source_member.map_or("a former member", |member| member.name.as_str());
+    // Evacuations, rebalancing and failover record no reason per instance, so each has a fixed default reason.
+    let (cause, message, default_reason) = match cause {
         Cause::Creation => ("creation", "Placed here when it was created".into(), Some("")),
         Cause::Target => ("target", "Chosen with --target".into(), None),
-        Cause::Move => ("move", format!("Moved from {from}"), Some("")),
-        Cause::Evacuation => ("evacuation", format!("Evacuated from {from}"), Some("it had capacity for the instance")),
-        Cause::Return => ("return", format!("Returned from {from} after an evacuation"), None),
-        Cause::Rebalancing => ("rebalancing", format!("Rebalanced from {from}"), Some("it was less loaded")),
+        Cause::Move => ("move", format!("Moved from {source_member}"), Some("")),
+        Cause::Evacuation => {
+            ("evacuation", format!("Evacuated from {source_member}"), Some("it had capacity for the instance"))
+        }
+        Cause::Return => ("return", format!("Returned from {source_member} after an evacuation"), None),
+        Cause::Rebalancing => ("rebalancing", format!("Rebalanced from {source_member}"), Some("it was less loaded")),
         Cause::Failover => {
-            let rule = "it had the newest standby copy among the members with capacity";
-            ("failover", format!("Taken over when {from} was lost"), Some(rule))
+            let default_reason = "it had the newest standby copy among the members with capacity";
+            ("failover", format!("Taken over when {source_member} was lost"), Some(default_reason))
         }
     };
-    let rule = if load::is_visible_to(&call.caller) { rule } else { None };
-    let reason = rule.map(|rule| if why.is_empty() { rule } else { why.as_str() });
+    let default_reason = if load::is_visible_to(&call.caller) { default_reason } else { None };
+    let reason = default_reason.map(|default_reason| if why.is_empty() { default_reason } else { why.as_str() });
     Some(Placement { cause: cause.into(), message, reason: reason.unwrap_or_default().into() })
 }
 

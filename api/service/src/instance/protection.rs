@@ -1,5 +1,5 @@
-//! Preserves the security settings that an instance had from its profiles, which may be missing or different when it is
-//! restored or copied.
+//! Preserves the security settings that an instance inherited from its profiles. The profiles may be missing or
+//! different when the instance is restored or copied.
 
 use basalt_model::instance::Spec;
 use basalt_model::keys::{self, Key, instance, nic};
@@ -8,7 +8,7 @@ use basalt_types::{Devices, Map};
 
 use super::set_aside;
 
-/// Keys of interfaces that filter when they are true.
+/// Boolean keys of network interfaces that enable a traffic filter.
 const FILTER_KEYS: [&str; 4] = [
     nic::SECURITY_IPV4_FILTERING.name(),
     nic::SECURITY_IPV6_FILTERING.name(),
@@ -16,19 +16,20 @@ const FILTER_KEYS: [&str; 4] = [
     nic::SECURITY_PORT_ISOLATION.name(),
 ];
 
-/// Gives the interfaces that `spec` inherits the filters that they have in `saved`, the expanded devices at the time of
-/// saving. An additional interface is masked if it would bypass the filters.
-pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved: &Devices) {
-    let was_filtered = saved.values().any(is_filtered);
+/// Adds to the interfaces that `spec` inherits from profiles the traffic filters that they had in `saved_devices`, the
+/// expanded devices at the time of the snapshot, backup or copy. An additional interface is masked if it would bypass
+/// the filters.
+pub(crate) fn keep_filters(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_devices: &Devices) {
+    let was_filtered = saved_devices.values().any(is_filtered);
     for (name, properties) in view.expanded_devices(project, spec) {
         if !is_interface(&properties) || spec.devices.contains_key(&name) {
             continue;
         }
-        match saved.get(&name) {
-            Some(old) if is_interface(old) => {
-                let filtered = with_filters_of(old, properties.clone());
-                if filtered != properties {
-                    spec.devices.insert(name, filtered);
+        match saved_devices.get(&name) {
+            Some(saved_interface) if is_interface(saved_interface) => {
+                let filtered_interface = with_filters_of(saved_interface, properties.clone());
+                if filtered_interface != properties {
+                    spec.devices.insert(name, filtered_interface);
                 }
             }
             Some(_) => set_aside::detach_or_mask(view, project, spec, &name),
@@ -52,32 +53,32 @@ fn is_filtered(properties: &Map) -> bool {
     is_interface(properties) && (has_acls || FILTER_KEYS.iter().any(|key| is_true(properties, key)))
 }
 
-fn with_filters_of(saved: &Map, mut properties: Map) -> Map {
+fn with_filters_of(saved_interface: &Map, mut properties: Map) -> Map {
     // Another ACL may allow more, so only the same ACLs and default actions are known to be as strict.
     let is_acl_key = |key: &str| key.starts_with(nic::SECURITY_ACLS.name());
-    if saved.keys().any(|key| is_acl_key(key)) {
+    if saved_interface.keys().any(|key| is_acl_key(key)) {
         properties.retain(|key, _| !is_acl_key(key));
-        let acl_settings = saved.iter().filter(|(key, _)| is_acl_key(key));
+        let acl_settings = saved_interface.iter().filter(|(key, _)| is_acl_key(key));
         properties.extend(acl_settings.map(|(key, value)| (key.clone(), value.clone())));
     }
     for key in FILTER_KEYS {
-        if is_true(saved, key) && !is_true(&properties, key) {
+        if is_true(saved_interface, key) && !is_true(&properties, key) {
             properties.insert(key.to_owned(), true.to_string());
         }
     }
     // Networks of type ovn filter unless this key turns it off.
-    let mac = nic::SECURITY_MAC_FILTERING.name();
-    if !saved.contains_key(mac) && !is_true(&properties, mac) {
-        properties.remove(mac);
+    let mac_filtering_key = nic::SECURITY_MAC_FILTERING.name();
+    if !saved_interface.contains_key(mac_filtering_key) && !is_true(&properties, mac_filtering_key) {
+        properties.remove(mac_filtering_key);
     }
     properties
 }
 
-/// Sets the security keys for which the profiles of `spec` are less strict than `saved`, the expanded configuration at
+/// Sets the security keys for which the profiles of `spec` are less strict than `saved_config`, the expanded configuration at
 /// the time of saving.
-pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut Spec, saved: &Map) {
+pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut Spec, saved_config: &Map) {
     // Old backup files do not record the expanded configuration.
-    if saved.is_empty() {
+    if saved_config.is_empty() {
         return;
     }
     let strict_values: [(&Key<bool>, bool); 8] = [
@@ -90,22 +91,24 @@ pub(crate) fn keep_security(view: &StateView, project: &ProjectName, spec: &mut 
         (&instance::SECURITY_SYSCALLS_DENY_COMPAT, true),
         (&instance::SECURITY_SYSCALLS_DENY_DEFAULT, true),
     ];
-    let current = view.expanded_config(project, spec);
-    let mut weakened = Map::new();
-    for (key, strict) in strict_values {
-        if key.of(saved) == strict && key.of(&current) != strict {
-            weakened.insert(key.name().to_owned(), strict.to_string());
+    let current_config = view.expanded_config(project, spec);
+    let mut weakened_settings = Map::new();
+    for (key, strict_value) in strict_values {
+        if key.of(saved_config) == strict_value && key.of(&current_config) != strict_value {
+            weakened_settings.insert(key.name().to_owned(), strict_value.to_string());
         }
     }
     for key in [instance::SECURITY_SYSCALLS_ALLOW.name(), instance::SECURITY_SYSCALLS_DENY.name()] {
-        if let Some(value) = saved.get(key).filter(|value| current.get(key) != Some(*value)) {
-            weakened.insert(key.to_owned(), value.clone());
+        if let Some(value) = saved_config.get(key).filter(|value| current_config.get(key) != Some(*value)) {
+            weakened_settings.insert(key.to_owned(), value.clone());
         }
     }
-    for (key, value) in weakened {
-        let one = Map::from([(key.clone(), value.clone())]);
+    for (key, value) in weakened_settings {
+        let single_setting = Map::from([(key.clone(), value.clone())]);
         // Profiles have keys for both types of instance.
-        if keys::check_kind(&one, spec.kind).is_ok() && crate::spec::validate_config(view, one).is_ok() {
+        if keys::check_kind(&single_setting, spec.kind).is_ok()
+            && crate::spec::validate_config(view, single_setting).is_ok()
+        {
             spec.config.entry(key).or_insert(value);
         }
     }

@@ -37,10 +37,11 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
     let options = cache_options(&call, &remote_image)?;
-    let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
-    stopped::require_stopped(&call, &instance, &rebuild_command(&instance, empty), running::REBUILD)?;
-    let new = OperationSpec { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
-    call.continue_in_operation(new, |call, handle| async move {
+    let empty_spec = Spec { origin: Origin::Empty, ..instance.spec.clone() };
+    stopped::require_stopped(&call, &instance, &rebuild_command(&instance, empty_spec), running::REBUILD)?;
+    let operation_spec =
+        OperationSpec { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
+    call.continue_in_operation(operation_spec, |call, handle| async move {
         let mut call = call;
         let fingerprint = pull::pull(&call.tasks, &remote_image, &options, &handle).await?;
         handle.forbid_cancel();
@@ -75,8 +76,8 @@ fn rebuilt_spec(call: &Call, instance: &Instance, source: &Source) -> Result<Spe
 
 /// Returns the config keys that describe an image.
 fn image_keys(image: &Image) -> impl Iterator<Item = (String, String)> {
-    let own = image.properties.iter().map(|(key, value)| (instance::IMAGE.key_for(key), value.clone()));
-    own.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
+    let property_keys = image.properties.iter().map(|(key, value)| (instance::IMAGE.key_for(key), value.clone()));
+    property_keys.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
 }
 
 /// Returns the command that rebuilds the instance as `spec` says.
@@ -94,17 +95,16 @@ async fn propose_rebuild(call: &Call, instance: &Instance, spec: Spec) -> Result
     stopped::require_stopped(call, instance, &command, running::REBUILD)?;
     call.propose(command).await?;
     // The rebuild may have failed by now, but no epoch is given out twice.
-    let found = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
-    found.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
+    let highest_epoch = call.latest_view().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
+    highest_epoch.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
 }
 
 fn start_wait_operation(call: &Call, instance: Instance, epoch: Epoch) -> Outcome {
-    let new = call.instance_operation("Rebuilding instance", &instance);
+    let operation_spec = call.instance_operation("Rebuilding instance", &instance);
 
-    call.continue_in_operation(
-        new,
-        |call, handle| async move { wait_for_rebuild(&call, &instance, epoch, &handle).await },
-    )
+    call.continue_in_operation(operation_spec, |call, handle| async move {
+        wait_for_rebuild(&call, &instance, epoch, &handle).await
+    })
 }
 
 async fn wait_for_rebuild(call: &Call, instance: &Instance, epoch: Epoch, handle: &OperationHandle) -> OperationResult {

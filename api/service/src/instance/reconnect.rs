@@ -1,4 +1,5 @@
-//! Connects the interfaces that a restore has set aside, once their network or ACL exists.
+//! Reconnects the network interfaces that a restore has set aside (disabled because their network or ACL was missing),
+//! once that network or ACL exists.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
@@ -32,20 +33,22 @@ pub(super) async fn reconnect_interfaces(call: &Call, instance: &Instance) -> Ve
     warnings
 }
 
-/// Gives the interfaces that are connected again their former addresses. Returns a warning for each that is not free.
+/// Gives reconnected interfaces their former addresses. Returns a warning for each address that is not free.
 async fn restore_addresses(call: &Call, id: InstanceId) -> Vec<String> {
     let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
-    let mut former = addresses::former_addresses(&instance.spec);
-    former.retain(|name, _| set_aside_settings(&instance.spec, name).is_none());
-    if former.is_empty() {
+    let mut former_addresses = addresses::former_addresses(&instance.spec);
+    former_addresses.retain(|name, _| set_aside_settings(&instance.spec, name).is_none());
+    if former_addresses.is_empty() {
         return Vec::new();
     }
-    let warnings = addresses::reassign(call, id, &former).await;
+    let warnings = addresses::reassign(call, id, &former_addresses).await;
     // The former addresses are removed last, so that the next start repeats the work after a crash.
     if let Some((_, epoch)) = instance.placement.owner() {
-        let set = former.keys().map(|name| (last_ipv4_key(name), None)).collect();
-        if let Err(error) = call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set })).await {
+        let removed_keys = former_addresses.keys().map(|name| (last_ipv4_key(name), None)).collect();
+        if let Err(error) =
+            call.propose(Command::Instance(InstanceCommand::SetVolatile { id, epoch, set: removed_keys })).await
+        {
             tracing::warn!(instance = %id, %error, "cannot forget the former addresses; trying again at the next start");
         }
     }
@@ -64,14 +67,14 @@ async fn connect_interface(call: &Call, id: InstanceId, name: &str) -> Result<()
     let Some(instance) = view.instances.get(&id) else { return Ok(()) };
     let Some(properties) = set_aside_settings(&instance.spec, name) else { return Ok(()) };
     let interface = spec::validate_devices(&view, [(name.to_owned(), properties)].into(), &Devices::new())?;
-    // Anybody who may edit the instance can write the marker, and an administrator may be the one who starts it.
+    // Anybody who may edit the instance can set `SET_ASIDE_KEY`, and an administrator may then start the instance.
     if let Some(setting) = view.find_host_access(&instance.project, &Map::new(), &interface) {
         return Err(Error::Refused(format!("{setting} gives access to the host: set its type to nic by hand")));
     }
-    let mut changed = instance.spec.clone();
-    changed.devices.extend(interface);
-    let changed = spec::complete(&view, &instance.project, changed, Some(&instance.spec))?;
-    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, changed));
+    let mut new_spec = instance.spec.clone();
+    new_spec.devices.extend(interface);
+    let new_spec = spec::complete(&view, &instance.project, new_spec, Some(&instance.spec))?;
+    let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, new_spec));
     let update = InstanceCommand::UpdateSpec { id, expect: Some(instance.generation), spec };
     call.propose(Command::Instance(update)).await?;
     call.publish_instance_event("instance-updated", instance);

@@ -1,4 +1,4 @@
-//! Brings a copy up to date. Its placement stays the same.
+//! Refreshes a copy of an instance: brings it up to date with its source in this cluster. The copy stays on its member.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Instance, Kind, Spec};
@@ -33,30 +33,31 @@ pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome
     delete::check_replaceable(&call, &target)?;
     check_owner_online(&call, &target)?;
     let project: ProjectName = call.project()?;
-    let (source, point, _) = copy::find_source(&call, &project, &body)?;
+    let (source, source_snapshot, _) = copy::find_source(&call, &project, &body)?;
     if source.id == target.id {
         return Err(Error::invalid("source.source", "an instance cannot be refreshed from itself"));
     }
-    check_source(&call, &source, point.is_none())?;
-    if point.is_none() {
+    check_source(&call, &source, source_snapshot.is_none())?;
+    if source_snapshot.is_none() {
         copy_volumes::check_refresh(&call.view, &source, &target, &body)?;
     }
-    let without_snapshots = point.is_some() || body.source.instance_only || body.source.container_only;
-    let (snapshots, obsolete) = if without_snapshots {
+    let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
+    let (snapshots, obsolete_snapshots) = if without_snapshots {
         Default::default()
     } else {
         snapshot_differences(&call, &source, &target, body.source.refresh_exclude_older)
     };
     let (refreshed_spec, warnings) = plan_configuration(&call, &source, &target, &body)?;
     call.trace_instance("read-for-copy", &source);
-    let content = CopyOf { source: source.id, point, snapshots };
+    let content = CopyOf { source: source.id, point: source_snapshot, snapshots };
     outcome::with_warnings(
-        refresh_in_place(call, target, content, obsolete, refreshed_spec, body.source).await,
+        refresh_in_place(call, target, content, obsolete_snapshots, refreshed_spec, body.source).await,
         warnings,
     )
 }
 
-/// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
+/// Returns the snapshots missing from `target`, as pairs of the id in `source` and the new id in `target`, and the
+/// snapshots that only `target` has.
 /// With `exclude_older`, snapshots older than the newest common one do not count as missing.
 fn snapshot_differences(
     call: &Call,
@@ -66,10 +67,10 @@ fn snapshot_differences(
 ) -> (Vec<(SnapshotId, SnapshotId)>, Vec<SnapshotId>) {
     let source_snapshots = call.view.snapshots_of_any(source.id.into());
     let target_snapshots = call.view.snapshots_of_any(target.id.into());
-    let found = crate::snapshot_identity::compare_with_source(source_snapshots, target_snapshots, exclude_older);
-    let mut missing = copy::assign_snapshot_ids(call, source);
-    missing.retain(|(id, _)| found.missing.contains(id));
-    (missing, found.obsolete)
+    let comparison = crate::snapshot_identity::compare_with_source(source_snapshots, target_snapshots, exclude_older);
+    let mut missing_snapshots = copy::assign_snapshot_ids(call, source);
+    missing_snapshots.retain(|(id, _)| comparison.missing.contains(id));
+    (missing_snapshots, comparison.obsolete)
 }
 
 /// Returns the spec that `target` gets, and warnings. If the spec is `None`, only the content is refreshed.
@@ -80,22 +81,26 @@ fn plan_configuration(
     body: &Post,
 ) -> Result<(Option<Spec>, Vec<String>), Error> {
     let has_changes = !body.config.is_empty() || !body.devices.is_empty() || body.profiles.is_some();
-    let new = match copy::build_spec(call, &target.project, body, &target.spec.devices) {
-        Ok(new) => new,
+    let new_copy_spec = match copy::build_spec(call, &target.project, body, &target.spec.devices) {
+        Ok(new_copy_spec) => new_copy_spec,
         Err(why) if has_changes => return Err(why),
         Err(why) => return Ok((None, vec![refresh_config::unchanged_warning(target, &why)])),
     };
     check_target_member(call, target)?;
-    let ignored_warning = ignored_settings_warning(call, source, target, &new);
+    let ignored_warning = ignored_settings_warning(call, source, target, &new_copy_spec);
     // A key in the request also replaces one that the copy would keep.
-    let mut given = new.config.clone();
-    given.retain(|key, _| body.config.contains_key(key) && VOLATILE.wildcard_part(key).is_none());
-    let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, target, new);
-    refreshed_spec.config.extend(given);
+    let mut requested_config = new_copy_spec.config.clone();
+    requested_config.retain(|key, _| body.config.contains_key(key) && VOLATILE.wildcard_part(key).is_none());
+    let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, target, new_copy_spec);
+    refreshed_spec.config.extend(requested_config);
     let source_devices = call.view.expanded_devices(&source.project, &source.spec);
     let is_requested = |device: &str| {
-        let of_source = source_devices.get(device).and_then(|properties| SOURCE.text(properties));
-        body.source.share_disks || body.devices.get(device).is_some_and(|asked| SOURCE.text(asked) != of_source)
+        let disk_source_in_original = source_devices.get(device).and_then(|properties| SOURCE.text(properties));
+        body.source.share_disks
+            || body
+                .devices
+                .get(device)
+                .is_some_and(|requested_device| SOURCE.text(requested_device) != disk_source_in_original)
     };
     let disk_warnings = shared_volumes::keep_own_disks(
         &call.view,
@@ -127,15 +132,22 @@ fn check_target_member(call: &Call, copy: &Instance) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns a warning if the request asks for something that only a `new` copy can get.
-fn ignored_settings_warning(call: &Call, source: &Instance, target: &Instance, new: &Spec) -> Option<String> {
-    let pool = |instance: &Instance| call.view.root_pool(&instance.project, &instance.spec);
-    let asked = [
-        ("storage pool", ![pool(source), pool(target)].contains(&call.view.root_pool(&target.project, new))),
-        ("property ephemeral", new.ephemeral && !source.spec.ephemeral && !target.spec.ephemeral),
+/// Returns a warning if the request asks for a setting that only a new copy can get. `new_copy_spec` is the spec that a
+/// new copy would have.
+fn ignored_settings_warning(call: &Call, source: &Instance, target: &Instance, new_copy_spec: &Spec) -> Option<String> {
+    let root_pool_of = |instance: &Instance| call.view.root_pool(&instance.project, &instance.spec);
+    let requested_changes = [
+        (
+            "storage pool",
+            ![root_pool_of(source), root_pool_of(target)]
+                .contains(&call.view.root_pool(&target.project, new_copy_spec)),
+        ),
+        ("property ephemeral", new_copy_spec.ephemeral && !source.spec.ephemeral && !target.spec.ephemeral),
     ];
-    let kept: Vec<&str> = asked.into_iter().filter_map(|(what, differs)| differs.then_some(what)).collect();
-    (!kept.is_empty()).then(|| format!("{} exists already, and keeps its {}", target.name, kept.join(" and its ")))
+    let unchanged_settings: Vec<&str> =
+        requested_changes.into_iter().filter_map(|(setting, differs)| differs.then_some(setting)).collect();
+    (!unchanged_settings.is_empty())
+        .then(|| format!("{} exists already, and keeps its {}", target.name, unchanged_settings.join(" and its ")))
 }
 
 /// Refreshes the copy in place, transferring only what has changed.
@@ -143,32 +155,38 @@ async fn refresh_in_place(
     call: Call,
     target: Instance,
     source: CopyOf,
-    obsolete: Vec<SnapshotId>,
+    obsolete_snapshots: Vec<SnapshotId>,
     refreshed_spec: Option<Spec>,
     options: Source,
 ) -> Outcome {
     let id = target.id;
     let source_id = source.source;
-    let command = |expect| {
+    let build_command = |expected_generation| {
         let source = Box::new(source.clone());
-        let obsolete = obsolete.clone();
-        Command::Instance(InstanceCommand::Refresh { id, source, obsolete, expect })
+        let obsolete_snapshots = obsolete_snapshots.clone();
+        Command::Instance(InstanceCommand::Refresh {
+            id,
+            source,
+            obsolete: obsolete_snapshots,
+            expect: expected_generation,
+        })
     };
-    stopped::require_stopped(&call, &target, &command(None), RUNNING_ERROR)?;
+    stopped::require_stopped(&call, &target, &build_command(None), RUNNING_ERROR)?;
     // A refresh that is refused must not change the size.
-    ClusterState::clone(&call.view).apply(&command(None))?;
+    ClusterState::clone(&call.view).apply(&build_command(None))?;
     let generation = match &refreshed_spec {
         Some(refreshed_spec) => refresh_config::grow_root_disk(&call, &target, refreshed_spec).await,
         None => target.generation,
     };
-    call.propose(command(Some(generation))).await?;
+    call.propose(build_command(Some(generation))).await?;
     // There is no job if the refresh has already ended.
-    let job = call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job| job.number);
-    let new = call.instance_operation("Refreshing instance", &target);
-    call.continue_in_operation(new, |call, handle| async move {
+    let job_number =
+        call.latest_view().instances.get(&id).and_then(Instance::job).map_or(0, |job_number| job_number.number);
+    let operation_spec = call.instance_operation("Refreshing instance", &target);
+    call.continue_in_operation(operation_spec, |call, handle| async move {
         handle.set_progress("fs_progress", "Refreshing the root file system");
-        let ended = wait::job::ended(&call.tasks, id.into(), job);
-        wait::with_transfer_progress(&call.tasks, &handle, "fs_progress", id.into(), ended).await?;
+        let job_end = wait::job::ended(&call.tasks, id.into(), job_number);
+        wait::with_transfer_progress(&call.tasks, &handle, "fs_progress", id.into(), job_end).await?;
         if let Some(refreshed_spec) = refreshed_spec
             && let Some(warning) = refresh_config::store_refreshed_spec(&call, id, refreshed_spec).await
         {

@@ -19,63 +19,71 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::spec;
 
-/// Returns the spec of `copy` after a refresh, given the spec that a `new` copy would have. The copy keeps its
+/// Returns the spec of `copy` after a refresh, given `new_spec`, the spec that a new copy would have. The copy keeps
+/// its
 /// identity, its pool, its data protection settings, and `boot.autostart`. Disks that cannot shrink, such as those of
 /// VMs, keep their size.
-pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new: Spec) -> Spec {
+pub(crate) fn refreshed_spec(view: &StateView, copy: &Instance, mut new_spec: Spec) -> Spec {
     let project = &copy.project;
-    let current = &copy.spec;
-    new.config.retain(|key, _| instance::VOLATILE.wildcard_part(key).is_none());
+    let current_spec = &copy.spec;
+    new_spec.config.retain(|key, _| instance::VOLATILE.wildcard_part(key).is_none());
     for key in [instance::SECURITY_PROTECTION_DELETE.name(), instance::BOOT_AUTOSTART.name()] {
-        copy_key(&mut new.config, &current.config, key);
+        copy_key(&mut new_spec.config, &current_spec.config, key);
     }
-    keep_data_protection(view, copy, &mut new);
-    if let Some(((name, given), (_, own))) = view.root_device(project, &new).zip(view.root_device(project, current)) {
-        let mut root = given.clone();
-        copy_key(&mut root, &own, disk::POOL.name());
-        if current.kind == Kind::VirtualMachine
-            && effective_root_size(current.kind, &own) > effective_root_size(current.kind, &root)
+    keep_data_protection(view, copy, &mut new_spec);
+    if let Some(((name, requested_root), (_, current_root))) =
+        view.root_device(project, &new_spec).zip(view.root_device(project, current_spec))
+    {
+        let mut root = requested_root.clone();
+        copy_key(&mut root, &current_root, disk::POOL.name());
+        if current_spec.kind == Kind::VirtualMachine
+            && effective_root_size(current_spec.kind, &current_root) > effective_root_size(current_spec.kind, &root)
         {
-            copy_key(&mut root, &own, disk::SIZE.name());
+            copy_key(&mut root, &current_root, disk::SIZE.name());
         }
-        if root != given {
-            new.devices.insert(name, root);
+        if root != requested_root {
+            new_spec.devices.insert(name, root);
         }
     }
-    let new = view.with_root_size_kept(copy, new);
-    Spec { kind: current.kind, origin: current.origin.clone(), ephemeral: current.ephemeral, ..new }
+    let new_spec = view.with_root_size_kept(copy, new_spec);
+    Spec { kind: current_spec.kind, origin: current_spec.origin.clone(), ephemeral: current_spec.ephemeral, ..new_spec }
 }
 
 /// Returns a warning that lists the keys, devices and profiles that `copy` has and `new_spec` lacks.
 pub(crate) fn lost_settings_warning(copy: &Instance, new_spec: &Spec) -> Option<String> {
-    let own = &copy.spec;
+    let current_spec = &copy.spec;
     let is_user_setting =
         |key: &&String| instance::VOLATILE.wildcard_part(key).is_none() && !instance::describes_image(key);
-    let keys = own.config.keys().filter(is_user_setting).filter(|key| !new_spec.config.contains_key(*key)).cloned();
-    let devices = own.devices.keys().filter(|name| !new_spec.devices.contains_key(*name));
-    let profiles = own.profiles.iter().filter(|name| !new_spec.profiles.contains(name));
-    let lost: Vec<String> = keys
+    let keys =
+        current_spec.config.keys().filter(is_user_setting).filter(|key| !new_spec.config.contains_key(*key)).cloned();
+    let devices = current_spec.devices.keys().filter(|name| !new_spec.devices.contains_key(*name));
+    let profiles = current_spec.profiles.iter().filter(|name| !new_spec.profiles.contains(name));
+    let lost_settings: Vec<String> = keys
         .chain(devices.map(|name| format!("device {name}")))
         .chain(profiles.map(|name| format!("profile {name}")))
         .collect();
-    (!lost.is_empty()).then(|| format!("{} loses what its source does not have: {}", copy.name, lost.join(", ")))
+    (!lost_settings.is_empty())
+        .then(|| format!("{} loses what its source does not have: {}", copy.name, lost_settings.join(", ")))
 }
 
 /// Enlarges the root disk of `copy` to its size in `new_spec`, and returns the resulting generation. A refusal is
 /// ignored, because the content may still fit, and [`store_refreshed_spec`] reports the reason.
 pub(crate) async fn grow_root_disk(call: &Call, copy: &Instance, new_spec: &Spec) -> Generation {
-    let root = |spec: &Spec| call.view.root_device(&copy.project, spec);
-    let Some(((name, mut own), (_, new))) = root(&copy.spec).zip(root(new_spec)) else { return copy.generation };
-    if effective_root_size(new_spec.kind, &new) <= effective_root_size(new_spec.kind, &own) {
+    let root_device_of = |spec: &Spec| call.view.root_device(&copy.project, spec);
+    let Some(((name, mut current_root), (_, new_root))) = root_device_of(&copy.spec).zip(root_device_of(new_spec))
+    else {
+        return copy.generation;
+    };
+    if effective_root_size(new_spec.kind, &new_root) <= effective_root_size(new_spec.kind, &current_root) {
         return copy.generation;
     }
-    copy_key(&mut own, &new, disk::SIZE.name());
+    copy_key(&mut current_root, &new_root, disk::SIZE.name());
     let mut spec = copy.spec.clone();
-    spec.devices.insert(name, own);
+    spec.devices.insert(name, current_root);
     propose_spec(call, copy, spec).await.map_or(copy.generation, |()| copy.generation.next())
 }
 
-/// Stores the `new_spec` spec of a copy that has its new content. Returns a warning if that is refused.
+/// Stores `new_spec` as the spec of a copy whose content has been refreshed. Returns a warning if the spec is refused.
 pub(crate) async fn store_refreshed_spec(call: &Call, id: InstanceId, mut new_spec: Spec) -> Option<String> {
     let view = call.latest_view();
     let copy = view.instances.get(&id)?;

@@ -1,5 +1,6 @@
 //! Restores a snapshot of an instance: content, configuration, devices and profiles. Settings that refer to deleted
-//! objects are set aside, and the operation reports them. The current settings for backups and standby copies are kept.
+//! objects are set aside (removed or disabled), and the operation reports them. The current settings for backups and
+//! standby copies are kept.
 //! A caller who may not edit the instance restores only its content.
 
 use std::collections::BTreeSet;
@@ -32,30 +33,31 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
     delete::check_replaceable(call, instance)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
-    let memory = if stateful { restored_snapshot.spec.saved_memory() } else { None };
-    if stateful && memory.is_none() {
+    let saved_memory = if stateful { restored_snapshot.spec.saved_memory() } else { None };
+    if stateful && saved_memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", restored_snapshot.name)));
     }
     if stateful
-        && let Some((device, missing)) =
+        && let Some((device, missing_object)) =
             devices_with_deleted_targets(&call.view, &instance.project, &restored_snapshot.spec).first_key_value()
     {
-        let why =
-            format!("its memory depends on device {device}, which needs {missing}: restore it without --stateful");
+        let why = format!(
+            "its memory depends on device {device}, which needs {missing_object}: restore it without --stateful"
+        );
         return Err(Error::invalid("stateful", why));
     }
     let may_edit = call.clone().require_right(Need::Edit, &instance.project).is_ok();
-    let (mut spec, left_out) = restored_spec(&call.view, instance, &restored_snapshot);
-    let only_content = content_only_spec(instance, &restored_snapshot);
-    let keeps_configuration = !may_edit && !has_same_settings(&spec, &only_content);
+    let (mut spec, omitted_settings) = restored_spec(&call.view, instance, &restored_snapshot);
+    let content_spec = content_only_spec(instance, &restored_snapshot);
+    let keeps_configuration = !may_edit && !has_same_settings(&spec, &content_spec);
     if keeps_configuration && stateful {
         let why =
             "its memory depends on an earlier configuration, which you may not edit: restore it without --stateful";
         return Err(Error::invalid("stateful", why));
     }
-    let left_out = if may_edit { left_out } else { Vec::new() };
+    let omitted_settings = if may_edit { omitted_settings } else { Vec::new() };
     if !may_edit {
-        spec = only_content;
+        spec = content_spec;
     }
     // An empty value discards the instance's current saved memory.
     for key in [keys::VOLATILE_LAST_STATE_MEMORY.name(), keys::VOLATILE_LAST_STATE_MEMORY_SIZE.name()] {
@@ -76,30 +78,30 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     let command = restore_command(instance, &restored_snapshot, &spec);
     withdraw_stale_start(call, instance).await?;
     call.propose(command).await?;
-    let new = OperationSpec { ..call.instance_operation("Restoring snapshot", instance) };
+    let operation_spec = OperationSpec { ..call.instance_operation("Restoring snapshot", instance) };
     let id = instance.id;
     let name = instance.name.clone();
     let project = instance.project.clone();
     let request_and_intent =
         call.latest_view().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
 
-    call.continue_in_operation(new, |call, handle| async move {
+    call.continue_in_operation(operation_spec, |call, handle| async move {
         handle.set_progress("restore_progress", format!("Restoring {}", restored_snapshot.name));
-        if !left_out.is_empty() {
-            tracing::warn!(instance = %name, snapshot = %restored_snapshot.name, ?left_out, "restoring without what was deleted");
-            handle.set_metadata("left_out", json!(left_out));
+        if !omitted_settings.is_empty() {
+            tracing::warn!(instance = %name, snapshot = %restored_snapshot.name, left_out = ?omitted_settings, "restoring without what was deleted");
+            handle.set_metadata("left_out", json!(omitted_settings));
         }
         // An instance that was running is started again by the request that follows the restore.
         let (request, phase) = match request_and_intent {
-            Some((restored, Intent::Running)) => (restored + 1, Phase::Running),
-            Some((restored, Intent::Stopped | Intent::Frozen | Intent::Deleted)) => (restored, Phase::Stopped),
+            Some((restore_request, Intent::Running)) => (restore_request + 1, Phase::Running),
+            Some((restore_request, Intent::Stopped | Intent::Frozen | Intent::Deleted)) => (restore_request, Phase::Stopped),
             None => return Err(Error::Refused("the instance was deleted meanwhile".into())),
         };
         wait::restored(&call.tasks, id, request, phase).await?;
         if !warnings.is_empty() {
             handle.set_metadata("warnings", json!(warnings));
         }
-        if memory.is_some() && phase == Phase::Stopped {
+        if saved_memory.is_some() && phase == Phase::Stopped {
             start_and_wait(&call, id).await?;
         }
         call.publish_event("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
@@ -145,8 +147,12 @@ fn adapt_disks_and_addresses(
     // Addresses are dropped only if the command is refused, because those that the instance itself holds also count as
     // taken. They are never dropped with saved memory, which depends on them.
     if !stateful && ClusterState::clone(view).apply(&command_for(spec)).is_err() {
-        let taken = address::unavailable_addresses(view, &instance.project, &spec.devices);
-        warnings.extend(address::remove_source_addresses(&mut spec.devices, &taken, &instance.spec.devices));
+        let unavailable_addresses = address::unavailable_addresses(view, &instance.project, &spec.devices);
+        warnings.extend(address::remove_source_addresses(
+            &mut spec.devices,
+            &unavailable_addresses,
+            &instance.spec.devices,
+        ));
         warnings.extend(crate::backup::omission_warnings(set_aside::refused_settings(
             view,
             &instance.project,
@@ -166,21 +172,24 @@ fn content_only_spec(instance: &Instance, restored_snapshot: &Snapshot) -> Spec 
     spec
 }
 
-fn has_same_settings(one: &Spec, other: &Spec) -> bool {
-    let settings = |spec: &Spec| {
+fn has_same_settings(first_spec: &Spec, second_spec: &Spec) -> bool {
+    let user_settings_of = |spec: &Spec| {
         let mut config = spec.config.clone();
         config.retain(|key, _| keys::VOLATILE.wildcard_part(key).is_none());
         config
     };
-    one.devices == other.devices && one.profiles == other.profiles && settings(one) == settings(other)
+    first_spec.devices == second_spec.devices
+        && first_spec.profiles == second_spec.profiles
+        && user_settings_of(first_spec) == user_settings_of(second_spec)
 }
 
 /// Starts an instance, and waits until it runs.
 pub(super) async fn start_and_wait(call: &Call, id: InstanceId) -> Result<(), Error> {
     let intent = Intent::Running;
     let stop = StopMode::default();
-    let at = clock::now();
-    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+    let requested_at = clock::now();
+    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: requested_at }))
+        .await?;
     let request = call.latest_view().instances.get(&id).map_or(0, |instance| instance.run.request);
     wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::restored_not_started_error)
 }
@@ -189,29 +198,31 @@ pub(super) async fn start_and_wait(call: &Call, id: InstanceId) -> Result<(), Er
 /// protection of the data. Also returns what was left out of it because it no longer exists.
 fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snapshot) -> (Spec, Vec<String>) {
     let project = &instance.project;
-    let current = &instance.spec;
-    let mut spec = Spec { kind: current.kind, origin: current.origin.clone(), ..restored_snapshot.spec.clone() };
+    let current_spec = &instance.spec;
+    let mut spec =
+        Spec { kind: current_spec.kind, origin: current_spec.origin.clone(), ..restored_snapshot.spec.clone() };
     // Keep the instance's own volatile keys: a copied snapshot has the UUIDs and MAC addresses of its source.
     let is_own_volatile_key =
         |key: &str| keys::VOLATILE.wildcard_part(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();
     spec.config.retain(|key, _| !is_own_volatile_key(key));
-    spec.config
-        .extend(current.config.iter().filter(|(key, _)| is_own_volatile_key(key)).map(|(k, v)| (k.clone(), v.clone())));
+    spec.config.extend(
+        current_spec.config.iter().filter(|(key, _)| is_own_volatile_key(key)).map(|(k, v)| (k.clone(), v.clone())),
+    );
     volatile::renew_generation_uuid(&mut spec.config);
-    let profiles = deleted_profiles(view, project, &spec);
-    spec.profiles.retain(|profile| !profiles.contains(profile));
-    if view.root_pool(project, &spec) != view.root_pool(project, current) {
-        keep_root_disk(view, project, current, &mut spec);
+    let missing_profiles = deleted_profiles(view, project, &spec);
+    spec.profiles.retain(|profile| !missing_profiles.contains(profile));
+    if view.root_pool(project, &spec) != view.root_pool(project, current_spec) {
+        keep_root_disk(view, project, current_spec, &mut spec);
     }
-    let devices = devices_with_deleted_targets(view, project, &spec);
-    set_aside::devices(view, project, &mut spec, devices.keys());
+    let invalid_devices = devices_with_deleted_targets(view, project, &spec);
+    set_aside::devices(view, project, &mut spec, invalid_devices.keys());
     // The settings of a deleted profile are unknown, so preserve the instance's current security settings instead.
-    if !profiles.is_empty() {
-        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, current));
-        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, current));
+    if !missing_profiles.is_empty() {
+        protection::keep_filters(view, project, &mut spec, &view.expanded_devices(project, current_spec));
+        protection::keep_security(view, project, &mut spec, &view.expanded_config(project, current_spec));
     }
     keep_data_protection(view, instance, &mut spec);
-    (spec, describe_omissions(&profiles, &devices))
+    (spec, describe_omissions(&missing_profiles, &invalid_devices))
 }
 
 /// Keeps the current settings for backups and standby copies, so that a restore or a refresh cannot silently disable
@@ -219,10 +230,11 @@ fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snap
 pub(super) fn keep_data_protection(view: &StateView, instance: &Instance, spec: &mut Spec) {
     let is_protection_key = |key: &str| key.starts_with("backups.") || key.starts_with("replication.");
     spec.config.retain(|key, _| !is_protection_key(key));
-    let inherited = view.expanded_config(&instance.project, spec);
+    let new_config = view.expanded_config(&instance.project, spec);
     for (key, value) in view.expanded_config(&instance.project, &instance.spec) {
         // A value may come from a profile that the snapshot does not have.
-        if is_protection_key(&key) && (instance.spec.config.contains_key(&key) || inherited.get(&key) != Some(&value)) {
+        if is_protection_key(&key) && (instance.spec.config.contains_key(&key) || new_config.get(&key) != Some(&value))
+        {
             spec.config.insert(key, value);
         }
     }
@@ -230,15 +242,19 @@ pub(super) fn keep_data_protection(view: &StateView, instance: &Instance, spec: 
 
 /// Returns a warning for each storage volume that the instance has now, and does not have with `spec`.
 fn detached_volume_warnings(view: &StateView, instance: &Instance, spec: &Spec) -> Vec<String> {
-    let volumes = |spec: &Spec| -> BTreeSet<String> {
+    let attached_volumes_of = |spec: &Spec| -> BTreeSet<String> {
         let devices = view.expanded_devices(&instance.project, spec);
-        let named = devices.values().filter_map(|properties| {
+        let volume_names = devices.values().filter_map(|properties| {
             let Device::Volume(disk) = device::parse(properties).ok()? else { return None };
             Some(format!("{}/{}", disk.pool, disk.volume))
         });
-        named.collect()
+        volume_names.collect()
     };
-    let warning = |name| format!("storage volume {name} was detached: the snapshot does not have it");
-    let kept = volumes(spec);
-    volumes(&instance.spec).into_iter().filter(|name| !kept.contains(name)).map(warning).collect()
+    let format_warning = |name| format!("storage volume {name} was detached: the snapshot does not have it");
+    let remaining_volumes = attached_volumes_of(spec);
+    attached_volumes_of(&instance.spec)
+        .into_iter()
+        .filter(|name| !remaining_volumes.contains(name))
+        .map(format_warning)
+        .collect()
 }

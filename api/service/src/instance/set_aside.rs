@@ -1,4 +1,5 @@
-//! Sets aside saved settings that are no longer valid, so that an instance can still be restored with its data.
+//! Sets aside (removes or disables) saved settings that have become invalid, so that an instance can still be restored
+//! with its data.
 //!
 //! An interface stays in the configuration as a device of type `none`. That masks the interface of a profile, which may
 //! have no filters, and keeps its settings for a later start.
@@ -33,15 +34,17 @@ pub(crate) fn device(view: &StateView, project: &ProjectName, spec: &mut Spec, n
     if nic::TYPE.of(properties).is_none() {
         return;
     }
-    let mut disconnected = with_type(properties.clone(), "none");
-    disconnected.insert(SET_ASIDE_KEY.to_owned(), true.to_string());
+    let mut disconnected_device = with_type(properties.clone(), "none");
+    disconnected_device.insert(SET_ASIDE_KEY.to_owned(), true.to_string());
     // The name and the values may come from a backup file.
-    if let Ok(checked) = spec::validate_devices(view, [(name.to_owned(), disconnected)].into(), &Devices::new()) {
-        spec.devices.extend(checked);
+    if let Ok(validated_devices) =
+        spec::validate_devices(view, [(name.to_owned(), disconnected_device)].into(), &Devices::new())
+    {
+        spec.devices.extend(validated_devices);
     }
 }
 
-/// Sets aside the own devices of `spec` that have these names.
+/// Sets aside the named devices if `spec` defines them itself. Devices from profiles are not affected.
 pub(crate) fn devices<'a>(
     view: &StateView,
     project: &ProjectName,
@@ -55,10 +58,10 @@ pub(crate) fn devices<'a>(
     }
 }
 
-/// Records the `saved` addresses of the interfaces that were set aside, which get them back when they are connected. Users
-/// cannot write these keys, and a copy does not inherit them.
-pub(crate) fn remember_addresses(spec: &mut Spec, saved: &Addresses) {
-    for (name, address) in saved {
+/// Records `saved_addresses` in volatile keys for the interfaces that were set aside, so that reconnecting restores the
+/// addresses. Users cannot write these keys, and a copy does not inherit them.
+pub(crate) fn remember_addresses(spec: &mut Spec, saved_addresses: &Addresses) {
+    for (name, address) in saved_addresses {
         if spec.devices.get(name).is_some_and(|properties| properties.contains_key(SET_ASIDE_KEY)) {
             spec.config.insert(instance::last_ipv4_key(name), address.to_string());
         }
@@ -70,16 +73,17 @@ pub(super) fn with_type(mut properties: Map, kind: &str) -> Map {
     properties
 }
 
-/// Sets aside the keys and devices for which the cluster would refuse the `command` for `spec`, and returns them with
+/// Sets aside the keys and devices for which the cluster would refuse the command that `build_command` makes from
+/// `spec`, and returns them with
 /// the reasons. `spec` is unchanged if the refusal has another cause, such as a quota or a name that is in use.
 pub(crate) fn refused_settings(
     view: &StateView,
     project: &ProjectName,
     spec: &mut Spec,
-    command: impl Fn(&Spec) -> Command,
+    build_command: impl Fn(&Spec) -> Command,
 ) -> Vec<String> {
-    let refusal = |spec: &Spec| ClusterState::clone(view).apply(&command(spec)).err();
-    if matches!(refusal(spec), None | Some(Rejected::Busy(_))) {
+    let find_refusal = |spec: &Spec| ClusterState::clone(view).apply(&build_command(spec)).err();
+    if matches!(find_refusal(spec), None | Some(Rejected::Busy(_))) {
         return Vec::new();
     }
     let mut keys = spec.config.clone();
@@ -89,38 +93,38 @@ pub(crate) fn refused_settings(
     if keys.len() + devices.len() > MAX_TESTED_SETTINGS {
         return Vec::new();
     }
-    let mut accepted = spec.clone();
-    accepted.config.retain(|key, _| !keys.contains_key(key));
+    let mut accepted_spec = spec.clone();
+    accepted_spec.config.retain(|key, _| !keys.contains_key(key));
     for name in devices.keys() {
-        detach_or_mask(view, project, &mut accepted, name);
+        detach_or_mask(view, project, &mut accepted_spec, name);
     }
-    if refusal(&accepted).is_some() {
+    if find_refusal(&accepted_spec).is_some() {
         return Vec::new();
     }
-    let mut left_out = Vec::new();
+    let mut omitted_settings = Vec::new();
     for (key, value) in keys {
-        let mut candidate = accepted.clone();
+        let mut candidate = accepted_spec.clone();
         candidate.config.insert(key.clone(), value);
-        match refusal(&candidate) {
-            None => accepted = candidate,
-            Some(why) => left_out.push(format!("{key}: {}", Error::from(why))),
+        match find_refusal(&candidate) {
+            None => accepted_spec = candidate,
+            Some(why) => omitted_settings.push(format!("{key}: {}", Error::from(why))),
         }
     }
-    for (name, expanded) in devices {
-        let own = spec.devices.get(&name);
-        let mut candidate = accepted.clone();
+    for (name, expanded_device) in devices {
+        let local_device = spec.devices.get(&name);
+        let mut candidate = accepted_spec.clone();
         candidate.devices.remove(&name);
-        candidate.devices.extend(own.map(|properties| (name.clone(), properties.clone())));
-        match refusal(&candidate) {
-            None => accepted = candidate,
+        candidate.devices.extend(local_device.map(|properties| (name.clone(), properties.clone())));
+        match find_refusal(&candidate) {
+            None => accepted_spec = candidate,
             Some(why) => {
-                device(view, project, &mut accepted, &name, own.unwrap_or(&expanded));
-                left_out.push(format!("device {name}: {}", Error::from(why)));
+                device(view, project, &mut accepted_spec, &name, local_device.unwrap_or(&expanded_device));
+                omitted_settings.push(format!("device {name}: {}", Error::from(why)));
             }
         }
     }
-    *spec = accepted;
-    left_out
+    *spec = accepted_spec;
+    omitted_settings
 }
 
 /// Whether a key is never set aside. Without its limits, an instance would escape the quota that refuses it.

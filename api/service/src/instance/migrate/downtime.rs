@@ -11,13 +11,16 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The shutdown and start alone exceed the budget.
-pub(crate) fn final_transfer_budget(max_downtime_ms: Option<u64>, measured: Downtime) -> Result<Option<u64>, Error> {
-    let (Some(max_downtime_ms), Some(restart)) = (max_downtime_ms, measured.restart_ms()) else {
+pub(crate) fn final_transfer_budget(
+    max_downtime_ms: Option<u64>,
+    measured_downtime: Downtime,
+) -> Result<Option<u64>, Error> {
+    let (Some(max_downtime_ms), Some(restart_ms)) = (max_downtime_ms, measured_downtime.restart_ms()) else {
         return Ok(max_downtime_ms);
     };
-    match max_downtime_ms.saturating_sub(restart) {
+    match max_downtime_ms.saturating_sub(restart_ms) {
         0 => {
-            let seconds = Duration::from_millis(restart).as_secs_f64();
+            let seconds = Duration::from_millis(restart_ms).as_secs_f64();
             let why = format!("is too short: its last shutdown and start took {seconds:.1} s, so allow more");
             Err(Error::invalid("max_downtime_ms", why))
         }

@@ -1,5 +1,5 @@
-//! Previews a move. It is tried on a copy of the state, with the command of a real move, and the member that the leader
-//! would choose.
+//! Previews a move of an instance. The command of a real move is applied to a copy of the state, and the scheduler
+//! names the member that the leader would choose.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,6 +28,7 @@ const ESTIMATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of instances that are measured at the same time.
 const MAX_CONCURRENT_ESTIMATES: usize = 4;
 
+/// Handles a request to preview the move of the instance `name`, and returns the plan with a size estimate.
 pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::Plan> {
     call.forward_to_leader()?;
     let instance = call.find_instance(&name)?;
@@ -35,19 +36,20 @@ pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::
         let why = "only a move to another member, pool or project of this cluster can be planned";
         return Err(Error::Refused(why.into()));
     }
-    let live = call.ports.telemetry.live_states().await;
-    let downtime = live.get(&instance.id).map(|live| live.downtime).unwrap_or_default();
+    let live_states = call.ports.telemetry.live_states().await;
+    let downtime = live_states.get(&instance.id).map(|live_state| live_state.downtime).unwrap_or_default();
     let proposal = MoveProposal::from_request(&call, &instance, &body, downtime)?;
     let project = &proposal.plan.project;
     let spec = &proposal.plan.spec;
     let volumes = call.view.volumes_to_move(&instance, project, spec);
     let pool = call.view.root_pool(project, spec);
-    let plan = simulate_move(&call, &instance, proposal, &live)?;
-    let moved = MovedDisks { instance: &instance, pool, volumes };
-    outcome::without_etag(add_size_estimate(&call, moved, plan, Instant::now() + ESTIMATE_TIMEOUT).await)
+    let plan = simulate_move(&call, &instance, proposal, &live_states)?;
+    let disks = MovedDisks { instance: &instance, pool, volumes };
+    outcome::without_etag(add_size_estimate(&call, disks, plan, Instant::now() + ESTIMATE_TIMEOUT).await)
 }
 
-/// Directs the command of a move to the `member` that its plan has named, if any. Returns that member and the reason.
+/// Sets the destination of a move `command` to `member`, which an earlier preview returned. Returns that member with
+/// the reason for choosing it, or `None` if `member` is empty.
 ///
 /// # Errors
 /// The member can no longer take the instance, or it is no longer the scheduler's choice and the caller may not choose
@@ -64,14 +66,15 @@ pub(super) fn apply_planned_member(
     call.forward_to_leader()?;
     let outdated_error =
         || Error::Conflict(format!("the plan is out of date, and nothing was moved to {member}: review the new one"));
-    let node = call.view.members.values().find(|known| known.name.as_str() == member).ok_or_else(outdated_error)?.id;
+    let node =
+        call.view.members.values().find(|candidate| candidate.name.as_str() == member).ok_or_else(outdated_error)?.id;
     let mut state = ClusterState::clone(&call.view);
     state.apply(command)?;
     let request =
         state.instances.get(&id).and_then(|instance| move_request(&state, instance)).ok_or_else(outdated_error)?;
     let loads = call.member_loads();
-    let chosen = match explained_choice(&state, &loads, &request) {
-        Ok(best) if best.node == node => best,
+    let choice = match explained_choice(&state, &loads, &request) {
+        Ok(best_choice) if best_choice.node == node => best_choice,
         _ if call.caller.has_full_access() && check_member(&state, &loads, &request, node).is_ok() => {
             Choice { node, why: "the plan of the move named it".into() }
         }
@@ -80,21 +83,21 @@ pub(super) fn apply_planned_member(
     if let Command::Instance(InstanceCommand::Move { to, .. } | InstanceCommand::MoveRunning { to, .. }) = command {
         *to = Some(node);
     }
-    Ok(Some(chosen))
+    Ok(Some(choice))
 }
 
-/// Gives plans the bytes that their moves would send. A volume with several users counts once.
+/// Adds to each plan the number of bytes that its move would send. A volume attached to several instances counts once.
 pub(crate) async fn add_size_estimates(call: &Call, plans: Vec<(&Instance, wire::Plan)>) -> Vec<wire::Plan> {
-    let mut counted = BTreeSet::new();
-    let mut pending = Vec::new();
+    let mut counted_volumes = BTreeSet::new();
+    let mut estimates = Vec::new();
     let deadline = Instant::now() + ESTIMATE_TIMEOUT;
     for (instance, plan) in plans {
         let mut volumes = call.view.volumes_to_move(instance, &instance.project, &instance.spec);
-        volumes.retain(|volume| !plan.to.is_empty() && counted.insert(volume.id));
+        volumes.retain(|volume| !plan.to.is_empty() && counted_volumes.insert(volume.id));
         let pool = call.view.pool_of(instance.id.into());
-        pending.push(add_size_estimate(call, MovedDisks { instance, pool, volumes }, plan, deadline));
+        estimates.push(add_size_estimate(call, MovedDisks { instance, pool, volumes }, plan, deadline));
     }
-    stream::iter(pending).buffered(MAX_CONCURRENT_ESTIMATES).collect().await
+    stream::iter(estimates).buffered(MAX_CONCURRENT_ESTIMATES).collect().await
 }
 
 /// The disks of a move.
@@ -105,15 +108,26 @@ struct MovedDisks<'a> {
     volumes: Vec<&'a CustomVolume>,
 }
 
-/// Gives a plan the bytes that the move would send. Without an estimate, it keeps the last sample of the root volume.
-async fn add_size_estimate(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan, deadline: Instant) -> wire::Plan {
-    let MovedDisks { instance, pool, mut volumes } = moved;
+/// Adds to a plan the number of bytes that the move would send. If no estimate is available, the plan keeps the last
+/// measured size of the root volume.
+async fn add_size_estimate(
+    call: &Call,
+    moved_disks: MovedDisks<'_>,
+    plan: wire::Plan,
+    deadline: Instant,
+) -> wire::Plan {
+    let MovedDisks { instance, pool, mut volumes } = moved_disks;
     let root = VolumeId::from(instance.id);
-    let (Some(from), Some(pool)) = (call.view.volume_owner(root), pool) else {
+    let (Some(source_member), Some(pool)) = (call.view.volume_owner(root), pool) else {
         return wire::Plan { size_is_fallback: plan.size.is_some(), ..plan };
     };
-    let to = call.view.members.values().find(|member| member.name.as_str() == plan.to).map_or(from, |to| to.id);
-    if to == from {
+    let target_member = call
+        .view
+        .members
+        .values()
+        .find(|member| member.name.as_str() == plan.to)
+        .map_or(source_member, |target_member| target_member.id);
+    if target_member == source_member {
         if call.view.pool_of(root).as_ref() == Some(&pool) {
             return wire::Plan { size: None, ..plan };
         }
@@ -125,15 +139,16 @@ async fn add_size_estimate(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan,
     volumes.retain(|volume| !call.view.is_shared_pool(&volume.pool));
     let estimate = async {
         let mut bytes =
-            if stays_in_shared_pool { 0 } else { call.ports.volumes.bytes_to_move(root, to, &pool).await? };
+            if stays_in_shared_pool { 0 } else { call.ports.volumes.bytes_to_move(root, target_member, &pool).await? };
         for volume in volumes {
-            bytes = bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, to, &volume.pool).await?);
+            bytes =
+                bytes.saturating_add(call.ports.volumes.bytes_to_move(volume.id, target_member, &volume.pool).await?);
         }
         Some(bytes)
     };
     // An expired timeout still polls once, which would start the scan.
     let size = if Instant::now() < deadline { timeout_at(deadline, estimate).await.ok().flatten() } else { None };
-    let memory = if plan.guest == wire::Guest::Runs { vm_memory_bytes(&call.view, instance, from) } else { 0 };
+    let memory = if plan.guest == wire::Guest::Runs { vm_memory_bytes(&call.view, instance, source_member) } else { 0 };
     let size_is_fallback = size.is_none() && plan.size.is_some();
     wire::Plan { size: size.or(plan.size).map(|disks| disks.saturating_add(memory)), size_is_fallback, ..plan }
 }
@@ -141,8 +156,8 @@ async fn add_size_estimate(call: &Call, moved: MovedDisks<'_>, plan: wire::Plan,
 /// Returns the size of a VM's memory. All of it counts, since a guest soon fills what is free with its page cache.
 fn vm_memory_bytes(state: &ClusterState, instance: &Instance, owner: NodeId) -> u64 {
     let limit = LIMITS_MEMORY.read(state.config_value(&instance.project, &instance.spec, LIMITS_MEMORY.name()));
-    let host = state.members.get(&owner).map_or(0, |member| member.announced.memory);
-    limit.map_or(DEFAULT_VM_MEMORY, |limit| limit.on_host(host))
+    let host_memory = state.members.get(&owner).map_or(0, |member| member.announced.memory);
+    limit.map_or(DEFAULT_VM_MEMORY, |limit| limit.on_host(host_memory))
 }
 
 /// Returns what the move would do.
@@ -153,14 +168,14 @@ fn simulate_move(
     call: &Call,
     instance: &Instance,
     proposal: MoveProposal,
-    live: &LiveStates,
+    live_states: &LiveStates,
 ) -> Result<wire::Plan, Error> {
     let mut state = ClusterState::clone(&call.view);
-    let base_plan = render::base_move_plan(&call.view, instance, live);
+    let base_plan = render::base_move_plan(&call.view, instance, live_states);
     let (base_plan, obstacle) = match proposal.guest {
         GuestEffect::KeepsRunning => match call.view.live_migration_blocker(instance) {
             Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..base_plan }, Some(why)),
-            None => (render::with_running_guest(base_plan, instance, live), None),
+            None => (render::with_running_guest(base_plan, instance, live_states), None),
         },
         GuestEffect::MustStop(why) => {
             stopped::simulate_stop(&mut state, instance.id);

@@ -19,7 +19,8 @@ use crate::migration::{Mode, receive};
 use crate::outcome::Outcome;
 use request::ReceiveRequest;
 
-/// The member that handles the request owns a new instance.
+/// Handles a request to receive an instance. The request is forwarded to the owner of the copy to refresh, or to the
+/// member chosen for a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
     let refreshed_copy = if body.source.refresh { refresh::find_target(&call, &body)? } else { None };
     let owner = match &refreshed_copy {

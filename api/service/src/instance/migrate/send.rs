@@ -28,8 +28,8 @@ pub(crate) async fn instance(mut call: Call, name: &str, body: Rename) -> Outcom
             return Err(Error::Refused(why.into()));
         }
     }
-    let alone = body.instance_only || body.container_only;
-    migration::send(&call, Volume::root(&call.view, &instance), None, alone, body.target)
+    let without_snapshots = body.instance_only || body.container_only;
+    migration::send(&call, Volume::root(&call.view, &instance), None, without_snapshots, body.target)
 }
 
 /// Sends an instance as it was when one of its snapshots was taken.

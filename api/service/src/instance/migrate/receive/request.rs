@@ -1,6 +1,6 @@
 //! Builds the records of an instance that another server sends. Clients copy the configuration into the request, so it
-//! is handled like that of a backup file: settings that this cluster cannot apply are set aside, or cause a move to be
-//! refused.
+//! is handled like that of a backup file: settings that this cluster cannot apply are dropped or disabled with a
+//! warning, or cause a move to be refused.
 
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
@@ -39,6 +39,7 @@ pub(crate) struct ReceiveRequest {
     starts_afterwards: bool,
     /// Whether to omit the snapshots.
     without_snapshots: bool,
+    /// Whether a refresh skips snapshots that are older than the newest one that both sides have.
     exclude_older: bool,
 }
 
@@ -50,7 +51,7 @@ pub(crate) struct PendingInstance {
 }
 
 impl ReceiveRequest {
-    pub(crate) fn parse(call: &Call, old: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
+    pub(crate) fn parse(call: &Call, existing_copy: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
         if body.stateful {
             return Err(Error::invalid(
                 "stateful",
@@ -61,16 +62,18 @@ impl ReceiveRequest {
         size::add_type_limits(&mut body.config, &body.instance_type)?;
         let project = call.project()?;
         let name = new_instance::choose_name(call, &project, &body.name)?;
-        if old.is_none() && call.view.instance(&project, &name).is_some() {
+        if existing_copy.is_none() && call.view.instance(&project, &name).is_some() {
             return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
         }
-        let kind = match (&old, body.kind.as_str()) {
-            (Some(old), _) => old.spec.kind,
+        let kind = match (&existing_copy, body.kind.as_str()) {
+            (Some(existing_copy), _) => existing_copy.spec.kind,
             (None, "") => Kind::Container,
             (None, text) => spec::parse_kind(text)?,
         };
-        let pool = match &old {
-            Some(old) => call.view.root_pool(&old.project, &old.spec).map(|pool| pool.to_string()),
+        let pool = match &existing_copy {
+            Some(existing_copy) => {
+                call.view.root_pool(&existing_copy.project, &existing_copy.spec).map(|pool| pool.to_string())
+            }
             None => requested_root_pool(&call.view, &project, &body),
         };
         let architecture = if body.architecture.is_empty() {
@@ -81,7 +84,7 @@ impl ReceiveRequest {
         let target = new_instance::allowed_target(call, &project)?;
         // Clients send the identity of the source only for a move or a refresh.
         let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
-        let place = import::ImportOptions {
+        let import_options = import::ImportOptions {
             project,
             target,
             name: name.to_string(),
@@ -102,10 +105,10 @@ impl ReceiveRequest {
         };
         let source = &body.source;
         Ok(ReceiveRequest {
-            refreshed_copy: old,
+            refreshed_copy: existing_copy,
             payload_kind: payload::instance_kind(kind),
             name,
-            options: place,
+            options: import_options,
             config,
             checksum,
             starts_afterwards: body.start,
@@ -116,18 +119,19 @@ impl ReceiveRequest {
 
     fn check_stopped(&self, call: &Call, command: &Command) -> Result<(), Error> {
         match &self.refreshed_copy {
-            Some(old) => stopped::require_stopped(call, old, command, refresh::RUNNING_ERROR),
+            Some(existing_copy) => stopped::require_stopped(call, existing_copy, command, refresh::RUNNING_ERROR),
             None => Ok(()),
         }
     }
 
-    /// Returns the command that makes the records. `source_description` describes the source and the `chosen` snapshots.
+    /// Returns the command that creates the records. `source_description` describes the source instance and the
+    /// `selected_snapshots`. `obsolete_snapshots` are the snapshots of the existing copy that a refresh deletes.
     fn build_command(
         &self,
         call: &Call,
         source_description: Config,
-        chosen: &[OfferedSnapshot],
-        obsolete: Vec<SnapshotId>,
+        selected_snapshots: &[OfferedSnapshot],
+        obsolete_snapshots: Vec<SnapshotId>,
     ) -> Result<(Command, PendingRecords<PendingInstance>), Error> {
         let mut container = self.config.clone();
         if let Some(source) = source_description.container {
@@ -138,52 +142,69 @@ impl ReceiveRequest {
         }
         let index = Index {
             kind: self.config.kind.clone(),
-            snapshots: chosen.iter().map(|offered| offered.name.clone()).collect(),
+            snapshots: selected_snapshots.iter().map(|offered_snapshot| offered_snapshot.name.clone()).collect(),
             config: Config { container: Some(container), snapshots: source_description.snapshots, ..Config::default() },
             ..Index::default()
         };
-        let (mut instance, mut snapshots, left_out) = import::build_records(call, &self.options, &index)?;
-        for (snapshot, offered) in snapshots.iter_mut().zip(chosen) {
+        let (mut instance, mut snapshots, omitted_settings) = import::build_records(call, &self.options, &index)?;
+        for (snapshot, offered_snapshot) in snapshots.iter_mut().zip(selected_snapshots) {
             // A later refresh compares the times.
-            if !is_same_snapshot(offered, snapshot) {
-                snapshot.created_at = offered.created_at;
+            if !is_same_snapshot(offered_snapshot, snapshot) {
+                snapshot.created_at = offered_snapshot.created_at;
             }
         }
-        let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        let old = self.refreshed_copy.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
+        let snapshot_ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let existing_copy = self
+            .refreshed_copy
+            .as_ref()
+            .map(|existing_copy| call.view.instances.get(&existing_copy.id).unwrap_or(existing_copy));
         let checksum = self.checksum.clone().map(|sum| (keys::instance::VOLATILE_REFRESH_SOURCE.to_string(), sum));
         let mut warnings;
-        let (id, refresh, command) = match old {
-            Some(old) => {
-                delete::check_replaceable(call, old)?;
-                let id = old.id;
-                let request = old.run.request + 1;
+        let (id, refresh, command) = match existing_copy {
+            Some(existing_copy) => {
+                delete::check_replaceable(call, existing_copy)?;
+                let id = existing_copy.id;
+                let request = existing_copy.run.request + 1;
                 for snapshot in &mut snapshots {
                     snapshot.volume = id.into();
                 }
                 if !self.options.share_disks {
-                    // The instance itself may have been given a path on request, which `keep_own_disks` considers.
+                    // The instance may have been given a host path on request, which `keep_own_disks` handles. Only the
+                    // snapshots are changed here.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
-                address::keep_own_addresses(&mut instance.spec.devices, &self.config.devices, &old.spec.devices);
-                let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, old, instance.spec);
+                address::keep_own_addresses(
+                    &mut instance.spec.devices,
+                    &self.config.devices,
+                    &existing_copy.spec.devices,
+                );
+                let mut refreshed_spec = refresh_config::refreshed_spec(&call.view, existing_copy, instance.spec);
                 refreshed_spec.config.extend(checksum);
-                warnings = omission_warnings(left_out);
-                let shares = self.options.share_disks;
+                warnings = omission_warnings(omitted_settings);
+                let shares_disks = self.options.share_disks;
                 warnings.extend(shared_volumes::keep_own_disks(
                     &call.view,
-                    old,
+                    existing_copy,
                     &mut refreshed_spec,
                     SourceLocation::OtherServer,
-                    |_| shares,
+                    |_| shares_disks,
                 ));
-                warnings.extend(refresh_config::lost_settings_warning(old, &refreshed_spec));
-                (id, Some((request, refreshed_spec)), InstanceCommand::Receive { id, request, snapshots, obsolete })
+                warnings.extend(refresh_config::lost_settings_warning(existing_copy, &refreshed_spec));
+                (
+                    id,
+                    Some((request, refreshed_spec)),
+                    InstanceCommand::Receive { id, request, snapshots, obsolete: obsolete_snapshots },
+                )
             }
             None => {
                 instance.spec.config.extend(checksum);
-                warnings =
-                    import::adapt_to_cluster(&call.view, &self.options, &mut instance, &mut snapshots, left_out)?;
+                warnings = import::adapt_to_cluster(
+                    &call.view,
+                    &self.options,
+                    &mut instance,
+                    &mut snapshots,
+                    omitted_settings,
+                )?;
                 let intent = if self.starts_afterwards { Intent::Running } else { Intent::Stopped };
                 let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
                 (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
@@ -191,7 +212,12 @@ impl ReceiveRequest {
         };
         Ok((
             Command::Instance(command),
-            PendingRecords { record: PendingInstance { id, refresh }, volume: id.into(), snapshots: ids, warnings },
+            PendingRecords {
+                record: PendingInstance { id, refresh },
+                volume: id.into(),
+                snapshots: snapshot_ids,
+                warnings,
+            },
         ))
     }
 }
@@ -206,7 +232,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
 
     fn operation_spec(&self, call: &Call) -> Result<OperationSpec, Error> {
         Ok(match &self.refreshed_copy {
-            Some(old) => call.instance_operation("Refreshing instance", old),
+            Some(existing_copy) => call.instance_operation("Refreshing instance", existing_copy),
             None => instance_resource::creation_operation_spec(&self.name, &self.options.project),
         })
     }
@@ -222,13 +248,17 @@ impl receive::ReceiveRequest for ReceiveRequest {
         call: &Call,
         incoming: &mut dyn IncomingCopy,
     ) -> Result<PendingRecords<PendingInstance>, Error> {
-        let offered = incoming.snapshots().to_vec();
-        let (chosen, obsolete) = match &self.refreshed_copy {
+        let offered_snapshots = incoming.snapshots().to_vec();
+        let (selected_snapshots, obsolete_snapshots) = match &self.refreshed_copy {
             _ if self.without_snapshots => Default::default(),
-            None => (offered, Vec::new()),
-            Some(old) => compare_snapshots(offered, call.view.snapshots_of_any(old.id.into()), self.exclude_older),
+            None => (offered_snapshots, Vec::new()),
+            Some(existing_copy) => compare_snapshots(
+                offered_snapshots,
+                call.view.snapshots_of_any(existing_copy.id.into()),
+                self.exclude_older,
+            ),
         };
-        let names: Vec<String> = chosen.iter().map(|offered| offered.name.clone()).collect();
+        let names: Vec<String> = selected_snapshots.iter().map(|snapshot| snapshot.name.clone()).collect();
         let source_description = incoming.request_snapshots(&names, self.refreshed_copy.is_some()).await?;
         let has_files = self.payload_kind == PayloadKind::Container;
         if self.options.purpose == Purpose::Move && has_files && !incoming.keeps_hard_links() {
@@ -239,17 +269,18 @@ impl receive::ReceiveRequest for ReceiveRequest {
         if self.options.purpose == Purpose::Move {
             incoming.mark_as_move();
         }
-        let (command, begun) = self.build_command(call, source_description, &chosen, obsolete)?;
+        let (command, pending_records) =
+            self.build_command(call, source_description, &selected_snapshots, obsolete_snapshots)?;
         self.check_stopped(call, &command)?;
-        if let Some(((_, refreshed_spec), old)) =
-            begun.record.refresh.as_ref().zip(call.view.instances.get(&begun.record.id))
+        if let Some(((_, refreshed_spec), existing_copy)) =
+            pending_records.record.refresh.as_ref().zip(call.view.instances.get(&pending_records.record.id))
         {
             // A refresh that is refused must not change the size.
             ClusterState::clone(&call.view).apply(&command)?;
-            refresh_config::grow_root_disk(call, old, refreshed_spec).await;
+            refresh_config::grow_root_disk(call, existing_copy, refreshed_spec).await;
         }
         call.propose(command).await?;
-        Ok(begun)
+        Ok(pending_records)
     }
 
     async fn await_content(
@@ -281,17 +312,18 @@ impl receive::ReceiveRequest for ReceiveRequest {
 
 /// Returns the pool of the root disk in the request, or else in its profiles.
 fn requested_root_pool(view: &StateView, project: &ProjectName, body: &wire::Post) -> Option<String> {
-    let root = |devices: &Devices| {
-        let root = devices.values().find(|properties| device::is_root(properties))?;
-        keys::disk::POOL.text(root).map(str::to_owned)
+    let root_pool_in = |devices: &Devices| {
+        let root_disk = devices.values().find(|properties| device::is_root(properties))?;
+        keys::disk::POOL.text(root_disk).map(str::to_owned)
     };
     let profiles = body.profiles.iter().flatten().rev();
-    let of_profile = |name: &String| root(&view.profile_of(project, &ProfileName::new(name.as_str()).ok()?)?.devices);
-    root(&body.devices).or_else(|| profiles.clone().find_map(of_profile))
+    let root_pool_of_profile =
+        |name: &String| root_pool_in(&view.profile_of(project, &ProfileName::new(name.as_str()).ok()?)?.devices);
+    root_pool_in(&body.devices).or_else(|| profiles.clone().find_map(root_pool_of_profile))
 }
 
-fn is_same_snapshot(offered: &OfferedSnapshot, local: &Snapshot) -> bool {
-    is_same(offered, local.name.as_str(), local.created_at)
+fn is_same_snapshot(offered_snapshot: &OfferedSnapshot, local_snapshot: &Snapshot) -> bool {
+    is_same(offered_snapshot, local_snapshot.name.as_str(), local_snapshot.created_at)
 }
 
 #[cfg(test)]
