@@ -1,4 +1,5 @@
-//! Access to a guest through its agent and its serial port.
+//! Runs commands, transfers files and reads network state in a VM through its guest agent. Also provides the serial
+//! console and the logs.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 impl Host {
     /// Client of a guest's agent, which may not be running.
     ///
-    /// Fails with [`Error::NoAgent`] while `contact` is still waiting for the guest agent.
+    /// Fails with [`Error::NoAgent`] while the task in the module `contact` is still waiting for the guest agent.
     pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         if self.pending_contacts.contains(id) {
             return Err(Error::NoAgent { id });
@@ -62,8 +63,8 @@ impl QemuDriver {
     /// Like [`Self::require_guest_agent`], but first waits for the agent of a guest that has just resumed. Used for
     /// requests of users.
     pub(super) async fn wait_for_guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        let call = || async move {
-            let _call = self.host.agent_calls.block_pauses(id).await;
+        let ping_agent = || async move {
+            let _pause_guard = self.host.agent_calls.block_pauses(id).await;
             self.require_guest_agent(id)
                 .await?
                 .server_info()
@@ -71,24 +72,24 @@ impl QemuDriver {
                 .map(drop)
                 .map_err(|error| error.into_driver_error(id))
         };
-        self.resumed_guests.wait_for_agent(id, call).await;
+        self.resumed_guests.wait_for_agent(id, ping_agent).await;
         self.require_guest_agent(id).await
     }
 
     /// Returns the interfaces that the guest agent reports, or those that the host sees if the agent does not respond.
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         self.require_running(id).await?;
-        let host_view = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
+        let links_from_host = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
         if self.host.read_vm_record(id)?.ignores_agent {
-            return Ok(host_view());
+            return Ok(links_from_host());
         }
-        let ready = async {
-            let call = self.host.agent_calls.block_pauses(id).await;
-            self.require_guest_agent(id).await.map(|agent| (agent, call))
+        let agent_lookup = async {
+            let pause_guard = self.host.agent_calls.block_pauses(id).await;
+            self.require_guest_agent(id).await.map(|agent| (agent, pause_guard))
         };
-        match tokio::time::timeout(STATE_TIMEOUT, ready).await {
-            Ok(Ok((agent, _call))) => Ok(agent.report().await?.unwrap_or_else(host_view)),
-            Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(host_view()),
+        match tokio::time::timeout(STATE_TIMEOUT, agent_lookup).await {
+            Ok(Ok((agent, _pause_guard))) => Ok(agent.report().await?.unwrap_or_else(links_from_host)),
+            Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(links_from_host()),
             Ok(Err(error)) => Err(error),
         }
     }

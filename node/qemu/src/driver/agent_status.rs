@@ -1,8 +1,8 @@
-//! Detects that the guest agent runs: it writes `STARTED` to its serial port after writing its files, and every few
-//! seconds after that.
+//! Detects that the guest agent runs. The guest agent writes `STARTED` to its serial port after it has installed the
+//! guest's template files, and every few seconds after that.
 //!
-//! Reading QEMU's ring buffer consumes the text, but both `contact` and the handling of a reboot need it. So the file
-//! `agent-began` records that the agent has written, until the guest reboots.
+//! Reading QEMU's ring buffer consumes the text, but both the module `contact` and the handling of a reboot need it. So
+//! the file `agent-began` records that the guest agent has started, until the guest reboots.
 
 use basalt_driver::host::record::Directory;
 use basalt_runtime::fs;
@@ -12,7 +12,7 @@ use crate::qmp::{Qmp, QmpError, RingbufRead};
 
 pub(super) const AGENT_STARTED_FILE: &str = "agent-began";
 
-/// Whether the agent has written since the last call.
+/// Reads the guest agent's serial port, and returns whether there was output since the last call.
 pub(super) async fn consume_agent_output(directory: &Directory) -> Result<bool, QmpError> {
     let mut qmp = Qmp::connect(&directory.file("qmp.sock"), CONNECT_TIMEOUT).await?;
     let mut has_written = false;

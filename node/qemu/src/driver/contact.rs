@@ -5,11 +5,11 @@
 //! once the agent listens. On a new device, that task waits until the agent writes to its serial port:
 //!
 //! ```text
-//!   waits for the agent --> connects --+-- accepted ---> the others may connect. Looks again from time to time
-//!       ^                              |-- refused ----> the driver works, but no agent listens: connects again soon
-//!       |                              |-- no driver --> waits again. If the agent keeps writing, the guest has missed it --.
-//!       |                              '-- no answer --> the device is dead -----------------------------------------------+
-//!       '------------------------------------------- the guest gets another device <--------------------------------------'
+//!   wait for serial output --> connect --+-- accepted ---> other tasks may connect; probe periodically
+//!       ^                                |-- refused ----> the driver works, but no agent listens: connect again soon
+//!       |                                |-- no driver --> wait again; if output continues, the guest missed the device --.
+//!       |                                '-- no answer --> the device is dead --------------------------------------------+
+//!       '--------------------------------------------- replace the vsock device <-----------------------------------------'
 //! ```
 //! **Failure.** A guest that does not release the dead device stays without contact until it reboots.
 
@@ -38,9 +38,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Shortest and longest delay between attempts to replace a device: a guest may boot slowly before it releases the old one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Number of attempts that find no socket, after which the helper is restarted. It creates a socket for each device.
+/// Number of attempts to replace a device that find no socket, after which the helper is restarted. The helper creates
+/// a socket for each device.
 const ATTEMPTS_BEFORE_RESTART: u32 = 4;
-/// Number of writes by the agent after which an unused device counts as missed by the guest. Agents write every 5 s.
+/// Number of serial port writes by the guest agent after which the guest is assumed to have overlooked a vsock device
+/// that it does not use. Guest agents write every 5 s.
 const MISSED_AFTER_WRITES: u32 = 3;
 
 /// What is known of a guest's vsock device.
@@ -52,7 +54,7 @@ pub(super) enum VsockState {
     InUse,
     /// The guest may have rebooted, or may have no vsock device.
     Unknown,
-    /// It was reset, or does not answer.
+    /// The device was reset, or does not answer.
     Dead,
 }
 
@@ -113,21 +115,21 @@ async fn establish_contact(host: &Host, id: InstanceId, mut device: VsockState, 
             agent_write_count = 0;
         }
         match device {
-            // After the time limit, probe anyway, to find agents that never write. So few probes are unlikely to do
-            // harm.
+            // After the time limit, probe anyway, to find guest agents that never write to the serial port. Such
+            // infrequent probes are unlikely to arrive during the driver's initialization.
             VsockState::New | VsockState::Dead => {
                 agent_write_count += u32::from(wait_for_agent_output(host, id, started_at, 2 * time_limit).await)
             }
             VsockState::InUse => tokio::time::sleep(probe_interval(started_at)).await,
             VsockState::Unknown => {}
         }
-        let port = loop {
+        let port_state = loop {
             match probe_agent_port(host, id, time_limit).await {
-                Some(port) => break port,
+                Some(port_state) => break port_state,
                 None => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         };
-        device = match port {
+        device = match port_state {
             PortState::Open => return,
             PortState::Closed => VsockState::InUse,
             // A guest has no vsock device after a migration, or after resuming from saved memory.
@@ -166,7 +168,7 @@ async fn wait_for_agent_output(host: &Host, id: InstanceId, started_at: Instant,
 
 /// Connects to the agent's port, unless the guest is paused.
 async fn probe_agent_port(host: &Host, id: InstanceId, time_limit: Duration) -> Option<PortState> {
-    let _call = host.agent_calls.block_pauses(id).await;
+    let _pause_guard = host.agent_calls.block_pauses(id).await;
     if is_running(host, id).await {
         Some(probe_port(&vsock::guest_socket(host.directory(id).path()), time_limit).await)
     } else {
@@ -229,12 +231,11 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
 async fn restart_vsock_helper(host: &Host, id: InstanceId) -> Result<(), BoxError> {
     let Vsock::Helper(program) = Vsock::of_host() else { return Ok(()) };
     let directory = host.directory(id);
-    let groups = host.cgroup(id).create()?;
-    let record = host.read_vm_record(id)?;
+    let cgroup_procs_files = host.cgroup(id).create()?;
+    let guest_cid = host.read_vm_record(id)?.vsock_id;
     let directory = directory.path();
     let user = engine_user(id);
-    let id = record.vsock_id;
-    Ok(VsockHelper { program: &program, directory, cgroup_procs_files: &groups, user, guest_cid: id }
+    Ok(VsockHelper { program: &program, directory, cgroup_procs_files: &cgroup_procs_files, user, guest_cid }
         .start(&*host.runner)
         .await?)
 }

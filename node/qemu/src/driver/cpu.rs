@@ -1,4 +1,7 @@
-//! The CPU of this host, and of the VMs that start on it: see `hardware::features`.
+//! Queries the host's CPU, and chooses the CPU features of the VMs that start on this host.
+//!
+//! A `Processor` identifies the host CPU on which a VM started. A `CpuModel` lists the features that the VM sees. See
+//! `hardware::features`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,12 +25,12 @@ const HOST_MODEL: &str = "host";
 /// again, for example with `nested=1`.
 type InstallTimes = [Option<SystemTime>; 2];
 
-/// QEMU's last answer about the host.
+/// The host's CPU as QEMU last reported it. Valid until the `InstallTimes` change.
 #[derive(Debug, Default)]
 pub(super) struct HostCpuCache(Mutex<Option<(InstallTimes, Arc<HostCpu>)>>);
 
-fn cpu_query_error(why: String) -> Error {
-    Error::Host(format!("QEMU does not report the host's CPU: {why}"))
+fn cpu_query_error(reason: String) -> Error {
+    Error::Host(format!("QEMU does not report the host's CPU: {reason}"))
 }
 
 impl QemuDriver {
@@ -38,13 +41,14 @@ impl QemuDriver {
     /// Returns the host's CPU as it is available to VMs; `None` if VMs are emulated.
     pub(super) async fn cached_host_cpu(&self) -> Result<Option<Arc<HostCpu>>, Error> {
         let (Accelerator::Kvm, Some(qemu)) = (self.accelerator().await, probe::find_qemu()) else { return Ok(None) };
-        let installed = [qemu.as_path(), Path::new("/dev/kvm")].map(|path| fs::metadata(path).ok()?.modified().ok());
-        let mut cached = self.host_cpu_cache.0.lock().await;
-        if cached.as_ref().is_none_or(|(cached_times, _)| *cached_times != installed) {
-            let queried = HostCpu::query(self.expander(&qemu), HOST_MODEL).await.map_err(cpu_query_error)?;
-            *cached = Some((installed, Arc::new(queried)));
+        let install_times =
+            [qemu.as_path(), Path::new("/dev/kvm")].map(|path| fs::metadata(path).ok()?.modified().ok());
+        let mut cache_entry = self.host_cpu_cache.0.lock().await;
+        if cache_entry.as_ref().is_none_or(|(cached_times, _)| *cached_times != install_times) {
+            let host_cpu = HostCpu::query(self.expander(&qemu), HOST_MODEL).await.map_err(cpu_query_error)?;
+            *cache_entry = Some((install_times, Arc::new(host_cpu)));
         }
-        Ok(cached.as_ref().map(|(_, cpu)| Arc::clone(cpu)))
+        Ok(cache_entry.as_ref().map(|(_, cpu)| Arc::clone(cpu)))
     }
 
     /// Returns the processor to record for a booting VM in place of `recorded_processor`, and its CPU model. There
@@ -55,33 +59,36 @@ impl QemuDriver {
         recorded_processor: Option<Processor>,
     ) -> Result<(Option<Processor>, Option<CpuModel>), Error> {
         let vm = guest.vm()?;
-        let host = self.cached_host_cpu().await?;
+        let host_cpu = self.cached_host_cpu().await?;
         let vm_processor =
-            Processor::at_next_start(recorded_processor, host.as_ref().map(|host| host.processor.clone()));
-        let (Some(host), Some(qemu), Some(initial_processor)) = (host, probe::find_qemu(), vm_processor.clone()) else {
+            Processor::at_next_start(recorded_processor, host_cpu.as_ref().map(|host_cpu| host_cpu.processor.clone()));
+        let (Some(host_cpu), Some(qemu), Some(initial_processor)) =
+            (host_cpu, probe::find_qemu(), vm_processor.clone())
+        else {
             return Ok((vm_processor, None));
         };
-        let vm_processor = host.processor_to_record(initial_processor, vm);
+        let vm_processor = host_cpu.processor_to_record(initial_processor, vm);
         if hardware::replaces_processor(vm)? {
             return Ok((Some(vm_processor), None));
         }
         let baseline = &vm.cpu_baseline;
-        let baseline_error = |why: String| {
+        let baseline_error = |reason: String| {
             let group = baseline.group.as_ref().map(ToString::to_string).unwrap_or_default();
-            Error::Host(format!("the CPU of cluster group {group}: {why} (`basalt cluster group edit {group}`)"))
+            Error::Host(format!("the CPU of cluster group {group}: {reason} (`basalt cluster group edit {group}`)"))
         };
         let mut baseline_features = None;
         if baseline.model.is_some() || !baseline.flags.is_empty() {
             // QEMU's named models have no nested virtualization.
-            let nesting = if vm.nested { host.nesting_feature().map(|name| (name.to_owned(), true)) } else { None };
+            let nesting = if vm.nested { host_cpu.nesting_feature().map(|name| (name.to_owned(), true)) } else { None };
             let flags: Features = nesting.into_iter().chain(baseline.flags.clone()).collect();
             let model = baseline.model.as_deref().unwrap_or(HOST_MODEL);
             baseline_features = Some(self.expander(&qemu).query_features(model, &flags).await.map_err(baseline_error)?);
         }
-        let cpu = host
+        let cpu = host_cpu
             .cpu_for_boot(&vm_processor, vm, hardware::boot_memory_bytes(guest), baseline_features.as_ref())
             .map_err(baseline_error)?;
-        let cpu = host.drop_dependent_features(self.expander(&qemu), HOST_MODEL, cpu).await.map_err(cpu_query_error)?;
+        let cpu =
+            host_cpu.drop_dependent_features(self.expander(&qemu), HOST_MODEL, cpu).await.map_err(cpu_query_error)?;
         Ok((Some(vm_processor), Some(cpu)))
     }
 
@@ -92,9 +99,9 @@ impl QemuDriver {
         cpu: Option<&CpuModel>,
     ) -> Result<String, Error> {
         Ok(match (self.cached_host_cpu().await?, vm_processor, cpu) {
-            (Some(host), Some(vm_processor), Some(cpu)) => host.cpu_options(vm_processor, cpu),
-            (Some(host), Some(vm_processor), None) => {
-                vm_processor.legacy_cpu_options(&host.processor, &host.known_feature_names)
+            (Some(host_cpu), Some(vm_processor), Some(cpu)) => host_cpu.cpu_options(vm_processor, cpu),
+            (Some(host_cpu), Some(vm_processor), None) => {
+                vm_processor.legacy_cpu_options(&host_cpu.processor, &host_cpu.known_feature_names)
             }
             (None, _, _) | (_, None, _) => String::new(),
         })

@@ -18,7 +18,7 @@ use super::events::EventsSince;
 use super::start::START_TIMEOUT;
 use crate::qmp::{Qmp, QueryStatus, RunState};
 
-/// How long the shell above QEMU may take to write QEMU's exit status.
+/// How long the shell that started QEMU may take to write QEMU's exit status.
 const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last start of an instance, and its process if that is alive.
@@ -29,26 +29,26 @@ pub(super) struct Discovered {
 }
 
 impl QemuDriver {
-    /// Finds the process, and adopts one that this driver did not know. Without `may_resolve_start`, a starting VM is
-    /// reported as it is.
+    /// Finds the QEMU process of an instance, and watches it if this driver does not yet. An interrupted start is
+    /// resolved only if `may_resolve_start` is set; otherwise the previous start is reported.
     pub(super) async fn discover(&self, stamp: &Stamp, may_resolve_start: bool) -> Result<Discovered, Error> {
         let id = stamp.id;
         let mut run = self.directory(id).read_run().map_err(step_error(id, "read the record"))?;
         if may_resolve_start && run.as_ref().is_none_or(|run| run.starting.is_some()) {
             run = Some(self.resolve_start(id, run).await?);
         }
-        let Some(last) = run.and_then(|run| run.last) else { return Ok(Discovered::default()) };
-        let process = last.init.filter(|process| last.boot == self.boot_id && process.is_alive());
+        let Some(last_start) = run.and_then(|run| run.last) else { return Ok(Discovered::default()) };
+        let process = last_start.init.filter(|process| last_start.boot == self.boot_id && process.is_alive());
         if let Some(process) = process {
-            self.watch(id, &last, process, EventsSince::Now);
+            self.watch(id, &last_start, process, EventsSince::Now);
         }
-        Ok(Discovered { last_start: Some(last), process })
+        Ok(Discovered { last_start: Some(last_start), process })
     }
 
     /// Wakes the agent when the process ends, and at QEMU's events.
-    pub(super) fn watch(&self, id: InstanceId, last: &Started, process: Process, since: EventsSince) {
+    pub(super) fn watch(&self, id: InstanceId, last_start: &Started, process: Process, since: EventsSince) {
         self.event_listeners.listen(id, process, since);
-        self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
+        self.watcher.watch(WatchTarget { id, process: last_start.monitor.unwrap_or(process), init: Some(process) });
     }
 
     /// Resolves a start that a crash of the agent interrupted: a VM that was already running is adopted, any other is
@@ -56,8 +56,8 @@ impl QemuDriver {
     async fn resolve_start(&self, id: InstanceId, run: Option<Run>) -> Result<Run, Error> {
         let directory = self.directory(id);
         let Run { last, starting } = run.unwrap_or_default();
-        let start = starting.as_ref().map(|starting| starting.start);
-        let start = start.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
+        let start_number = starting.as_ref().map(|starting| starting.start);
+        let start_number = start_number.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
         let mut resolved_run = Run { last, starting: None };
         if let Some(process) = process_of(&directory) {
             // QEMU may still be creating the VM: then the guest has not run.
@@ -69,12 +69,15 @@ impl QemuDriver {
                     self.clean_up(id).await?;
                 }
                 Ok(_) => {
-                    tracing::info!(instance = %id, start, pid = process.pid, "adopted a guest after an interrupted start");
-                    resolved_run.last = Some(start_record(&directory, start, &self.boot_id, process));
+                    tracing::info!(instance = %id, start = start_number, pid = process.pid, "adopted a guest after an interrupted start");
+                    resolved_run.last = Some(start_record(&directory, start_number, &self.boot_id, process));
                 }
                 Err(error) => {
                     tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
-                    return Ok(Run { last: Some(start_record(&directory, start, &self.boot_id, process)), starting });
+                    return Ok(Run {
+                        last: Some(start_record(&directory, start_number, &self.boot_id, process)),
+                        starting,
+                    });
                 }
             }
         } else {
@@ -85,11 +88,15 @@ impl QemuDriver {
     }
 
     /// Why QEMU failed in the last run, which has ended.
-    pub(super) async fn read_exit_failure(&self, id: InstanceId, last: &Started) -> Result<Option<String>, Error> {
-        if last.boot != self.boot_id {
+    pub(super) async fn read_exit_failure(
+        &self,
+        id: InstanceId,
+        last_start: &Started,
+    ) -> Result<Option<String>, Error> {
+        if last_start.boot != self.boot_id {
             return Ok(None);
         }
-        if let Some(shell) = last.monitor {
+        if let Some(shell) = last_start.monitor {
             // The shell may be about to write the status.
             shell
                 .wait_for_exit_within(EXIT_STATUS_TIMEOUT)
@@ -98,6 +105,6 @@ impl QemuDriver {
         }
         let directory = self.directory(id);
         let failure = failure_reason("QEMU", &directory.file("status"), &directory.file("qemu.log"));
-        Ok(failure.map(|why| with_console_tail(&directory, why)))
+        Ok(failure.map(|reason| with_console_tail(&directory, reason)))
     }
 }

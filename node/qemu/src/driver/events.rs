@@ -1,12 +1,12 @@
-//! QEMU's events while a VM runs, on a socket that only the agent listens to.
+//! Handles the QMP events of running VMs, on a separate monitor socket that only `basaltd` reads.
 //!
 //! ```text
-//!   STOP, RESUME    the agent inspects the instance again: QEMU pauses a VM whose disk is full
-//!   GUEST_PANICKED  the guest's system has crashed: the agent reports that until the guest reboots
-//!   RESET           the guest reboots: its agent must not take the files of this start for new ones, and the
-//!                   program that carries its vsock needs a new device. Its kernel must be asked to use all memory
-//!   DEVICE_TRAY_MOVED    the guest has ejected a CD: it must not find it again when it reboots, as after an installation
-//!   MIGRATION, MIGRATION_PASS    a live migration queries its state again
+//!   STOP, RESUME        inspect the instance again: QEMU pauses a VM whose disk is full
+//!   GUEST_PANICKED      record the crash, which is reported until the guest reboots
+//!   RESET               the guest reboots: mark its template files as written, replace the device of the vsock
+//!                       helper, and online hot-plugged memory again
+//!   DEVICE_TRAY_MOVED   remove the ejected CD, so that a guest does not boot from it again after an installation
+//!   MIGRATION, MIGRATION_PASS   wake live migrations, which query their state again
 //! ```
 //! **Failure.** After a missed reboot, a guest whose image has cloud-init files reboots once more. Whether its vsock
 //! device still works is detected by connecting: see `contact`.
@@ -70,14 +70,14 @@ impl EventListeners {
     /// Listens until the process ends. Listening again to the same process does nothing.
     pub(super) fn listen(&self, id: InstanceId, process: Process, since: EventsSince) {
         let mut tasks = self.tasks.lock();
-        if tasks.get(&id).is_some_and(|(watched, _)| *watched == process) {
+        if tasks.get(&id).is_some_and(|(watched_process, _)| *watched_process == process) {
             return;
         }
         tasks.retain(|_, (_, task)| !task.is_finished());
         let host = Arc::clone(&self.host);
         let wakeups = self.wakeups.clone();
-        let listening = async move { listen_until_exit(&host, &wakeups, id, process, since).await };
-        tasks.insert(id, (process, spawn("qemu events", listening)));
+        let listener = async move { listen_until_exit(&host, &wakeups, id, process, since).await };
+        tasks.insert(id, (process, spawn("qemu events", listener)));
     }
 }
 
@@ -107,9 +107,9 @@ async fn handle_events(
     if listening_since != EventsSince::Start {
         remove_ejected_cds(host, id).await;
     }
-    let device = if listening_since == EventsSince::Start { VsockState::New } else { VsockState::Unknown };
-    // The task ends when this is dropped, as when the guest reboots once more.
-    let mut _agent_task = spawn_agent_task(host, id, device, listening_since == EventsSince::SavedMemory);
+    let vsock_state = if listening_since == EventsSince::Start { VsockState::New } else { VsockState::Unknown };
+    // Dropping the handle cancels the task, as happens when the next reboot replaces it.
+    let mut _agent_task = spawn_agent_task(host, id, vsock_state, listening_since == EventsSince::SavedMemory);
     loop {
         match events.next_event().await?.as_str() {
             // Without a receiver, no one needs the event.
@@ -136,10 +136,10 @@ async fn handle_events(
 }
 
 /// Starts a task that reaches the guest agent, sets the clock and onlines memory through it, and keeps contact.
-fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, device: VsockState, is_from_saved_memory: bool) -> Task<()> {
+fn spawn_agent_task(host: &Arc<Host>, id: InstanceId, vsock_state: VsockState, is_from_saved_memory: bool) -> Task<()> {
     let host = Arc::clone(host);
     spawn("care for a guest", async move {
-        contact::wait_for_agent(&host, id, device).await;
+        contact::wait_for_agent(&host, id, vsock_state).await;
         if is_from_saved_memory {
             set_clock(id, || host.guest_agent(id).ok()).await;
             host.resend_guest_api_access(id).await;
@@ -159,8 +159,8 @@ async fn remove_ejected_cds(host: &Host, id: InstanceId) {
 
 async fn remove_ejected_media(socket: &Path, agent_cd_id: Option<String>) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(socket, CONNECT_TIMEOUT).await?;
-    let ejected = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::drive_if_ejected);
-    for drive in ejected.filter(|drive| Some(drive) != agent_cd_id.as_ref()) {
+    let ejected_drives = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::drive_if_ejected);
+    for drive in ejected_drives.filter(|drive| Some(drive) != agent_cd_id.as_ref()) {
         match qmp.run(&BlockdevRemoveMedium { id: drive }).await {
             // The guest has closed the tray again.
             Ok(_) | Err(QmpError::Refused { .. }) => {}
@@ -170,12 +170,14 @@ async fn remove_ejected_media(socket: &Path, agent_cd_id: Option<String>) -> Res
     Ok(())
 }
 
+/// Updates the share (the directory from which the guest agent reads its configuration) and the agent's CD at a reboot,
+/// so that the guest does not write its template files again.
 async fn update_share(host: &Host, id: InstanceId) {
     let Ok(record) = host.read_vm_record(id) else { return };
     let share = record.state.join("config");
     let has_agent_started = agent_status::reset_at_reboot(&host.directory(id)).await;
-    let written = spawn_blocking("qemu share", move || mark_templates_written(&share, has_agent_started)).await;
-    if let Ok(Err(error)) = written {
+    let mark_result = spawn_blocking("qemu share", move || mark_templates_written(&share, has_agent_started)).await;
+    if let Ok(Err(error)) = mark_result {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files again");
     }
     if record.agent_cd().is_some()

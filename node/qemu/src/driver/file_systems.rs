@@ -1,5 +1,5 @@
-//! Mounts directories in running guests, through their agents. An agent that starts later mounts them by itself: see the list
-//! in its share.
+//! Mounts virtiofs directories in running guests, through their guest agents. A guest agent that starts later mounts
+//! them by itself, from the list in its configuration directory.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,23 +21,23 @@ const MOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
     mkdir -p "$2" || exit
     for try in $(seq 20); do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
     mount -t virtiofs -o "$3" "$1" "$2""#;
-/// Something else may be mounted there, if the guest could not mount the directory.
+/// Unmounts only if the source is mounted. If the guest could not mount it, another file system may be at the path.
 const UNMOUNT_SCRIPT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
 
-/// Returns the directories that a guest's agent mounts when it starts. Those below others come after them.
+/// Returns the directories that a guest's agent mounts when it starts, with parents before their children.
 pub(super) fn guest_mounts(guest: &GuestSpec) -> Vec<Mount> {
-    let mut mounted: Vec<&Disk> = guest.disks.iter().filter(|disk| disk.path.is_some()).collect();
-    mounted.sort_by(|one, other| one.path.cmp(&other.path));
-    let mount = |disk: &Disk| Mount {
+    let mut directory_disks: Vec<&Disk> = guest.disks.iter().filter(|disk| disk.path.is_some()).collect();
+    directory_disks.sort_by(|a, b| a.path.cmp(&b.path));
+    let to_mount = |disk: &Disk| Mount {
         source: name_in_guest(&disk.device),
         target: disk.path.clone().unwrap_or_default(),
         fstype: "virtiofs".to_owned(),
         options: vec![access_option(disk.readonly).to_owned()],
     };
-    mounted.into_iter().map(mount).collect()
+    directory_disks.into_iter().map(to_mount).collect()
 }
 
-/// Returns the directories among some devices.
+/// Returns the virtiofs directories among `devices`.
 fn shared_directories<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
     let directories = devices.filter_map(|device| match device {
         Device::FileSystem(directory) => Some(directory.clone()),
@@ -58,9 +58,9 @@ impl QemuDriver {
         record: &VmRecord,
         device: &Device,
     ) -> Result<(), Error> {
-        let mut plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let is_new =
-            matches!(device, Device::FileSystem(_)) && !plugged.any(|attached| attached.device.is_same(device));
+        let mut plugged_devices = record.devices.iter().flat_map(|devices| &devices.plugged);
+        let is_new = matches!(device, Device::FileSystem(_))
+            && !plugged_devices.any(|plugged_device| plugged_device.device.is_same(device));
         if is_new && matches!(self.require_guest_agent(id).await, Err(Error::Frozen { .. })) {
             let detail = format!("device {}: a paused VM cannot mount it: resume the VM first", device.name());
             return Err(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
@@ -68,45 +68,46 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Unmounts the directories that are about to be unplugged, being neither `desired` nor `unavailable`. Updates
-    /// the mount list for the guest agent, and returns the wanted directories.
+    /// Unmounts the directories that are about to be unplugged: those in neither `desired_devices` nor
+    /// `unavailable_names`. Updates the mount list for the guest agent, and returns the desired directories.
     pub(super) async fn unmount_removed_directories(
         &self,
         guest: &GuestSpec,
         record: &VmRecord,
-        desired: &[Device],
-        unavailable: &BTreeSet<&str>,
+        desired_devices: &[Device],
+        unavailable_names: &BTreeSet<&str>,
     ) -> Vec<FileSystem> {
-        let plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let current = shared_directories(plugged.map(|current| &current.device));
-        let desired = shared_directories(desired.iter());
-        if current.is_empty() && desired.is_empty() {
-            return desired;
+        let plugged_devices = record.devices.iter().flat_map(|devices| &devices.plugged);
+        let current_directories = shared_directories(plugged_devices.map(|plugged| &plugged.device));
+        let desired_directories = shared_directories(desired_devices.iter());
+        if current_directories.is_empty() && desired_directories.is_empty() {
+            return desired_directories;
         }
         if let Err(error) = write_mounts(&record.state.join("config"), &guest_mounts(guest)) {
             tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }
-        let is_gone =
-            |directory: &&FileSystem| !desired.contains(directory) && !unavailable.contains(directory.name.as_str());
-        for directory in current.iter().filter(is_gone) {
-            let code = self.run_mount_script(guest.id, UNMOUNT_SCRIPT, directory).await;
-            tracing::debug!(instance = %guest.id, device = directory.name, ?code, "unmounted a directory in the guest");
+        let is_removed = |directory: &&FileSystem| {
+            !desired_directories.contains(directory) && !unavailable_names.contains(directory.name.as_str())
+        };
+        for directory in current_directories.iter().filter(is_removed) {
+            let exit_code = self.run_mount_script(guest.id, UNMOUNT_SCRIPT, directory).await;
+            tracing::debug!(instance = %guest.id, device = directory.name, code = ?exit_code, "unmounted a directory in the guest");
         }
-        desired
+        desired_directories
     }
 
     /// Mounts the directories of a running guest that are not mounted yet. Returns an error for each failure.
-    pub(super) async fn mount_directories(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
+    pub(super) async fn mount_directories(&self, id: InstanceId, directories: &[FileSystem]) -> Vec<Error> {
         let mut errors = Vec::new();
-        for directory in all {
-            let why = match self.run_mount_script(id, MOUNT_SCRIPT, directory).await {
+        for directory in directories {
+            let reason = match self.run_mount_script(id, MOUNT_SCRIPT, directory).await {
                 // An agent mounts all directories when it starts, and a paused guest has no new ones.
                 Ok(0) | Err(Error::NoAgent { .. } | Error::Frozen { .. }) => continue,
                 Ok(code) => format!("exit code {code}"),
                 Err(error) => error.to_string(),
             };
             let FileSystem { name, path, .. } = directory;
-            let detail = format!("device {name}: path: the guest could not mount it at {path} ({why})");
+            let detail = format!("device {name}: path: the guest could not mount it at {path} ({reason})");
             errors.push(Error::Step { id, doing: LIVE_UPDATE_STEP, detail, source: None });
         }
         errors

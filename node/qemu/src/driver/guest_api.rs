@@ -1,7 +1,7 @@
-//! Calls from guests to their host, through their agents.
+//! Accepts the connections to the guest API, which guest agents open to their host over vsock(7).
 //!
-//! A program that implements vsock(7) for one guest forwards them to that guest's socket. The kernel has one socket for
-//! all guests, and distinguishes them by address.
+//! The vsock helper forwards the connections of one guest to that guest's Unix socket. With the kernel's vsock, one
+//! socket serves all guests, which are distinguished by their addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,50 +31,50 @@ impl QemuDriver {
     pub(super) fn open_guest_api_socket(&self, id: InstanceId) -> Result<(), Error> {
         let directory = self.directory(id);
         let user = hardware::engine_user(id);
-        let opened = self.guest_api_sockets.open(
+        let open_result = self.guest_api_sockets.open(
             id,
             directory.path(),
             &vsock::host_port_socket(directory.path(), HOST_PORT),
             [user; 2],
         );
-        opened.map_err(step_error(id, "create the socket of the guest API"))
+        open_result.map_err(step_error(id, "create the socket of the guest API"))
     }
 
     /// Enables or disables the guest API in a running guest. An agent that does not respond reads the setting at its
     /// start.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
-        let changed = async {
-            let state = self.host.read_vm_record(guest.id)?.state;
-            let share = state.join("config");
-            let access = Access::new(&Keys::load_for_driver(guest.id, &state)?, guest.has_api);
-            if read_access(&share).is_none_or(|current| current == access) {
+        let update = async {
+            let state_directory = self.host.read_vm_record(guest.id)?.state;
+            let config_share = state_directory.join("config");
+            let api_access = Access::new(&Keys::load_for_driver(guest.id, &state_directory)?, guest.has_api);
+            if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
                 return Ok(());
             }
-            if let Err(error) = self.host.send_guest_api_access(guest.id, &access).await {
+            if let Err(error) = self.host.send_guest_api_access(guest.id, &api_access).await {
                 tracing::info!(instance = %guest.id, %error, "the guest API change takes effect when the guest agent starts");
             }
-            write_access(&share, &access)
+            write_access(&config_share, &api_access)
                 .map_err(|error| step_error(guest.id, "write the share")(io::Error::other(error)))
         };
-        if let Err(error) = changed.await {
+        if let Err(error) = update.await {
             tracing::warn!(instance = %guest.id, %error, "cannot change the guest API of a running VM");
         }
     }
 }
 
 impl Host {
-    /// Sends the current guest API setting to the agent of a guest that resumes from saved memory, because that agent
-    /// does not reread its share.
+    /// Sends the current guest API setting to the agent of a guest that resumes from saved memory, because that guest
+    /// agent does not reread its configuration share.
     pub(super) async fn resend_guest_api_access(&self, id: InstanceId) {
-        let share = self.read_vm_record(id).map(|record| record.state.join("config"));
-        let Some(access) = share.ok().and_then(|share| read_access(&share)) else { return };
-        if let Err(error) = self.send_guest_api_access(id, &access).await {
+        let config_share = self.read_vm_record(id).map(|record| record.state.join("config"));
+        let Some(api_access) = config_share.ok().and_then(|config_share| read_access(&config_share)) else { return };
+        if let Err(error) = self.send_guest_api_access(id, &api_access).await {
             tracing::info!(instance = %id, %error, "the guest API keeps its saved settings until the guest agent starts");
         }
     }
 
-    async fn send_guest_api_access(&self, id: InstanceId, access: &Access) -> Result<(), Error> {
-        self.guest_agent(id)?.set_access(access).await.map_err(|error| error.into_driver_error(id))
+    async fn send_guest_api_access(&self, id: InstanceId, api_access: &Access) -> Result<(), Error> {
+        self.guest_agent(id)?.set_access(api_access).await.map_err(|error| error.into_driver_error(id))
     }
 }
 
@@ -90,8 +90,8 @@ impl GuestCalls for QemuDriver {
             }
         }
         if Vsock::of_host() == Vsock::Kernel {
-            let accepting = accept_kernel_vsock(Arc::clone(&self.host), self.guest_api_sockets.sender());
-            self.kernel_vsock_task.get_or_init(|| spawn("kernel vsock connections", accepting));
+            let accept_loop = accept_kernel_vsock(Arc::clone(&self.host), self.guest_api_sockets.sender());
+            self.kernel_vsock_task.get_or_init(|| spawn("kernel vsock connections", accept_loop));
         }
         Some(calls)
     }
@@ -102,7 +102,8 @@ impl GuestCalls for QemuDriver {
     }
 
     async fn notify(&self, id: InstanceId, event: Value) -> Result<(), Error> {
-        // The agent would mount the directory, which this driver does itself.
+        // Withhold events about directory devices: the guest agent would mount the directory, but this driver does
+        // that.
         if event["metadata"]["config"]["path"].is_string() {
             return Ok(());
         }
@@ -131,8 +132,7 @@ async fn accept_kernel_vsock(host: Arc<Host>, calls: mpsc::Sender<Call>) {
             }
         };
         let Some(id) = guest_at_address(&host, address, &mut guests_by_address) else { continue };
-        connection_limits
-            .retain(|_, connection_limits| connection_limits.available_permits() < MAX_CONNECTIONS_PER_GUEST);
+        connection_limits.retain(|_, semaphore| semaphore.available_permits() < MAX_CONNECTIONS_PER_GUEST);
         let guest_limit = Arc::clone(
             connection_limits.entry(id).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONNECTIONS_PER_GUEST))),
         );

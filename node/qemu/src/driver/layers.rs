@@ -46,17 +46,21 @@ impl Engine for QemuDriver {
 }
 
 impl QemuDriver {
-    /// Gives a VM the larger top layer of a root disk that has grown, in case that switch was interrupted. Announcing the
-    /// size would otherwise grow a layer that is listed as frozen.
+    /// Switches a VM to the larger top layer of a root disk that has grown, in case an earlier switch was interrupted.
+    /// Otherwise, resizing the disk in QEMU would grow a layer that the pool lists as frozen.
     pub(super) async fn switch_layers_if_grown(
         &self,
         id: InstanceId,
         record: &VmRecord,
-        desired: &[Device],
+        desired_devices: &[Device],
     ) -> Result<(), BoxError> {
         let Some(root) = record.devices.as_ref().and_then(Devices::root_drive) else { return Ok(()) };
         let has_grown = |device: &Device| matches!(device, Device::Drive(device) if device.name == root.name && device.size > root.size);
-        if desired.iter().any(has_grown) { self.switch_to_listed_layers(id.into()).await.map(drop) } else { Ok(()) }
+        if desired_devices.iter().any(has_grown) {
+            self.switch_to_listed_layers(id.into()).await.map(drop)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -80,17 +84,18 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
         | RunState::GuestPanicked
         | RunState::Halted => {}
     }
-    let frozen = (1..layers.len()).filter_map(|count| chain.frozen_name(count));
-    if open_nodes == frozen.chain([chain.top.top_name(), chain.top.file_node_name()]).collect() {
+    let frozen_node_names = (1..layers.len()).filter_map(|count| chain.frozen_name(count));
+    if open_nodes == frozen_node_names.chain([chain.top.top_name(), chain.top.file_node_name()]).collect() {
         return Ok(LayerSwitch::Current);
     }
     chain.refuse_external_data()?;
-    for (below, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
+    for (lower_layer, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
         qmp.add_disk(&open_layer(chain, layer, true, cache)?, |filename| layer.file_node(filename, cache)).await?;
         qmp.run(&BlockdevAdd { node: layer.top_node(None, cache) }).await?;
-        qmp.run(&BlockdevSnapshot { node: below.top_name(), overlay: layer.top_name() }).await?;
+        qmp.run(&BlockdevSnapshot { node: lower_layer.top_name(), overlay: layer.top_name() }).await?;
     }
-    // Also the layer that was just frozen: copies may share it, so QEMU must not keep a writable descriptor.
+    // Reopen all lower layers read-only, including the one just frozen: copies may share it, so QEMU must not keep a
+    // writable descriptor.
     for (index, layer) in chain.lower.iter().enumerate() {
         if chain.frozen_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
             let file = open_layer(chain, layer, false, cache)?;
@@ -102,7 +107,7 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
     Ok(LayerSwitch::Current)
 }
 
-/// Opens a layer as QEMU would, which accepts no other descriptor.
+/// Opens a layer with the flags that QEMU would use, because QEMU rejects a descriptor with other flags.
 fn open_layer(chain: &Chain, layer: &Layer, writable: bool, cache: Cache) -> std::io::Result<File> {
     block_in_place(|| {
         let flags = if cache.direct { OFlag::O_DIRECT } else { OFlag::empty() };
@@ -116,17 +121,17 @@ async fn remove_unused_layer_nodes(qmp: &mut Qmp) -> Result<BTreeSet<String>, Qm
         let nodes = qmp.run(&QueryNamedBlockNodes { flat: true }).await?;
         let names: Vec<String> =
             nodes.into_iter().map(|node| node.node_name).filter(|name| is_layer_node(name)).collect();
-        let mut used = BTreeSet::new();
+        let mut used_names = BTreeSet::new();
         for name in &names {
             match qmp.run(&BlockdevDel { node_name: name.clone() }).await {
                 Ok(_) => {}
-                Err(QmpError::Refused { .. }) => drop(used.insert(name.clone())),
+                Err(QmpError::Refused { .. }) => drop(used_names.insert(name.clone())),
                 Err(error) => return Err(error),
             }
         }
         // A removed node may have been the only user of another one.
-        if used.len() == names.len() {
-            return Ok(used);
+        if used_names.len() == names.len() {
+            return Ok(used_names);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Limits that change while a VM runs.
+//! Applies changes of CPU and memory limits to running VMs.
 
 mod memory;
 mod processors;
@@ -15,18 +15,18 @@ pub(super) use memory::{has_grown, online_hotplugged_memory, query_memory_size};
 pub(super) use processors::count_processors;
 
 impl QemuDriver {
-    /// Applies the limits of CPU time to a running guest. Returns why some do not apply.
+    /// Applies the limits of CPU time to a running guest. Returns an error for each setting that fails.
     pub(super) fn apply_cpu_time_limits(&self, guest: &GuestSpec) -> Vec<Error> {
-        let group = self.cgroup(guest.id);
+        let cgroup = self.cgroup(guest.id);
         let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.nodes).unwrap_or_default();
         let limits = match qemu_process_limits(guest, &numa_nodes) {
             Ok(limits) => limits,
             Err(error) => return vec![error],
         };
-        match live_settings(&limits, &self.host.cgroup_layout, &group.all_cpus()) {
+        match live_settings(&limits, &self.host.cgroup_layout, &cgroup.all_cpus()) {
             Ok(settings) => {
-                let refused = group.apply_each(&settings).into_iter();
-                refused.map(|(_, why)| step_error(guest.id, LIVE_UPDATE_STEP)(why)).collect()
+                let failed_settings = cgroup.apply_each(&settings).into_iter();
+                failed_settings.map(|(_, reason)| step_error(guest.id, LIVE_UPDATE_STEP)(reason)).collect()
             }
             Err(error) => vec![Error::Host(error.to_string())],
         }

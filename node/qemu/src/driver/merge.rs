@@ -1,8 +1,8 @@
-//! VMs with private memory, and those whose memory the host merges: pages that are identical in several of them are stored
-//! only once (KSM).
+//! Decides whether a VM can have private (not shared) memory, and enables kernel same-page merging (KSM), which stores
+//! identical pages of several VMs only once.
 //!
-//! The kernel merges only memory that is not shared with another process. So such a VM cannot have devices that helper
-//! programs serve (vhost-user).
+//! The kernel merges only private memory. So such a VM cannot have vhost-user devices, whose helper programs map its
+//! memory.
 
 use std::path::Path;
 
@@ -12,25 +12,27 @@ use basalt_runtime::fs;
 use crate::hardware::Devices;
 use crate::vsock::Vsock;
 
-/// Says whether the kernel merges pages.
+/// Controls whether the kernel merges pages.
 pub(super) const KSM_RUN_PATH: &str = "/sys/kernel/mm/ksm/run";
 
-/// Is 2 if the kernel counts all private memory as in use, including the headroom of VMs.
+/// Contains 2 if overcommit is disabled. The kernel then accounts for all private memory, including the unused address
+/// space that VMs reserve for memory hot-plug.
 pub(super) const OVERCOMMIT_PATH: &str = "/proc/sys/vm/overcommit_memory";
 
 /// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of [`OVERCOMMIT_PATH`].
 pub(super) fn can_be_private(vm: &Vm, devices: &Devices, vsock: &Vsock, overcommit: &str) -> bool {
-    // `raw.qemu` may add devices that programs serve.
+    // `raw.qemu` may add vhost-user devices.
     let needs_shared_memory =
         vm.raw_qemu.is_some() || matches!(vsock, Vsock::Helper(_)) || !devices.file_systems().is_empty();
     vm.private_memory && !(needs_shared_memory || vm.huge_pages || overcommit.trim() == "2")
 }
 
-/// Checks that no program needs the memory of a VM that will use merging.
+/// Checks that no helper program needs to map the memory of a VM that will use merging.
 pub(super) fn check_no_shared_memory_users(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
     if let Some(directory) = disks.iter().find(|disk| disk.path.is_some()) {
-        let why = format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);
-        return Err(Error::Unsupported(format!("limits.memory.merge: {why}")));
+        let reason =
+            format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);
+        return Err(Error::Unsupported(format!("limits.memory.merge: {reason}")));
     }
     match vsock {
         Vsock::Helper(_) => Err(Error::Host(
@@ -42,8 +44,8 @@ pub(super) fn check_no_shared_memory_users(disks: &[Disk], vsock: &Vsock) -> Res
     }
 }
 
-/// Enables page merging in the kernel, unless the administrator has configured otherwise. It continues after the VM has
-/// stopped: others may rely on it.
+/// Enables page merging in the kernel if it is stopped. Merging stays enabled after the VM has stopped, because other
+/// processes may rely on it.
 pub(super) fn enable_ksm(ksm_run_path: &Path) -> std::io::Result<()> {
     match fs::read_to_string(ksm_run_path)?.trim() {
         "0" => fs::write(ksm_run_path, "1"),

@@ -1,11 +1,13 @@
 //! The memory of a running VM.
 //!
 //! ```text
-//!   limits.memory   less than at its start   the guest gives back the difference (balloon)
-//!                   more                     it takes the difference from virtio-mem: see `hardware::headroom`
+//!   limits.memory below the boot memory   the guest returns the difference through the balloon
+//!   limits.memory above the boot memory   the guest takes the difference from virtio-mem
 //! ```
-//! A guest kernel may leave new memory offline until it is asked to use it, and a reboot resets that. The memory is
-//! onlined as movable, so that the guest can return it.
+//! The headroom is the most that virtio-mem can add: see `hardware::headroom`.
+//!
+//! A guest kernel may leave new memory offline until it is told to online it, and a reboot resets that setting. The
+//! memory is onlined as movable, so that the guest can return it.
 
 use std::time::{Duration, Instant};
 
@@ -17,6 +19,7 @@ use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{self, Headroom, VIRTIO_MEM_ID};
 use crate::qmp::{Balloon, MemoryDeviceData, Qmp, QmpError, QomSet, QueryBalloon, QueryMemoryDevices};
 
+/// The name of this step in error messages.
 const STEP: &str = "apply limits.memory";
 /// Time limit for a resize that makes no progress, and the interval at which progress is checked.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,26 +82,26 @@ impl QemuDriver {
             find_virtio_mem(&mut qmp).await
         };
         let device = request.await.map_err(qmp_error(id, STEP))?;
-        let mut why = "";
+        let mut reason_prefix = "";
         let mut when_text = "at";
         if let Some(device) = device {
             // Without onlining, the new memory would stay unused, and Linux even refuses most of it.
             if target.hotplugged > device.size && self.host.run_in_guest(id, ONLINE_SCRIPT, &[]).await != Some(0) {
                 target.hotplugged = device.size;
                 // The change is retried, and may succeed once the guest has booted.
-                why = "its agent is not responding: ";
+                reason_prefix = "its agent is not responding: ";
                 when_text = "soon, or at";
             }
             if target.hotplugged != device.requested_size {
                 let path = format!("/machine/peripheral/{VIRTIO_MEM_ID}");
-                let set = QomSet { path, property: "requested-size", value: target.hotplugged.into() };
-                let request = async { self.connect_qmp(id).await?.run(&set).await };
+                let set_requested_size = QomSet { path, property: "requested-size", value: target.hotplugged.into() };
+                let request = async { self.connect_qmp(id).await?.run(&set_requested_size).await };
                 request.await.map_err(qmp_error(id, STEP))?;
             }
         }
-        let deferred = (!target.is_reached(limit_bytes))
-            .then(|| format!("{why}the VM gets {} MiB {when_text} its next start", limit_bytes >> 20));
-        Ok(PendingResize { target, deferral_message: deferred })
+        let deferral_message = (!target.is_reached(limit_bytes))
+            .then(|| format!("{reason_prefix}the VM gets {} MiB {when_text} its next start", limit_bytes >> 20));
+        Ok(PendingResize { target, deferral_message })
     }
 
     /// Waits until the guest has reached the requested size.
@@ -110,7 +113,7 @@ impl QemuDriver {
         id: InstanceId,
         pending: PendingResize,
     ) -> Result<(), Error> {
-        let PendingResize { target, deferral_message: deferred } = pending;
+        let PendingResize { target, deferral_message } = pending;
         let deferred_error = |detail: String| Error::Deferred { id, doing: STEP, detail };
         let mut last_bytes = 0;
         let mut last_progress_at = Instant::now();
@@ -118,7 +121,7 @@ impl QemuDriver {
             let query = async { query_memory_size(&mut self.connect_qmp(id).await?).await };
             let actual_bytes = query.await.map_err(qmp_error(id, STEP))?;
             if target.is_reached(actual_bytes) {
-                return deferred.map_or(Ok(()), |deferred| Err(deferred_error(deferred)));
+                return deferral_message.map_or(Ok(()), |message| Err(deferred_error(message)));
             }
             if actual_bytes != last_bytes {
                 last_bytes = actual_bytes;
@@ -150,8 +153,8 @@ async fn find_virtio_mem(qmp: &mut Qmp) -> Result<Option<MemoryDeviceData>, QmpE
 
 /// How much memory a guest has, in bytes.
 pub(in crate::driver) async fn query_memory_size(qmp: &mut Qmp) -> Result<u64, QmpError> {
-    let boot = qmp.run(&QueryBalloon {}).await?.actual;
-    Ok(boot + find_virtio_mem(qmp).await?.map_or(0, |device| device.size))
+    let boot_bytes = qmp.run(&QueryBalloon {}).await?.actual;
+    Ok(boot_bytes + find_virtio_mem(qmp).await?.map_or(0, |device| device.size))
 }
 
 /// Whether a guest has more memory than it was started with, or is about to take some.
@@ -159,7 +162,7 @@ pub(in crate::driver) async fn has_grown(qmp: &mut Qmp) -> Result<bool, QmpError
     Ok(find_virtio_mem(qmp).await?.is_some_and(|device| device.size.max(device.requested_size) > 0))
 }
 
-/// Makes a guest use its additional memory, once its agent answers. Without any, does nothing.
+/// Onlines the hot-plugged memory of a guest, retrying until its guest agent answers. Does nothing if there is none.
 pub(in crate::driver) async fn online_hotplugged_memory(host: &Host, id: InstanceId) {
     let query = async {
         find_virtio_mem(&mut Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?).await

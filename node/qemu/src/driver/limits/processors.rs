@@ -14,6 +14,7 @@ use crate::driver::QemuDriver;
 use crate::driver::vm_record::VmRecord;
 use crate::qmp::{DeviceAdd, ProcessorSlot, Qmp, QmpError, QueryHotpluggableCpus, QueryKvm};
 
+/// The name of this step in error messages.
 const STEP: &str = "apply limits.cpu";
 /// How long a guest may take to release a processor, and to use new ones.
 const HOTPLUG_TIMEOUT: Duration = Duration::from_secs(4);
@@ -34,22 +35,24 @@ impl QemuDriver {
         let desired_count = guest.vm()?.processors;
         let record = self.host.read_vm_record(id)?;
         let unit = if desired_count == 1 { "CPU" } else { "CPUs" };
-        let deferred_error = |why: &str, when_text: &str| {
-            let detail = format!("{why}: the VM gets {desired_count} {unit} {when_text}");
+        let deferred_error = |reason: &str, when_text: &str| {
+            let detail = format!("{reason}: the VM gets {desired_count} {unit} {when_text}");
             Error::Deferred { id, doing: STEP, detail }
         };
-        let next_start_error = |why: &str| deferred_error(why, "at its next start");
+        let next_start_error = |reason: &str| deferred_error(reason, "at its next start");
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let count = match headroom {
             Some(headroom) => desired_count.min(headroom.processors),
             None if desired_count == record.processors => return Ok(()),
             None => return Err(next_start_error("it has no CPU hot-plug slots")),
         };
-        let changed = async { set_processor_count(&mut self.connect_qmp(id).await?, count).await };
-        changed.await.map_err(|error: BoxError| next_start_error(&chain(&*error)))?;
+        let hotplug = async { set_processor_count(&mut self.connect_qmp(id).await?, count).await };
+        hotplug.await.map_err(|error: BoxError| next_start_error(&chain(&*error)))?;
         if count > record.processors {
             // The change is retried, and may succeed once the guest has booted.
-            self.online_processors(id, count).await.map_err(|why| deferred_error(why, "soon, or at its next start"))?;
+            self.online_processors(id, count)
+                .await
+                .map_err(|reason| deferred_error(reason, "soon, or at its next start"))?;
         }
         // Update the record last, so that a failed attempt is retried.
         let record = VmRecord { processors: count, ..record };
@@ -82,7 +85,7 @@ pub(in crate::driver) async fn count_processors(qmp: &mut Qmp) -> Result<u32, Qm
 async fn set_processor_count(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     let mut slots = qmp.run(&QueryHotpluggableCpus {}).await?;
     slots.sort_by_key(topology_position);
-    let (needed_slots, surplus) = slots.split_at(slots.len().min(usize::try_from(count).unwrap_or(usize::MAX)));
+    let (needed_slots, surplus_cpus) = slots.split_at(slots.len().min(usize::try_from(count).unwrap_or(usize::MAX)));
     for (n, slot) in needed_slots.iter().enumerate().filter(|(_, slot)| slot.qom_path.is_none()) {
         let mut device = slot.props.clone();
         device["driver"] = slot.driver.clone().into();
@@ -95,12 +98,12 @@ async fn set_processor_count(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> 
             }
         })?;
     }
-    let surplus: Vec<&String> = surplus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();
-    if !surplus.is_empty() && !qmp.run(&QueryKvm {}).await?.enabled {
+    let surplus_cpus: Vec<&String> = surplus_cpus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();
+    if !surplus_cpus.is_empty() && !qmp.run(&QueryKvm {}).await?.enabled {
         // QEMU counts all CPUs that it has ever emulated for the VM, and exits if a later hot-plug exceeds the maximum.
         return Err("an emulated VM does not support CPU hot-unplug".into());
     }
-    for processor in surplus {
+    for processor in surplus_cpus {
         qmp.unplug(processor, HOTPLUG_TIMEOUT).await?;
     }
     Ok(())
