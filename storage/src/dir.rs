@@ -1,4 +1,4 @@
-//! Pools in plain directories.
+//! The `dir` storage driver, which keeps a pool in a plain directory.
 //!
 //! ```text
 //! <pool>/pool.json              owner of the pool
@@ -10,11 +10,12 @@
 //!        tmp/                   objects that are being created or removed
 //! ```
 //!
-//! Everything is created in `tmp` and renamed into place once it is complete and on disk, and renamed back before it is
-//! removed. So after a crash everything incomplete is in `tmp`, which is emptied when the pool is opened. Snapshots are
-//! removed before their volume, and moved into place before it: those without a volume are incomplete too.
+//! Every object is created in `tmp` and renamed into place once it is complete and on disk. It is renamed back to `tmp`
+//! before it is removed. So after a crash all incomplete objects are in `tmp`, which is emptied when the pool is
+//! opened. Snapshots are removed before their volume, and moved into place before their volume, so snapshots without a
+//! volume are incomplete too.
 //!
-//! The size of files is limited where the file system has quotas for [projects](project).
+//! The size of a file system volume can be limited if the host's file system has [project quotas](project).
 //!
 //! Other drivers can reuse this layout on file systems that create, copy and remove whole [trees] atomically.
 //!
@@ -126,7 +127,7 @@ pub(crate) async fn remove(
     }
 }
 
-/// Removes the pool from this directory unless it holds volumes. Returns whether it was there.
+/// Removes the pool from this directory unless it holds volumes. Returns whether the pool existed.
 pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: PoolBase) -> Result<bool, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let location = LocationRecord::new(host, name, base.data_path());
@@ -134,13 +135,11 @@ pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: PoolB
 }
 
 fn configured_base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<PoolBase, Error> {
-    let find = PlainDirectories::capabilities;
+    let detect_capabilities = PlainDirectories::capabilities;
     match keys::pool::SOURCE.text(config) {
-        None => {
-            Ok(PoolBase { path: host.pool_dir(name), is_in_state_dir: true, disk: None, detect_capabilities: find })
-        }
+        None => Ok(PoolBase { path: host.pool_dir(name), is_in_state_dir: true, disk: None, detect_capabilities }),
         Some(source) if Path::new(source).is_absolute() && Path::new(source) != Path::new("/") => {
-            Ok(PoolBase { path: source.into(), is_in_state_dir: false, disk: None, detect_capabilities: find })
+            Ok(PoolBase { path: source.into(), is_in_state_dir: false, disk: None, detect_capabilities })
         }
         Some(source) => Err(Error::invalid(
             format!("pool {name}"),
@@ -155,14 +154,14 @@ pub(crate) fn pools_in_state_dir(state_dir: &Path) -> io::Result<Vec<(PoolName, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
-    let mut found = Vec::new();
+    let mut stamped_pools = Vec::new();
     for pool in pools {
-        found.extend(PoolStamp::read_if_valid(&pool?.path())?.map(|stamp| (stamp.pool, stamp.member)));
+        stamped_pools.extend(PoolStamp::read_if_valid(&pool?.path())?.map(|stamp| (stamp.pool, stamp.member)));
     }
-    Ok(found)
+    Ok(stamped_pools)
 }
 
-/// Transfers the pool to this state directory, unless its current owner still uses it.
+/// Assigns the pool to this member, unless the member named in the pool's stamp still uses it.
 pub(crate) async fn take_over(
     host: &StorageHost,
     name: &PoolName,
@@ -178,52 +177,59 @@ pub(crate) async fn take_over_from(host: &StorageHost, name: &PoolName, base: Po
 }
 
 fn take_over_directory(base: &PoolBase, stamp: &PoolStamp) -> Result<(), Error> {
-    let lock = base.lock_file();
+    let lock_file = base.lock_file();
     let base = &base.path;
     let error_context = format!("pool {}", stamp.pool);
-    let failed = |error: io::Error| Error::io(error_context.clone(), "take over", error);
-    let existing = match PoolStamp::read(base).map_err(failed)? {
-        Some(existing) if existing == *stamp => return Ok(()),
-        Some(existing) if existing.pool == stamp.pool => existing,
-        Some(existing) => {
-            return Err(Error::invalid(error_context, format!("{} holds pool {}", base.display(), existing.pool)));
+    let io_error = |error: io::Error| Error::io(error_context.clone(), "take over", error);
+    let existing_stamp = match PoolStamp::read(base).map_err(io_error)? {
+        Some(existing_stamp) if existing_stamp == *stamp => return Ok(()),
+        Some(existing_stamp) if existing_stamp.pool == stamp.pool => existing_stamp,
+        Some(existing_stamp) => {
+            return Err(Error::invalid(
+                error_context,
+                format!("{} holds pool {}", base.display(), existing_stamp.pool),
+            ));
         }
         None => return Err(Error::not_found(format!("a Basalt pool in {}", base.display()))),
     };
-    match stamp::is_locked(&lock).map_err(failed)? {
-        true => {
-            Err(Error::Busy { what: error_context, why: format!("member {} uses {}", existing.member, base.display()) })
-        }
-        false => stamp.write(base).map_err(failed),
+    match stamp::is_locked(&lock_file).map_err(io_error)? {
+        true => Err(Error::Busy {
+            what: error_context,
+            why: format!("member {} uses {}", existing_stamp.member, base.display()),
+        }),
+        false => stamp.write(base).map_err(io_error),
     }
 }
 
+/// Creates the pool's stamp and directories where they are missing. Refuses a directory that holds other data.
 fn prepare(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
-    let own = base.is_in_state_dir;
+    let io_error = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
+    let is_in_state_dir = base.is_in_state_dir;
     let base = &base.path;
-    let existing = PoolStamp::read(base).map_err(failed)?;
-    if existing.is_none() {
+    let existing_stamp = PoolStamp::read(base).map_err(io_error)?;
+    if existing_stamp.is_none() {
         location.check_not_lost()?;
     }
-    make_directory(base, 0o711).map_err(failed)?;
-    match existing {
-        Some(existing) if existing == *stamp => {}
-        // A pool in the state directory belongs to it, whatever the directory was called.
-        Some(existing) if own && existing.pool == stamp.pool => stamp.write(base).map_err(failed)?,
-        Some(existing) => {
-            let why = format!("belongs to pool {} of member {}", existing.pool, existing.member);
-            return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {why}", base.display())));
+    make_directory(base, 0o711).map_err(io_error)?;
+    match existing_stamp {
+        Some(existing_stamp) if existing_stamp == *stamp => {}
+        // A pool inside the state directory belongs to this member, even if its stamp has another member name.
+        Some(existing_stamp) if is_in_state_dir && existing_stamp.pool == stamp.pool => {
+            stamp.write(base).map_err(io_error)?
+        }
+        Some(existing_stamp) => {
+            let reason = format!("belongs to pool {} of member {}", existing_stamp.pool, existing_stamp.member);
+            return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {reason}", base.display())));
         }
         // The stamp is written before the directories are created: a crash can only leave half a stamp.
-        None if unexpected_entry(base, PoolStamp::is_stamp_file).map_err(failed)?.is_some() => {
-            let why = format!("{} is not empty and not a Basalt pool", base.display());
-            return Err(Error::invalid(format!("pool {}", stamp.pool), why));
+        None if unexpected_entry(base, PoolStamp::is_stamp_file).map_err(io_error)?.is_some() => {
+            let reason = format!("{} is not empty and not a Basalt pool", base.display());
+            return Err(Error::invalid(format!("pool {}", stamp.pool), reason));
         }
-        None => stamp.write(base).map_err(failed)?,
+        None => stamp.write(base).map_err(io_error)?,
     }
     for (directory, mode) in DIRECTORIES {
-        make_directory(&base.join(directory), mode).map_err(failed)?;
+        make_directory(&base.join(directory), mode).map_err(io_error)?;
     }
     Ok(())
 }
@@ -249,36 +255,38 @@ fn is_layout_entry(name: &OsStr) -> bool {
 }
 
 fn remove_directories(base: &PoolBase, stamp: &PoolStamp, location: &LocationRecord) -> Result<bool, Error> {
-    let PoolBase { path: base, is_in_state_dir: own, detect_capabilities: find, .. } = base;
+    let PoolBase { path: base, is_in_state_dir, detect_capabilities, .. } = base;
     let error_context = format!("pool {}", stamp.pool);
-    let failed = |error: io::Error| Error::io(error_context.clone(), "remove", error);
-    let existing = PoolStamp::read(base).map_err(failed)?;
-    if existing.as_ref().is_some_and(|existing| existing != stamp && !(*own && existing.pool == stamp.pool)) {
+    let io_error = |error: io::Error| Error::io(error_context.clone(), "remove", error);
+    let existing_stamp = PoolStamp::read(base).map_err(io_error)?;
+    if existing_stamp.as_ref().is_some_and(|existing_stamp| {
+        existing_stamp != stamp && !(*is_in_state_dir && existing_stamp.pool == stamp.pool)
+    }) {
         return Err(Error::invalid(error_context, format!("{} belongs to another pool", base.display())));
     }
     // Check for volumes even if there is no stamp, as somebody may have removed the stamp.
-    let volumes = match fs::read_dir(base.join("instances")) {
+    let has_volumes = match fs::read_dir(base.join("instances")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        volumes => volumes.map_err(failed)?.next().is_some(),
+        entries => entries.map_err(io_error)?.next().is_some(),
     };
-    if volumes && (*own || existing.is_some()) {
+    if has_volumes && (*is_in_state_dir || existing_stamp.is_some()) {
         return Err(Error::Busy { what: error_context, why: "it holds volumes".into() });
     }
     // A pool in the state directory is removed entirely, so it must contain no foreign files.
-    if *own && let Some(name) = unexpected_entry(base, is_layout_entry).map_err(failed)? {
-        let why = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
-        return Err(Error::Busy { what: error_context, why });
+    if *is_in_state_dir && let Some(name) = unexpected_entry(base, is_layout_entry).map_err(io_error)? {
+        let reason = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
+        return Err(Error::Busy { what: error_context, why: reason });
     }
     location.forget()?;
-    if existing.is_none() {
+    if existing_stamp.is_none() {
         return Ok(false);
     }
-    let trees = find(base).map_err(failed)?.trees;
+    let trees = find(base).map_err(io_error)?.trees;
     for (directory, _) in DIRECTORIES {
-        trees.remove(&base.join(directory)).map_err(failed)?;
+        trees.remove(&base.join(directory)).map_err(io_error)?;
     }
     // Remove the stamp last, so that a retry still recognises the directory.
-    PoolStamp::remove(base).map_err(failed)?;
+    PoolStamp::remove(base).map_err(io_error)?;
     Ok(true)
 }
 
@@ -303,15 +311,20 @@ pub(crate) struct DirStore {
 struct Inner {
     pool: PoolName,
     base: PathBuf,
+    /// Whether the pool's file system supports idmapped mounts.
     idmap_mounts: bool,
     is_on_state_disk: bool,
+    /// Device number of the pool's file system.
     device: Option<u64>,
     runner: Arc<dyn CommandRunner>,
+    /// Switches running VMs to new qcow2 layers.
     engine: Option<Arc<dyn Engine>>,
     chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.
     next_temp_number: AtomicU64,
+    /// Temporary directories that await removal.
     unused_directories: UnusedDirectories,
+    /// Files that are kept between periodic copies of running volumes, so that the next copy is incremental.
     regular_drafts: RegularDrafts,
     capabilities: Capabilities,
 }

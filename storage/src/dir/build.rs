@@ -1,13 +1,14 @@
-//! Volumes under construction: those that are built state by state, and copies.
+//! Builds volumes in a staging directory and installs them in the pool. A volume is either copied, or written one state
+//! at a time: first the content of each snapshot, then the current content.
 //!
 //! ```text
 //! tmp/<n>/volume/             the present state; missing while it is that of a snapshot
 //!         snapshots/<id>/     the snapshots, as they will be
 //! ```
 //!
-//! A volume is installed in two steps: first its snapshots are moved to a directory that no stamp refers to yet, then
-//! the volume, whose stamp refers to that directory. A volume that is replaced or refreshed stays until the second
-//! step.
+//! A volume is installed in two steps. First its snapshots are moved to a directory that no stamp refers to yet. Then
+//! the volume, whose stamp refers to that directory, is moved into place. An existing volume that is being replaced or
+//! refreshed (updated from its source) stays in place until the second step.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::{DirStore, Inner, make_directory};
 use crate::cancellation::Cancellation;
 use crate::{Attached, Build, Error, Guid, NewVolume, Point, ROOTFS, disk, filesystem, shift};
 
-/// Names the origin of a volume that is made from other content, in errors.
+/// How error messages refer to the content that a volume is made from.
 const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
 /// A volume that a caller builds.
@@ -43,11 +44,12 @@ pub(super) struct StagedVolume {
     state_snapshot: Option<PathBuf>,
     /// Number of the newest snapshot.
     last_snapshot_number: u64,
-    /// Stamp of the volume that is refreshed, and keeps its snapshots.
+    /// In a refresh, the stamp of the existing volume, which keeps its snapshots.
     refreshed_stamp: Option<VolumeStamp>,
     /// Whether the caller has written data, which requires a sync of the whole file system.
     needs_full_sync: bool,
-    /// Whether `volume` is a copy that shares frozen layers. All other states are raw until they are installed.
+    /// Whether `volume` is a copy that shares read-only qcow2 layers with its source. All other states have a raw disk
+    /// until they are installed.
     pub(super) layered: bool,
 }
 
@@ -73,19 +75,19 @@ impl DirBuild {
         work: impl FnOnce(&Inner, &mut StagedVolume) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let mut staged = self.staged.clone();
-        let work = move |inner: &Inner| work(inner, &mut staged).map(|done| (done, staged));
-        let (done, staged) = self.store.run_blocking(name, work).await?;
+        let work = move |inner: &Inner| work(inner, &mut staged).map(|output| (output, staged));
+        let (output, staged) = self.store.run_blocking(name, work).await?;
         self.staged = staged;
-        Ok(done)
+        Ok(output)
     }
 }
 
 #[async_trait]
 impl Build for DirBuild {
-    async fn begin_state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
+    async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         let new_volume = self.new_volume;
-        let begin = move |inner: &Inner, staged: &mut StagedVolume| {
-            if keep {
+        let prepare_state = move |inner: &Inner, staged: &mut StagedVolume| {
+            if keep_content {
                 inner.copy_state_to_volume(staged)?;
             } else {
                 inner.reset_to_empty(staged, &new_volume)?;
@@ -95,7 +97,7 @@ impl Build for DirBuild {
             disk::attach(&staged.volume_path(), inner.idmap_mounts)
                 .map_err(|error| inner.io_error("attach state", error))
         };
-        let attached = self.change_staged("begin state", begin).await?;
+        let attached = self.change_staged("begin state", prepare_state).await?;
         if let Attached::Directory(root) = &attached {
             shift::unshift(&root.path).await?;
         }
@@ -116,12 +118,12 @@ impl Build for DirBuild {
         let DirBuild { store, new_volume, mut staged } = *self;
         store
             .run_cancellable("store volume", move |inner, cancellation| {
-                let done = inner
+                let result = inner
                     .copy_state_to_volume(&mut staged)
                     .and_then(|()| inner.install(&staged, &new_volume, cancellation));
                 drop(staged);
                 inner.remove_unused();
-                done
+                result
             })
             .await
     }
@@ -170,28 +172,28 @@ impl Inner {
         self.sweep_snapshots(Some(new_volume.id))?;
         let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.number);
         let staged = StagedVolume { last_snapshot_number: number, refreshed_stamp: Some(stamp), ..self.stage()? };
-        let in_place = new_volume.is_idle && point == Point::Now;
+        let is_in_place = new_volume.is_idle && point == Point::Now;
         if layered {
-            if !(in_place && self.move_out_as_raw(new_volume.id, &staged.volume_path())?) {
+            if !(is_in_place && self.move_out_as_raw(new_volume.id, &staged.volume_path())?) {
                 self.copy_layers(new_volume.id, point, &staged.volume_path(), false, &mut |_| {})?;
             }
             return Ok(staged);
         }
-        if in_place {
+        if is_in_place {
             std::fs::rename(base, staged.volume_path()).map_err(|error| self.io_error("prepare refresh", error))?;
             return Ok(staged);
         }
         Ok(StagedVolume { state_snapshot: Some(base), ..staged })
     }
 
-    /// Makes the present state an empty one.
+    /// Replaces the current state with an empty volume.
     fn reset_to_empty(&self, staged: &mut StagedVolume, new_volume: &NewVolume) -> Result<(), Error> {
         let volume = staged.volume_path();
         let trees = &self.capabilities.trees;
-        let made =
+        let result =
             trees.remove(&volume).and_then(|()| trees.make(&volume)).and_then(|()| make_empty(&volume, new_volume));
         staged.state_snapshot = None;
-        made.map_err(|error| self.io_error("make empty state", error))
+        result.map_err(|error| self.io_error("make empty state", error))
     }
 
     /// Copies the current state to `volume` if it is still in a snapshot's directory.
@@ -210,9 +212,9 @@ impl Inner {
     ) -> Result<(), Error> {
         let target = staged.snapshot_path(id);
         let exists = |path: &Path| path.try_exists().map_err(|error| self.io_error("look for snapshot", error));
-        let is_taken = staged.refreshed_stamp.is_some()
-            && self.list_snapshot_stamps(new_volume.id)?.iter().any(|taken| taken.snapshot == id);
-        if is_taken || exists(&target)? {
+        let is_id_in_use = staged.refreshed_stamp.is_some()
+            && self.list_snapshot_stamps(new_volume.id)?.iter().any(|stamp| stamp.snapshot == id);
+        if is_id_in_use || exists(&target)? {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
         match &staged.state_snapshot {
@@ -224,9 +226,15 @@ impl Inner {
         }
         staged.last_snapshot_number += 1;
         let number = staged.last_snapshot_number;
-        let begun = Some(filesystem::unix_time());
-        let stamp =
-            SnapshotStamp { volume: new_volume.id, snapshot: id, number, guid: Some(guid), begun, layered: false };
+        let started_at = Some(filesystem::unix_time());
+        let stamp = SnapshotStamp {
+            volume: new_volume.id,
+            snapshot: id,
+            number,
+            guid: Some(guid),
+            begun: started_at,
+            layered: false,
+        };
         self.stamp_snapshot(&target, stamp)?;
         staged.state_snapshot = Some(target);
         Ok(())
@@ -245,13 +253,13 @@ impl Inner {
         new_volume: &NewVolume,
         cancellation: &Cancellation,
     ) -> Result<Attached, Error> {
-        let failed = |error| self.io_error("store volume", error);
+        let io_error = |error| self.io_error("store volume", error);
         if staged.layered {
             self.add_top_layer(&staged.volume_path(), new_volume.size, ORIGIN_IN_ERRORS)?;
         } else {
             disk::check_and_resize(&staged.volume_path(), new_volume.content, new_volume.size, 0, ORIGIN_IN_ERRORS)?;
         }
-        let has_snapshots = std::fs::read_dir(staged.snapshots_path()).map_err(failed)?.next().is_some();
+        let has_snapshots = std::fs::read_dir(staged.snapshots_path()).map_err(io_error)?.next().is_some();
         let stamp = match staged.refreshed_stamp {
             None => self.new_stamp(new_volume)?,
             Some(stamp) => {
@@ -265,19 +273,19 @@ impl Inner {
         if stamp.layered && !staged.layered {
             self.convert_to_layers(&staged.volume_path())?;
         }
-        stamp.write(&staged.volume_path()).map_err(failed)?;
-        let synced = if staged.needs_full_sync {
+        stamp.write(&staged.volume_path()).map_err(io_error)?;
+        let sync_result = if staged.needs_full_sync {
             filesystem::sync(&staged.directory.path)
         } else {
             self.capabilities.trees.sync_copies(&staged.directory.path)
         };
-        synced.map_err(failed)?;
+        sync_result.map_err(io_error)?;
         // Set the limit last: only synced data is accounted, and the content may leave no space for another file.
         self.limit_new_volume(&staged.volume_path(), new_volume)?;
-        let snapshots = stamp.refresh_snapshots_name().unwrap_or_else(|| stamp.snapshots_name());
+        let snapshots_name = stamp.refresh_snapshots_name().unwrap_or_else(|| stamp.snapshots_name());
         self.commit(new_volume.id, cancellation, || {
             if has_snapshots {
-                self.rename_durably(&staged.snapshots_path(), &self.base.join("snapshots").join(snapshots))?;
+                self.rename_durably(&staged.snapshots_path(), &self.base.join("snapshots").join(snapshots_name))?;
             }
             self.move_into_place(&staged.volume_path(), new_volume.id)
         })?;

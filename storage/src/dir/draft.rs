@@ -1,4 +1,9 @@
-//! [Drafts](Draft) of volumes in plain directories. They are in `tmp`, so a crash leaves nothing of them.
+//! Drafts of volumes in plain directories. A [draft](Draft) is a copy of a volume that is made while its guests run,
+//! and completed during a short pause. It then becomes a snapshot or a new volume. Drafts are in `tmp`, so a crash
+//! leaves no files behind.
+//!
+//! A regular draft is one that is repeated periodically. When its snapshot is removed, the files are kept as a spare,
+//! which the next draft updates incrementally.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -57,7 +62,7 @@ struct DraftCache {
 impl RegularDrafts {
     /// Releases the files that no draft has needed for a long time.
     pub(super) fn expire(&self) {
-        self.0.lock().spares.retain(|_, (_, since)| since.elapsed() < SPARE_LIFETIME);
+        self.0.lock().spares.retain(|_, (_, removed_at)| removed_at.elapsed() < SPARE_LIFETIME);
     }
 
     /// Releases the spare files and mirror state of a volume.
@@ -85,13 +90,13 @@ impl DirStore {
         progress: &Progress,
     ) -> Result<Option<Box<dyn Draft>>, Error> {
         let progress = progress.clone();
-        let begin = move |inner: &Inner, cancellation: &Cancellation| {
-            let begun = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
+        let mirror_volume = move |inner: &Inner, cancellation: &Cancellation| {
+            let result = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
             // After a failure, the draft may have filled the pool.
             inner.remove_unused();
-            begun
+            result
         };
-        let Some(files) = self.run_cancellable("copy volume in use", begin).await? else { return Ok(None) };
+        let Some(files) = self.run_cancellable("copy volume in use", mirror_volume).await? else { return Ok(None) };
         Ok(Some(Box::new(DirDraft { store: self.clone(), id, recurrence, files })))
     }
 }
@@ -100,30 +105,30 @@ impl DirStore {
 impl Draft for DirDraft {
     async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error> {
         let DirDraft { store, id, recurrence, mut files } = *self;
-        let last_pass = move |inner: &Inner, cancellation: &Cancellation| {
+        let run_last_pass = move |inner: &Inner, cancellation: &Cancellation| {
             inner.run_mirror_pass(id, &mut files, Writers::Paused, &Progress::new(), cancellation).map(|()| files)
         };
-        let files = store.run_cancellable("copy last changes", last_pass).await?;
+        let files = store.run_cancellable("copy last changes", run_last_pass).await?;
         Ok(Box::new(DirDraft { store, id, recurrence, files }))
     }
 
     async fn into_snapshot(self: Box<Self>, snapshot: SnapshotId) -> Result<(), Error> {
         let DirDraft { store, id, recurrence, files } = *self;
-        let take = move |inner: &Inner, cancellation: &Cancellation| {
-            let mut is_used = false;
-            let taken = inner.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
-                is_used = true;
+        let take_snapshot = move |inner: &Inner, cancellation: &Cancellation| {
+            let mut has_moved_files = false;
+            let result = inner.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
+                has_moved_files = true;
                 files.move_to(inner, to).map(|()| false)
             });
             let DraftFiles { directory, mirror } = files;
             drop(directory);
             inner.remove_unused();
-            if taken.is_ok() && is_used && recurrence == Recurrence::Regular {
+            if result.is_ok() && has_moved_files && recurrence == Recurrence::Regular {
                 inner.regular_drafts.0.lock().snapshots.insert((id, snapshot), mirror);
             }
-            taken
+            result
         };
-        store.run_cancellable("take snapshot", take).await
+        store.run_cancellable("take snapshot", take_snapshot).await
     }
 
     async fn into_volume(
@@ -137,11 +142,11 @@ impl Draft for DirDraft {
         let to = *to;
         let progress = progress.clone();
         let copy = move |inner: &Inner, cancellation: &Cancellation| {
-            let mut content = |directory: &Path| files.move_to(inner, directory).map(|()| false);
-            let copied = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut content);
+            let mut move_content = |directory: &Path| files.move_to(inner, directory).map(|()| false);
+            let result = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut move_content);
             drop(files);
             inner.remove_unused();
-            copied
+            result
         };
         store.run_cancellable("copy volume", copy).await
     }
@@ -174,9 +179,9 @@ impl Inner {
         }
         let mut progress = progress.clone();
         for _ in 0..MAX_PASSES {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             self.run_mirror_pass(id, &mut files, Writers::Running, &progress, cancellation)?;
-            if begun.elapsed() < SHORT_PASS {
+            if started_at.elapsed() < SHORT_PASS {
                 break;
             }
             // Do not report the progress of later passes, which copy the same files again.
@@ -203,8 +208,8 @@ impl Inner {
     pub(super) fn keep_as_spare(&self, id: VolumeId, snapshot: SnapshotId, directory: &Path) {
         let Some(mirror) = self.regular_drafts.0.lock().snapshots.remove(&(id, snapshot)) else { return };
         // On failure, the caller removes the snapshot as usual.
-        let Ok(temporary) = self.temp_directory() else { return };
-        let files = DraftFiles { directory: temporary, mirror };
+        let Ok(temp_directory) = self.temp_directory() else { return };
+        let files = DraftFiles { directory: temp_directory, mirror };
         if std::fs::rename(directory, files.path()).is_ok() {
             self.regular_drafts.0.lock().spares.insert(id, (files, Instant::now()));
         }

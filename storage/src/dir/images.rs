@@ -22,19 +22,19 @@ impl Images for DirStore {
             return Ok(());
         }
         let error_context = self.inner.error_context();
-        let make = |inner: &Inner| -> Result<PathBuf, Error> {
+        let make_temp_directory = |inner: &Inner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
             inner.capabilities.trees.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
             Ok(temp)
         };
-        let temp = self.run_blocking("prepare image", make).await?;
+        let temp = self.run_blocking("prepare image", make_temp_directory).await?;
         let limits = self.run_blocking("measure pool", |inner| inner.unpack_limits()).await?;
         let job = image::UnpackJob { error_context: &error_context, files, target: &temp, limits, progress };
-        let unpacked = unpack::unpack(&*self.inner.runner, job).await;
+        let unpack_result = unpack::unpack(&*self.inner.runner, job).await;
         let fingerprint = fingerprint.clone();
         self.run_blocking("store image", move |inner| {
-            let done = unpacked.and_then(|()| inner.store_image(&temp, &inner.image_path(&fingerprint)));
-            done.inspect_err(|_| inner.remove_temp(&temp))
+            let result = unpack_result.and_then(|()| inner.store_image(&temp, &inner.image_path(&fingerprint)));
+            result.inspect_err(|_| inner.remove_temp(&temp))
         })
         .await
     }
@@ -67,7 +67,7 @@ impl Inner {
     fn store_image(&self, temp: &Path, target: &Path) -> Result<(), Error> {
         filesystem::sync(temp).map_err(|error| self.io_error("sync", error))?;
         if target.try_exists().map_err(|error| self.io_error("store", error))? {
-            // Two callers unpacked the same image; the first one won.
+            // A concurrent call has already stored the same image.
             self.remove_temp(temp);
             return Ok(());
         }

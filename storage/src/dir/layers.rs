@@ -6,10 +6,11 @@
 //!                      files/                         all that a raw volume has beside its disk
 //! ```
 //! Only the stamp marks a directory as layered. External content arrives raw and is then moved to `files`, so only
-//! files that this module has created are opened as qcow2. Readers get the raw disk from a FUSE export.
+//! files that this module has created are opened as qcow2. Readers get the raw disk from a FUSE export. A layer is
+//! frozen (read-only) once another layer is on top of it. A list in `layers` names the layers of the chain.
 //!
-//! **Failure.** A layer's file exists before it is listed, and is removed only when neither the list nor QEMU has it.
-//! Each operation first completes an interrupted one. Everything here blocks.
+//! **Failure.** A layer's file is created before the layer is listed, and is removed only when the layer is neither
+//! listed nor open in QEMU. Each operation first completes any interrupted operation. All functions do blocking I/O.
 
 mod merge;
 
@@ -58,9 +59,9 @@ impl Inner {
 
     pub(super) fn attach_layers(&self, directory: &Path) -> Result<Attached, Error> {
         let Chain { directory: disk, top, .. } = self.read_chain(directory)?;
-        let state = disk::ensure_state_directory(&directory.join(FILES_DIRECTORY))
+        let state_directory = disk::ensure_state_directory(&directory.join(FILES_DIRECTORY))
             .map_err(|error| self.io_error("attach volume", error))?;
-        Ok(Attached::Device { disk, state, size: top.size })
+        Ok(Attached::Device { disk, state: state_directory, size: top.size })
     }
 
     /// Fills a new directory with a volume whose lowest layer is the disk of an image.
@@ -75,7 +76,7 @@ impl Inner {
         let base = Layer::new(Format::Raw, disk::check_directory(&image, Content::Block, &origin)?);
         let size = disk::new_size(base.size, volume.size, disk::DEFAULT_SIZE, &origin)?;
         let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top: base };
-        let link = || {
+        let fill_directory = || {
             make_layout(directory)?;
             self.capabilities.trees.copy(
                 &image,
@@ -85,7 +86,7 @@ impl Inner {
             )?;
             std::fs::hard_link(image.join(DISK_FILE), chain.path(&base))
         };
-        link().map_err(|error| self.io_error("fill volume", error))?;
+        fill_directory().map_err(|error| self.io_error("fill volume", error))?;
         self.push_empty_layer(chain, size, true).map(drop)
     }
 
@@ -96,11 +97,11 @@ impl Inner {
             if metadata.nlink() > 1 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has a second name"));
             }
-            let aside = self.temp_path();
+            let temp_path = self.temp_path();
             let files = directory.join(FILES_DIRECTORY);
-            std::fs::rename(directory, &aside)?;
-            make_layout(directory).and_then(|()| std::fs::rename(&aside, &files)).inspect_err(|_| {
-                self.remove_temp(&aside);
+            std::fs::rename(directory, &temp_path)?;
+            make_layout(directory).and_then(|()| std::fs::rename(&temp_path, &files)).inspect_err(|_| {
+                self.remove_temp(&temp_path);
             })?;
             let top = Layer::new(Format::Raw, metadata.len());
             let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower: Vec::new(), top };
@@ -111,22 +112,22 @@ impl Inner {
         convert_to_layers().map_err(|error| self.io_error("prepare layers", error))
     }
 
-    /// Moves an unused volume to the new directory `to` as a raw volume, if it has only one layer. Returns whether it
-    /// did.
+    /// Moves an unused volume to the new directory `to` as a raw volume, if it has only one layer. Returns whether the
+    /// volume was moved.
     pub(super) fn move_out_as_raw(&self, id: VolumeId, to: &Path) -> Result<bool, Error> {
         let _guard = self.chain_locks.lock(id);
         let chain = self.read_chain(&self.volume_path(id))?;
         if !chain.lower.is_empty() {
             return Ok(false);
         }
-        let taken = self.temp_path();
-        let moved = std::fs::rename(self.volume_path(id), &taken)
-            .and_then(|()| std::fs::rename(taken.join(FILES_DIRECTORY), to))
+        let temp_path = self.temp_path();
+        let move_result = std::fs::rename(self.volume_path(id), &temp_path)
+            .and_then(|()| std::fs::rename(temp_path.join(FILES_DIRECTORY), to))
             .and_then(|()| {
-                std::fs::rename(taken.join(LAYERS_DIRECTORY).join(chain.top.file_name()), to.join(DISK_FILE))
+                std::fs::rename(temp_path.join(LAYERS_DIRECTORY).join(chain.top.file_name()), to.join(DISK_FILE))
             });
-        self.remove_temp(&taken);
-        moved.map(|()| true).map_err(|error| self.io_error("prepare refresh", error))
+        self.remove_temp(&temp_path);
+        move_result.map(|()| true).map_err(|error| self.io_error("prepare refresh", error))
     }
 
     /// Gives a new volume that has only frozen layers its top layer. `origin` is named in errors.
@@ -136,8 +137,8 @@ impl Inner {
         self.push_empty_layer(chain, size, true).map(drop)
     }
 
-    /// Copies a layered state to the new directory `to`: as links to frozen layers, or else raw. The disk is copied as
-    /// it is at one moment, even if its guest runs.
+    /// Copies a layered volume or snapshot to the new directory `to`: as hard links to frozen layers if `layered` is
+    /// set, and otherwise as a raw disk. The copy of the disk is a point-in-time copy, even if its guest runs.
     pub(super) fn copy_layers(
         &self,
         id: VolumeId,
@@ -152,29 +153,30 @@ impl Inner {
         let guard = self.chain_locks.lock(id);
         let from = self.find_state_directory(id, point)?.directory;
         let chain = if point == Point::Now { self.freeze_layers(id)? } else { self.read_chain(&from)? };
-        let failed = |error| self.io_error("copy volume", error);
+        let io_error = |error| self.io_error("copy volume", error);
         if layered {
-            let linked = Chain { directory: to.join(LAYERS_DIRECTORY), ..chain.clone() };
-            let link = |layer: &Layer| std::fs::hard_link(chain.path(layer), linked.path(layer));
-            make_layout(to).and_then(|()| chain.layers().iter().try_for_each(link)).map_err(failed)?;
-            linked.write().map_err(failed)?;
+            let linked_chain = Chain { directory: to.join(LAYERS_DIRECTORY), ..chain.clone() };
+            let link_layer = |layer: &Layer| std::fs::hard_link(chain.path(layer), linked_chain.path(layer));
+            make_layout(to).and_then(|()| chain.layers().iter().try_for_each(link_layer)).map_err(io_error)?;
+            linked_chain.write().map_err(io_error)?;
             drop(guard);
             return self.copy_without_stamp(&from.join(FILES_DIRECTORY), &to.join(FILES_DIRECTORY), on_copied);
         }
         let export = self.export_chain(&chain, false)?;
         drop(guard);
         self.copy_without_stamp(&from.join(FILES_DIRECTORY), to, on_copied)?;
-        copy_file(&export.file, &to.join(DISK_FILE), chain.top.size).map_err(failed)?;
+        copy_file(&export.file, &to.join(DISK_FILE), chain.top.size).map_err(io_error)?;
         on_copied(chain.top.size);
         Ok(())
     }
 
+    /// Opens a layered volume or snapshot for reading, with its disk exported as a raw file.
     pub(super) fn view_layers(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let is_written =
+        let is_being_written =
             |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
-        // Each view of a running guest adds a layer, so merge first. A concurrent merge may make this check fail; it is
-        // repeated under the lock.
-        if self.read_chain(&self.volume_path(id)).and_then(|chain| is_written(&chain)).unwrap_or(false) {
+        // Each export of a running guest's disk adds a layer, so merge first. A concurrent merge may make this check
+        // fail, so the check is repeated under the lock.
+        if self.read_chain(&self.volume_path(id)).and_then(|chain| is_being_written(&chain)).unwrap_or(false) {
             self.merge_layers(id);
         }
         let _guard = self.chain_locks.lock(id);
@@ -182,7 +184,7 @@ impl Inner {
         let mut chain = self.read_chain(&directory)?;
         // Freeze an open layer, whose metadata is partly in QEMU's memory. Otherwise write nothing, as the pool may be
         // full.
-        if is_written(&chain)? {
+        if is_being_written(&chain)? {
             chain = self.freeze_layers(id)?;
         }
         let export = self.export_chain(&chain, false)?;
@@ -216,16 +218,18 @@ impl Inner {
 
     /// Returns frozen layers with the current content of a volume. They exist while the caller holds the chain lock.
     fn freeze_layers(&self, id: VolumeId) -> Result<Chain, Error> {
-        let failed = |error| self.io_error("freeze layers", error);
+        let io_error = |error| self.io_error("freeze layers", error);
         let mut chain = self.read_chain(&self.volume_path(id))?;
         if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
             // Copy the top layer. The copy is not listed, so the next operation unlinks it from this directory.
             let top = Layer::new(chain.top.format, chain.top.size);
-            let file = File::open(chain.path(&chain.top)).map_err(failed)?;
-            file.metadata().and_then(|metadata| copy_file(&file, &chain.path(&top), metadata.len())).map_err(failed)?;
+            let file = File::open(chain.path(&chain.top)).map_err(io_error)?;
+            file.metadata()
+                .and_then(|metadata| copy_file(&file, &chain.path(&top), metadata.len()))
+                .map_err(io_error)?;
             return Ok(Chain { top, ..chain });
         }
-        if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(failed)? {
+        if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(io_error)? {
             let size = chain.top.size;
             chain = self.push_empty_layer(chain, size, false)?;
             if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
@@ -238,16 +242,16 @@ impl Inner {
 
     /// Adds an empty top layer to the list. If the disk `is_unused` and grows, its partition table is extended first.
     fn push_empty_layer(&self, chain: Chain, size: u64, is_unused: bool) -> Result<Chain, Error> {
-        let pushed = Chain { lower: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
-        self.create_top_file(&pushed)?;
+        let new_chain = Chain { lower: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
+        self.create_top_file(&new_chain)?;
         if is_unused && size > chain.top.size {
-            let export = self.export_chain(&pushed, true)?;
-            let extended = disk::extend_partition_table(&export.file, size)
+            let export = self.export_chain(&new_chain, true)?;
+            let extend_result = disk::extend_partition_table(&export.file, size)
                 .and_then(|()| Handle::current().block_on(export.close()));
-            extended.map_err(|error| self.io_error("extend partition table", error))?;
+            extend_result.map_err(|error| self.io_error("extend partition table", error))?;
         }
-        pushed.write().map_err(|error| self.io_error("list layers", error))?;
-        Ok(pushed)
+        new_chain.write().map_err(|error| self.io_error("list layers", error))?;
+        Ok(new_chain)
     }
 
     /// Creates the empty file of a chain's top layer.
@@ -268,16 +272,19 @@ impl Inner {
     /// Switches the volume's guest to the listed `chain`, checks that no lower layer has a writer, and removes unlisted
     /// files.
     fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<LayerSwitch, Error> {
-        let followed =
+        let switch_result =
             self.engine.as_ref().map(|engine| Handle::current().block_on(engine.switch_to_listed_layers(id)));
         let step = || format!("switch the guest of volume {id} to new layers");
-        let followed =
-            followed.transpose().map_err(|source| Error::Host { place: self.error_context(), step: step(), source })?;
+        let layer_switch = switch_result.transpose().map_err(|source| Error::Host {
+            place: self.error_context(),
+            step: step(),
+            source,
+        })?;
         if self.has_writer(chain, &chain.lower)? {
             return Err(Error::Busy { what: format!("volume {id}"), why: "another program writes to its disk".into() });
         }
         chain.remove_unlisted().map_err(|error| self.io_error("remove unused layers", error))?;
-        Ok(followed.unwrap_or(LayerSwitch::Current))
+        Ok(layer_switch.unwrap_or(LayerSwitch::Current))
     }
 
     fn has_writer(&self, chain: &Chain, layers: &[Layer]) -> Result<bool, Error> {

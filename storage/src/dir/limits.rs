@@ -1,4 +1,5 @@
-//! Size limits for volumes of files, on file systems that support them. The limits are stored only in the file system.
+//! Size limits for file system volumes, where the host's file system supports quotas. The limits are stored only in the
+//! host's file system.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,7 +20,8 @@ pub(crate) trait Limits: Debug + Send + Sync {
         self.limit(directory)?.map(|_| self.used(directory)).transpose()
     }
 
-    /// Does any periodic maintenance that the file system needs to enforce the limits of the volumes in this directory.
+    /// Does any periodic maintenance that the file system needs to enforce the limits of the volumes in the directory
+    /// `_volumes`.
     fn adjust(&self, _volumes: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -51,19 +53,22 @@ impl Inner {
 
     /// Limits the files in the directory of a volume, or removes their limit.
     fn apply_limit(&self, directory: &Path, size: Option<u64>) -> Result<(), Error> {
-        let failed = |error| self.io_error("limit files", error);
+        let io_error = |error| self.io_error("limit files", error);
         let (limits, size) = match (&self.capabilities.limits, size) {
             (None, None) => return Ok(()),
             (None, Some(_)) => return Err(self.no_quota_error()),
-            (Some(limits), None) => return limits.set_limit(directory, None).map_err(failed),
+            (Some(limits), None) => return limits.set_limit(directory, None).map_err(io_error),
             (Some(limits), Some(size)) => (limits, size),
         };
-        let used = limits.used(directory).map_err(failed)?;
+        let used_bytes = limits.used(directory).map_err(io_error)?;
         // Accept an unchanged limit even if it is exceeded, so that other settings can still be applied.
-        if used > size && limits.limit(directory).map_err(failed)? != Some(size) {
-            return Err(Error::invalid("size", format!("must be at least {used} bytes, the size of the content")));
+        if used_bytes > size && limits.limit(directory).map_err(io_error)? != Some(size) {
+            return Err(Error::invalid(
+                "size",
+                format!("must be at least {used_bytes} bytes, the size of the content"),
+            ));
         }
-        limits.set_limit(directory, Some(size)).map_err(failed)
+        limits.set_limit(directory, Some(size)).map_err(io_error)
     }
 
     /// See [`Limits::adjust`]. If it fails, the next call tries again.
@@ -78,11 +83,11 @@ impl Inner {
     /// Copies the limit of directory `from` to directory `to`, even if the files in `to` exceed it.
     pub(super) fn copy_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
         let Some(limits) = &self.capabilities.limits else { return Ok(()) };
-        let keep = || match limits.limit(from)? {
+        let copy = || match limits.limit(from)? {
             None => Ok(()),
             limit => limits.set_limit(to, limit),
         };
-        keep().map_err(|error| self.io_error("limit files", error))
+        copy().map_err(|error| self.io_error("limit files", error))
     }
 
     /// Removes the limit of the files in a directory.

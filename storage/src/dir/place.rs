@@ -21,8 +21,8 @@ use crate::{Attached, Content, Error, NewVolume, Owner};
 const REPLACED_EXTENSION: &str = "old";
 
 impl Inner {
-    /// The volume if it is complete. A volume with another epoch is an error, unless it will be replaced. If the volume
-    /// has to be created, this removes the leftovers of earlier attempts.
+    /// Attaches the volume if it exists and is complete. A volume with another epoch is an error, unless it will be
+    /// replaced. If the volume has to be created, removes the leftovers of earlier attempts and returns `None`.
     pub(super) fn attach_existing_or_clean_up(&self, new_volume: &NewVolume) -> Result<Option<Attached>, Error> {
         self.check_size(new_volume)?;
         match self.read_stamp(new_volume.id)? {
@@ -50,13 +50,13 @@ impl Inner {
 
     /// The stamp of a new volume.
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
-        let replaced = volume.may_replace && self.read_stamp(volume.id)?.is_some();
-        let custom = volume.owner == Owner::Custom;
+        let replaces_volume = volume.may_replace && self.read_stamp(volume.id)?.is_some();
+        let is_custom = volume.owner == Owner::Custom;
         Ok(VolumeStamp {
             volume: volume.id,
             epoch: volume.epoch,
-            replaced,
-            custom,
+            replaced: replaces_volume,
+            custom: is_custom,
             refresh: None,
             layered: volume.layered,
         })
@@ -74,22 +74,27 @@ impl Inner {
         cancellation.commit(change)
     }
 
-    /// Moves a complete volume into place. An existing volume ends up in the directory `new`.
-    pub(super) fn move_into_place(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        if self.exists(id)? { self.exchange(new, id) } else { self.rename_durably(new, &self.volume_path(id)) }
+    /// Moves a complete volume into place. An existing volume ends up in the directory `new_directory`.
+    pub(super) fn move_into_place(&self, new_directory: &Path, id: VolumeId) -> Result<(), Error> {
+        if self.exists(id)? {
+            self.exchange(new_directory, id)
+        } else {
+            self.rename_durably(new_directory, &self.volume_path(id))
+        }
     }
 
     /// Exchanges the directory of a volume with another one.
-    pub(super) fn exchange(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
+    pub(super) fn exchange(&self, new_directory: &Path, id: VolumeId) -> Result<(), Error> {
         let volume_path = self.volume_path(id);
-        let exchanged = match renameat_with(CWD, new, CWD, &volume_path, RenameFlags::EXCHANGE) {
-            Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new, &volume_path),
+        let exchange_result = match renameat_with(CWD, new_directory, CWD, &volume_path, RenameFlags::EXCHANGE) {
+            Err(Errno::INVAL | Errno::NOSYS) => exchange_in_steps(new_directory, &volume_path),
             other => other.map_err(io::Error::from),
         };
-        let synced = exchanged.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.base))?.sync_all());
-        synced.map_err(|error| self.io_error("move into place", error))?;
+        let sync_result =
+            exchange_result.and_then(|()| File::open(volume_path.parent().unwrap_or(&self.base))?.sync_all());
+        sync_result.map_err(|error| self.io_error("move into place", error))?;
         // A failure is harmless: the limit has no effect once the old files are removed.
-        let _ = self.remove_limit(new);
+        let _ = self.remove_limit(new_directory);
         Ok(())
     }
 
@@ -101,12 +106,12 @@ impl Inner {
                 continue;
             };
             let volume_path = self.volume_path(id);
-            let aside = self.volume_path(id).with_extension(REPLACED_EXTENSION);
+            let replaced_path = self.volume_path(id).with_extension(REPLACED_EXTENSION);
             match self.read_stamp(id)? {
-                Some(_) => self.discard(&aside, "remove replaced volume")?,
+                Some(_) => self.discard(&replaced_path, "remove replaced volume")?,
                 None => {
                     self.discard(&volume_path, "remove incomplete volume")?;
-                    self.rename_durably(&aside, &volume_path)?;
+                    self.rename_durably(&replaced_path, &volume_path)?;
                 }
             }
         }
@@ -129,7 +134,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes the snapshots of a volume that was replaced. If that fails, it is done when the pool is opened next.
+    /// Removes the snapshots of a volume that was replaced. After a failure, they are removed when the pool is next
+    /// opened.
     pub(super) fn remove_replaced_snapshots(&self, stamp: &VolumeStamp) {
         if stamp.replaced
             && let Err(error) = self.sweep_snapshots(Some(stamp.volume))
@@ -140,12 +146,12 @@ impl Inner {
 }
 
 /// Exchanges two directories on a file system that lacks `RENAME_EXCHANGE`.
-fn exchange_in_steps(new: &Path, volume_path: &Path) -> io::Result<()> {
-    let aside = volume_path.with_extension(REPLACED_EXTENSION);
-    std::fs::rename(volume_path, &aside)?;
-    match std::fs::rename(new, volume_path) {
-        Ok(()) => std::fs::rename(aside, new),
-        Err(error) => std::fs::rename(aside, volume_path).and(Err(error)),
+fn exchange_in_steps(new_directory: &Path, volume_path: &Path) -> io::Result<()> {
+    let replaced_path = volume_path.with_extension(REPLACED_EXTENSION);
+    std::fs::rename(volume_path, &replaced_path)?;
+    match std::fs::rename(new_directory, volume_path) {
+        Ok(()) => std::fs::rename(replaced_path, new_directory),
+        Err(error) => std::fs::rename(replaced_path, volume_path).and(Err(error)),
     }
 }
 

@@ -47,14 +47,14 @@ impl ProjectQuotas {
     /// Returns the project id of a directory tree, after assigning a new one if it has none.
     fn ensure_project_id(&self, directory: &Path) -> io::Result<u32> {
         let tree = Tree::open(directory)?;
-        let top = tree.reopen()?;
-        let existing = call::project_id(&top)?;
-        if existing != 0 {
-            return Ok(existing);
+        let top_directory = tree.reopen()?;
+        let existing_id = call::project_id(&top_directory)?;
+        if existing_id != 0 {
+            return Ok(existing_id);
         }
         let project = self.unused_project_id()?;
         tree.walk::<io::Error>(&mut |path, node, visit| {
-            let assigned = match node.attributes().kind {
+            let result = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
                 // Set before the directory is listed, so that entries created concurrently inherit the project.
                 NodeKind::Dir => node
@@ -69,14 +69,14 @@ impl ProjectQuotas {
                 | NodeKind::CharDevice
                 | NodeKind::BlockDevice => Ok(()),
             };
-            match assigned {
+            match result {
                 // A guest has removed the entry.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                assigned => assigned,
+                result => result,
             }
         })?;
         // The top directory is last, so that an interrupted assignment is repeated.
-        call::assign_project(&top, project, true)?;
+        call::assign_project(&top_directory, project, true)?;
         Ok(project)
     }
 
@@ -91,7 +91,8 @@ impl ProjectQuotas {
     }
 }
 
-/// Whether the file system on this device is mounted with quotas for projects.
+/// Whether the file system on this device is mounted with project quotas. `mounts` is the text of
+/// `/proc/self/mountinfo`.
 fn has_project_quotas(mounts: &str, (major, minor): (u32, u32)) -> bool {
     let device = format!("{major}:{minor}");
     mounts.lines().any(|mount| {

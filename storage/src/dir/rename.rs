@@ -1,7 +1,7 @@
 //! Gives a volume and its snapshots other ids, without reading their content.
 //!
-//! That takes several steps, so a journal in `snapshots` is written first. From then on the rename is completed, at the
-//! latest when the pool is opened, and always before anything of the volume is removed.
+//! A rename takes several steps, so a journal is first written to the `snapshots` directory. Once the journal exists,
+//! the rename is always completed: at the latest when the pool is opened, and before any part of the volume is removed.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,7 +27,8 @@ struct Journal {
 }
 
 impl Inner {
-    /// See [`Streams::rename`](crate::Streams::rename). Returns `false` for a disk of layers, which has to be copied.
+    /// See [`Streams::rename`](crate::Streams::rename). `snapshots` holds the old and the new id of each snapshot to
+    /// keep. Returns `false` for a disk with qcow2 layers, which has to be copied.
     pub(super) fn rename_volume(
         &self,
         from: VolumeId,
@@ -44,18 +45,18 @@ impl Inner {
         }
         self.regular_drafts.forget(from);
         let directory = self.base.join("snapshots").join(stamp.snapshots_name());
-        for found in self.list_snapshot_stamps(from)? {
-            if snapshots.iter().all(|(old, _)| *old != found.snapshot) {
-                self.discard(&directory.join(found.snapshot.to_string()), "remove snapshot")?;
+        for snapshot_stamp in self.list_snapshot_stamps(from)? {
+            if snapshots.iter().all(|(old, _)| *old != snapshot_stamp.snapshot) {
+                self.discard(&directory.join(snapshot_stamp.snapshot.to_string()), "remove snapshot")?;
             }
         }
         let journal = Journal { from: stamp, to: self.new_stamp(to)?, snapshots };
-        let write = || {
+        let write_journal = || {
             let tree = Tree::open(&self.base.join("snapshots"))?;
             tree.replace(format!("{JOURNAL_PREFIX}{from}"), &serde_json::to_vec(&journal)?, 0o600)?;
             tree.sync()
         };
-        write().map_err(|error| self.io_error("rename volume", error))?;
+        write_journal().map_err(|error| self.io_error("rename volume", error))?;
         self.finish_rename(from).map(|()| true)
     }
 
@@ -74,7 +75,7 @@ impl Inner {
         let finish = || {
             let journal: Journal = match std::fs::read(self.journal_path(from)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                read => serde_json::from_slice(&read?)?,
+                content => serde_json::from_slice(&content?)?,
             };
             self.apply_journal(&journal)?;
             std::fs::remove_file(self.journal_path(from))?;
@@ -93,17 +94,17 @@ impl Inner {
         let snapshots_root = self.base.join("snapshots");
         let directory = snapshots_root.join(to.snapshots_name());
         ignore_missing(std::fs::rename(snapshots_root.join(from.snapshots_name()), &directory))?;
-        for (old, new) in snapshots {
-            let new_path = directory.join(new.to_string());
-            ignore_missing(std::fs::rename(directory.join(old.to_string()), &new_path))?;
+        for (old_id, new_id) in snapshots {
+            let new_path = directory.join(new_id.to_string());
+            ignore_missing(std::fs::rename(directory.join(old_id.to_string()), &new_path))?;
             if let Some(stamp) = SnapshotStamp::read(&new_path)? {
-                SnapshotStamp { volume: to.volume, snapshot: *new, guid: Some(stamp.guid()), ..stamp }
+                SnapshotStamp { volume: to.volume, snapshot: *new_id, guid: Some(stamp.guid()), ..stamp }
                     .replace(&new_path)?;
             }
         }
         let new_path = self.volume_path(to.volume);
         ignore_missing(std::fs::rename(self.volume_path(from.volume), &new_path))?;
-        // A full volume has no space for its stamp.
+        // Remove the size limit first: a full volume has no space for its new stamp.
         self.remove_limit(&new_path)?;
         to.replace(&new_path)?;
         filesystem::sync(&new_path)

@@ -1,9 +1,11 @@
-//! Merges frozen layers, to free the space of deleted snapshots and to keep chains short.
+//! Merges frozen (read-only) qcow2 layers, to free the space of deleted snapshots and to keep backing chains short.
 //!
-//! A merge writes a new file, which then replaces the old ones in each list. Committing into a lower layer would write
-//! less, but a running QEMU caches the metadata and length of that file, and would read wrong data.
+//! A merge writes a new file, which then replaces the merged layers in the layer list of the volume and of each
+//! snapshot. Committing into a lower layer would write less, but a running QEMU caches the metadata and length of that
+//! file, and would read wrong data.
 //!
-//! **Failure.** Old and new lists have the same content, so a crash between two lists costs only space.
+//! **Failure.** The old and the new layers hold the same data, so a crash between the updates of two lists only wastes
+//! space.
 
 use std::path::Path;
 
@@ -29,7 +31,7 @@ impl Inner {
         }
     }
 
-    /// Merges layers only if the volume has too many, as its guest may be paused.
+    /// Merges layers only if the volume has too many, because a merge takes time and the guest may be paused.
     pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
         if self.read_chain(&self.volume_path(id))?.layers().len() >= MAX_LAYERS {
             self.merge_layers(id);
@@ -42,64 +44,70 @@ impl Inner {
         if !self.read_stamp(id)?.is_some_and(|stamp| stamp.layered) {
             return Ok(false);
         }
-        let failed = |error| self.io_error("merge layers", error);
+        let io_error = |error| self.io_error("merge layers", error);
         let guard = self.chain_locks.lock(id);
         self.switch_guest(id, &self.read_chain(&self.volume_path(id))?)?;
         let chains = self.read_chains(id)?;
-        let family = VolumeChains::measure(&chains).map_err(failed)?;
-        let Some((index, range)) = family.next_merge() else { return Ok(false) };
+        let measured_chains = VolumeChains::measure(&chains).map_err(io_error)?;
+        let Some((index, range)) = measured_chains.next_merge() else { return Ok(false) };
         let directory = &chains[index].directory;
         let layers = chains[index].layers();
-        let old = &layers[..range.end];
+        let old_layers = &layers[..range.end];
         // Filling the pool would pause running guests.
-        if reserve::spare_bytes_blocking(&self.base).map_err(failed)? < family.allocated_bytes(&old[range.start..]) {
-            return Err(failed(std::io::ErrorKind::StorageFull.into()));
+        if reserve::spare_bytes_blocking(&self.base).map_err(io_error)?
+            < measured_chains.allocated_bytes(&old_layers[range.start..])
+        {
+            return Err(io_error(std::io::ErrorKind::StorageFull.into()));
         }
-        let Some(source) = Chain::from_layers(directory, old) else { return Ok(false) };
+        let Some(source) = Chain::from_layers(directory, old_layers) else { return Ok(false) };
         let temp = self.temp_directory()?;
-        let merged = Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.size);
-        let merge_chain = Chain { directory: temp.path.clone(), lower: old.to_vec(), top: merged };
-        if merged.format == Format::Raw {
+        let merged_layer = Layer::new(if range.start == 0 { Format::Raw } else { Format::Qcow2 }, source.top.size);
+        let merge_chain = Chain { directory: temp.path.clone(), lower: old_layers.to_vec(), top: merged_layer };
+        if merged_layer.format == Format::Raw {
             let export = self.export_chain(&source, false)?;
             drop(guard);
-            copy_file(&export.file, &merge_chain.path(&merged), merged.size).map_err(failed)?;
+            copy_file(&export.file, &merge_chain.path(&merged_layer), merged_layer.size).map_err(io_error)?;
         } else {
-            old.iter()
+            old_layers
+                .iter()
                 .try_for_each(|layer| std::fs::hard_link(source.path(layer), merge_chain.path(layer)))
-                .map_err(failed)?;
+                .map_err(io_error)?;
             drop(guard);
             self.create_top_file(&merge_chain)?;
-            Handle::current().block_on(merge_into_top(&*self.runner, &merge_chain, range.start)).map_err(failed)?;
-            std::fs::File::open(merge_chain.path(&merged)).and_then(|file| file.sync_all()).map_err(failed)?;
+            Handle::current().block_on(merge_into_top(&*self.runner, &merge_chain, range.start)).map_err(io_error)?;
+            std::fs::File::open(merge_chain.path(&merged_layer)).and_then(|file| file.sync_all()).map_err(io_error)?;
         }
-        let replaced = self.replace_merged_layers(id, old, range.start, merged, &merge_chain.path(&merged));
+        let result =
+            self.replace_merged_layers(id, old_layers, range.start, merged_layer, &merge_chain.path(&merged_layer));
         drop(temp);
         self.remove_unused();
-        replaced
+        result
     }
 
-    /// In each chain that begins with the `old` layers, replaces all but the lowest `keep` of them. Returns whether any
-    /// did.
+    /// In each chain that begins with `old_layers`, replaces all but the lowest `keep_count` of those layers with
+    /// `new_layer`, whose data is in `file`. Returns whether any chain was changed.
     fn replace_merged_layers(
         &self,
         id: VolumeId,
-        old: &[Layer],
-        keep: usize,
-        new: Layer,
+        old_layers: &[Layer],
+        keep_count: usize,
+        new_layer: Layer,
         file: &Path,
     ) -> Result<bool, Error> {
-        let failed = |error| self.io_error("merge layers", error);
+        let io_error = |error| self.io_error("merge layers", error);
         let _guard = self.chain_locks.lock(id);
         let mut has_replaced = false;
         for (index, chain) in self.read_chains(id)?.into_iter().enumerate() {
             let layers = chain.layers();
-            let replaced = layers.strip_prefix(old).map(|above| [&old[..keep], &[new], above].concat());
-            let Some(chain) = replaced.and_then(|layers| Chain::from_layers(&chain.directory, &layers)) else {
+            let updated_layers = layers
+                .strip_prefix(old_layers)
+                .map(|upper_layers| [&old_layers[..keep_count], &[new_layer], upper_layers].concat());
+            let Some(chain) = updated_layers.and_then(|layers| Chain::from_layers(&chain.directory, &layers)) else {
                 continue;
             };
-            std::fs::hard_link(file, chain.path(&new)).and_then(|()| chain.write()).map_err(failed)?;
+            std::fs::hard_link(file, chain.path(&new_layer)).and_then(|()| chain.write()).map_err(io_error)?;
             if index > 0 {
-                chain.remove_unlisted().map_err(failed)?;
+                chain.remove_unlisted().map_err(io_error)?;
             }
             has_replaced = true;
         }

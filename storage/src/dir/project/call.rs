@@ -1,4 +1,4 @@
-//! System calls for the projects of files and their quotas: neither nix nor rustix has them.
+//! Wrappers for the system calls that read and set project ids and project quotas. Neither nix nor rustix has them.
 
 #![expect(unsafe_code, reason = "no safe wrappers exist for them")]
 
@@ -26,10 +26,13 @@ const SET_ATTRIBUTES: Opcode = opcode::write::<Attributes>(b'X', 32);
 /// New entries of the directory belong to its project.
 const PROJECT_INHERIT_FLAG: u32 = 0x200;
 
+/// `PRJQUOTA`.
 const PROJECT_QUOTAS: u32 = 2;
+/// `Q_GETQUOTA`.
 const GET_QUOTA: u32 = 0x80_0007;
+/// `Q_SETQUOTA`.
 const SET_QUOTA: u32 = 0x80_0008;
-/// The only fields that are set are the limits of space, in units of 1 KiB.
+/// `QIF_BLIMITS`: only the block limits of a `dqblk` are valid. They are in units of 1 KiB.
 const SPACE_LIMITS: u32 = 1;
 
 /// The project of a file or directory; 0 for none.
@@ -39,11 +42,11 @@ pub(super) fn project_id(file: impl AsFd) -> io::Result<u32> {
 
 /// Assigns a file or directory to a project. New entries of a directory inherit the project.
 pub(super) fn assign_project(file: impl AsFd, project: u32, is_directory: bool) -> io::Result<()> {
-    let current = attributes(&file)?;
-    let flags = if is_directory { current.flags | PROJECT_INHERIT_FLAG } else { current.flags };
-    let wanted = Attributes { flags, project, ..current };
+    let old_attributes = attributes(&file)?;
+    let flags = if is_directory { old_attributes.flags | PROJECT_INHERIT_FLAG } else { old_attributes.flags };
+    let new_attributes = Attributes { flags, project, ..old_attributes };
     // SAFETY: this operation reads one `struct fsxattr`.
-    unsafe { ioctl::ioctl(file, Setter::<SET_ATTRIBUTES, Attributes>::new(wanted))? };
+    unsafe { ioctl::ioctl(file, Setter::<SET_ATTRIBUTES, Attributes>::new(new_attributes))? };
     Ok(())
 }
 
@@ -52,11 +55,12 @@ fn attributes(file: impl AsFd) -> io::Result<Attributes> {
     Ok(unsafe { ioctl::ioctl(file, Getter::<GET_ATTRIBUTES, Attributes>::new())? })
 }
 
-/// Use and limit of a project.
+/// Usage and limit of a quota project.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Quota {
     /// Bytes in use.
     pub(super) used: u64,
+    /// Number of inodes in use.
     pub(super) files: u64,
     /// Hard limit in bytes; 0 for no limit.
     pub(super) limit: u64,
@@ -64,14 +68,14 @@ pub(super) struct Quota {
 
 /// The quota of a project on the file system of an open file.
 pub(super) fn quota(file: impl AsFd, project: u32) -> io::Result<Quota> {
-    let mut found = quota_block(0);
-    match quotactl(GET_QUOTA, file, project, &mut found) {
+    let mut dqblk = quota_block(0);
+    match quotactl(GET_QUOTA, file, project, &mut dqblk) {
         // XFS reports a project without usage or limits as missing.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Quota::default()),
-        done => done.map(|()| Quota {
-            used: found.dqb_curspace,
-            files: found.dqb_curinodes,
-            limit: found.dqb_bhardlimit.saturating_mul(1024),
+        result => result.map(|()| Quota {
+            used: dqblk.dqb_curspace,
+            files: dqblk.dqb_curinodes,
+            limit: dqblk.dqb_bhardlimit.saturating_mul(1024),
         }),
     }
 }
@@ -81,9 +85,9 @@ pub(super) fn set_limit(file: impl AsFd, project: u32, bytes: u64) -> io::Result
     quotactl(SET_QUOTA, file, project, &mut quota_block(bytes.div_ceil(1024)))
 }
 
-fn quota_block(limit: u64) -> libc::dqblk {
+fn quota_block(limit_kib: u64) -> libc::dqblk {
     libc::dqblk {
-        dqb_bhardlimit: limit,
+        dqb_bhardlimit: limit_kib,
         dqb_bsoftlimit: 0,
         dqb_curspace: 0,
         dqb_ihardlimit: 0,
